@@ -205,7 +205,7 @@ def bench(
     ] = [1024],  # noqa: B006
     payload: Annotated[int, typer.Option("--payload", min=0, help="Bytes of a value.")] = 100,
     seconds: Annotated[
-        float, typer.Option("--seconds", min=0.1, help="Length of a run, after a warm-up of 0.5 s.")
+        float, typer.Option("--seconds", min=0.1, help="Length of a run, after a warm-up of up to 0.5 s.")
     ] = 5.0,
     via: Annotated[
         str, typer.Option("--via", help="embedded: in the leader's process; client: a process with a ReplogClient.")

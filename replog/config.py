@@ -241,6 +241,10 @@ class NodeConfig:
 
     ``adaptive`` chooses by the time that a sync takes, and the load.
     """
+    quickest_majority_after: int = 6
+    """As the leader: after so many small requests in a row within one tick, ask only the quickest
+    majority at once. The other voters get the entries with the next tick. 0: always ask all.
+    """
     snapshot_entries: int = 1_000_000
     """A snapshot is taken after so many entries since the last one; 0: never by count."""
     snapshot_bytes: int = 256 * MIB
@@ -303,6 +307,7 @@ class NodeConfig:
         check_whole("segment_bytes_max", self.segment_bytes_max, 4 * KIB, 16 * 1024 * MIB)
         check_whole("snapshots_retained", self.snapshots_retained, 1, 100)
         for name in (
+            "quickest_majority_after",
             "snapshot_entries",
             "snapshot_bytes",
             "trailing_entries",

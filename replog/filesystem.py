@@ -28,7 +28,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
-from replog import system_calls
+from replog import removing, system_calls
 from replog.exposure import exposure
 
 Bytes = bytes | bytearray | memoryview
@@ -329,7 +329,7 @@ class OsFileSystem:
         os.replace(source, target)
 
     def remove(self, path: str) -> None:
-        os.unlink(path)
+        removing.remove(path, self.sync_dir)
 
     def lock(self, path: str) -> OsLock:
         is_directory = os.path.isdir(path)

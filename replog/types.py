@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Mapping, Sequence
-from dataclasses import MISSING, dataclass, field, fields
+from dataclasses import dataclass, field
 from enum import Enum, IntEnum
-from typing import Any, BinaryIO, Final, NamedTuple, Protocol, TypeVar
+from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from replog.interrupts import pass_on_ctrl_c
 
@@ -29,46 +29,6 @@ It never goes back, and never runs faster than real time. It stands still while 
 
 INDEX_MAX = 2**63 - 1
 TERM_MAX = 2**63 - 1
-
-
-_T = TypeVar("_T")
-
-
-def made_often(cls: type[_T]) -> type[_T]:
-    """Make the instances of a slotted dataclass in a third of the time, for the hot path.
-
-    A frozen dataclass sets each field by a call of `object.__setattr__`. This decorator replaces
-    that by plain assignments. At run time the fields can then be assigned later, too. The type
-    checker still sees a frozen dataclass, and refuses that.
-    """
-    known: Any = cls
-    defaults: dict[str, object] = {}
-    parameters: list[str] = []
-    values: list[str] = []
-    for each in fields(known):
-        factory: Any = each.default_factory
-        assert factory is MISSING or factory is list
-        values.append(each.name)
-        if factory is list:
-            parameters.append(f"{each.name}=None")
-            values[-1] = f"[] if {each.name} is None else {each.name}"
-        elif each.default is MISSING:
-            parameters.append(each.name)
-        else:
-            defaults[f"_default_{each.name}"] = each.default
-            parameters.append(f"{each.name}=_default_{each.name}")
-    if parameters and all(each.kw_only for each in fields(known)):
-        parameters.insert(0, "*")
-    lines = [f"\n    self.{each.name} = {value}" for each, value in zip(fields(known), values, strict=True)]
-    body = "".join(lines) or "\n    pass"
-    scope: dict[str, Any] = {}
-    exec(f"def __init__(self, {', '.join(parameters)}):{body}", defaults, scope)  # noqa: S102 - as `dataclass` does it
-    known.__init__ = scope["__init__"]
-    known.__init__.__qualname__ = f"{cls.__qualname__}.__init__"
-    for name in ("__setattr__", "__delattr__"):
-        if name in known.__dict__:
-            delattr(known, name)
-    return cls
 
 
 class EntryKind(IntEnum):

@@ -42,7 +42,7 @@ async def closed_loop(
     """
     clock = time.perf_counter
     argument = arguments.__next__
-    start = clock() + warmup_seconds
+    start = clock() + min(warmup_seconds, seconds / 2)
     deadline = start + seconds
     ends: list[list[float]] = []
     """The times of each worker: the begin of its first operation, then the end of each one.

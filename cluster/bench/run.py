@@ -177,6 +177,7 @@ async def run_bench(
     cluster: dict[str, object] | None = None,
     node: dict[str, object] | None = None,
     tls: bool = False,
+    settle_seconds: float = _SETTLE_SECONDS,
 ) -> AsyncIterator[dict[str, Any]]:
     """Start `nodes` nodes under `directory`, and yield one row for each of `runs`.
 
@@ -199,7 +200,7 @@ async def run_bench(
         await local.wait_serving()
         for run in runs:
             leader = await local.wait_leader()
-            await asyncio.sleep(_SETTLE_SECONDS)
+            await asyncio.sleep(settle_seconds)
             before = {name: cpu_seconds(local.process(name).pid) for name in local.nodes}
             found = await (embedded(local, leader, run) if run.via == "embedded" else _via_client(local, run))
             used = {name: cpu_seconds(local.process(name).pid) - before[name] for name in local.nodes}

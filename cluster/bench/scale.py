@@ -35,7 +35,7 @@ SIZES: Final = (1, 3, 5)
 KEYS_MAX: Final = 1_000_000
 """Of the large key-value store."""
 SESSION_RUNS: Final = 16
-CERTIFICATE_PAIRS: Final = 60
+CERTIFICATE_PAIRS: Final = 200
 LARGE_SHARE_MIN: Final = 1 / 6
 """The target for values of 1 MiB, as a share of what one process can write and sync."""
 _BARE_BYTES_MIN, _BARE_BYTES_MAX = 64 * MIB, 1024 * MIB
@@ -193,11 +193,13 @@ async def sessions(options: ScaleOptions, where: str) -> Lines:
 async def certificates(options: ScaleOptions, where: str) -> Lines:
     """How much later a lone command is done with TLS.
 
-    Nodes with and without it run side by side and are asked in turns, as one run differs from the
-    next by more.
+    Nodes with and without it run side by side and are asked in short turns, as one second differs
+    from the next by more.
     """
-    runs = [BenchOptions(in_flight=1, seconds=options.seconds / 10, app="counter")] * CERTIFICATE_PAIRS
-    plain, secure = (run_bench(str(Path(where) / str(tls)), runs, tls=tls) for tls in (False, True))
+    runs = [BenchOptions(in_flight=1, seconds=max(0.1, options.seconds / 50), app="counter")] * CERTIFICATE_PAIRS
+    plain, secure = (
+        run_bench(str(Path(where) / str(tls)), runs, tls=tls, settle_seconds=0.02) for tls in (False, True)
+    )
     found = [((await anext(plain))["p50_ms"], (await anext(secure))["p50_ms"]) for _ in runs]
     for rows in (plain, secure):
         assert [row async for row in rows] == []  # its nodes stop

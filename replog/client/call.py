@@ -157,7 +157,8 @@ class Call:
         """
         self.open = False
         if self.in_flight and not self.is_read:
-            self.end(OutcomeUnknown(f"{self.what}: {reason}; it was sent, and may be done or not"))
+            before = f" (the attempt before: {self.last_error})" if self.last_error is not None else ""
+            self.end(OutcomeUnknown(f"{self.what}: {reason}{before}; it was sent, and may be done or not"))
         else:
             self.end(self.last_error or error(f"{self.what}: {reason}"))
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextvars import Context
 from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar
@@ -20,7 +20,6 @@ from typing import Any, Final, ParamSpec, Self, TypeVar
 from replog.arguments import check_bytes, check_many_bytes, check_number, check_seconds, check_sequence, check_type
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
-from replog.client.connection import REQUESTS_BYTES_TARGET
 from replog.client.connections import Connections
 from replog.client.follow import FollowCall, wait_for
 from replog.client.leader_tracker import LeaderTracker
@@ -31,6 +30,7 @@ from replog.client.requests import (
     ProposeCall,
     QueryCall,
     Result,
+    in_parts,
 )
 from replog.client.sessions import NumberedBatch, Sessions
 from replog.config import check_address, check_choice
@@ -39,11 +39,6 @@ from replog.net.certificates import Certificates
 from replog.objects.access import ObjectAccess, query_of
 from replog.security.finding import Tls, chosen
 from replog.types import INDEX_MAX, Index, Numbers, Page
-
-_ITEM_OVERHEAD_BYTES: Final = 6
-"""Of a command in a request."""
-_PART_ITEMS_MAX: Final = 32_768
-"""Most commands of `propose_many` in one request. More would hold the node's loop for long."""
 
 _OPEN_CALLS_KEPT: Final = 64
 
@@ -185,7 +180,7 @@ class ReplogClient(ObjectAccess):
         commands = list(commands)  # what the caller does to its own list while this waits changes nothing
         largest_bytes = max(map(len, commands), default=0)
         results: list[Result] = []
-        for part in _parts(commands):
+        for part in in_parts(commands):
             call = ProposeCall(
                 NumberedBatch(self._sessions),
                 timeout=max(deadline - clock(), 0.0),
@@ -386,20 +381,3 @@ def _keep_open(calls: dict[_Key, _BatchCall], key: _Key, call: _BatchCall) -> No
         for old in [old for old, known in calls.items() if not known.open]:
             del calls[old]
     calls[key] = call
-
-
-def _parts(commands: list[bytes]) -> Iterator[list[bytes]]:
-    """`commands`, cut where a request would become too large; one command is never cut."""
-    size = sum(map(len, commands)) + len(commands) * _ITEM_OVERHEAD_BYTES
-    if 0 < len(commands) <= _PART_ITEMS_MAX and size <= REQUESTS_BYTES_TARGET:
-        yield commands
-        return
-    start = size = 0
-    for at, command in enumerate(commands):
-        command_bytes = len(command) + _ITEM_OVERHEAD_BYTES
-        if at > start and (size + command_bytes > REQUESTS_BYTES_TARGET or at - start == _PART_ITEMS_MAX):
-            yield commands[start:at]
-            start, size = at, 0
-        size += command_bytes
-    if start < len(commands):
-        yield commands[start:]

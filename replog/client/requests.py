@@ -7,10 +7,11 @@ attempt asks only for the rest.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, Literal
 
 from replog.client.call import Call, OnFailure
+from replog.client.connection import REQUESTS_BYTES_TARGET
 from replog.client.futures import set_error, set_result, set_results
 from replog.client.sessions import NumberedBatch
 from replog.config import MIB
@@ -22,6 +23,10 @@ from replog.types import CommandError, Index
 BATCH_ITEMS_MAX: Final = 4_096
 BATCH_BYTES_MAX: Final = MIB
 """A batch with so many items or bytes is closed, and the next one begun."""
+_ITEM_OVERHEAD_BYTES: Final = 6
+"""Of a command in a request."""
+_PART_ITEMS_MAX: Final = 32_768
+"""Most commands of `propose_many` in one request. More would hold the node's loop for long."""
 READ_ATTEMPT_SECONDS_MAX: Final = 2.0
 """A node has so long to have a read confirmed. Then another one is asked, as this one may be cut
 off from the others.
@@ -57,12 +62,12 @@ class BatchCall(Call):
 
     def add(self, item: bytes) -> asyncio.Future[bytes]:
         """Only while `open`."""
-        items = self.items
+        items, create_future = self.items, self._create_future  # Python 3.11 is slow to call an attribute
         items.append(item)
         size_bytes = self.size_bytes = self.size_bytes + len(item)
         if size_bytes >= BATCH_BYTES_MAX or len(items) >= BATCH_ITEMS_MAX:
             self.open = False
-        future: asyncio.Future[bytes] = self._create_future()
+        future: asyncio.Future[bytes] = create_future()
         self.futures.append(future)
         return future
 
@@ -246,6 +251,23 @@ class BarrierCall(Call):
 
     def reject(self, error: BaseException) -> None:
         set_error(self.future, error)
+
+
+def in_parts(commands: list[bytes]) -> Iterator[list[bytes]]:
+    """`commands`, cut where a request would become too large; one command is never cut."""
+    size = sum(map(len, commands)) + len(commands) * _ITEM_OVERHEAD_BYTES
+    if 0 < len(commands) <= _PART_ITEMS_MAX and size <= REQUESTS_BYTES_TARGET:
+        yield commands
+        return
+    start = size = 0
+    for at, command in enumerate(commands):
+        command_bytes = len(command) + _ITEM_OVERHEAD_BYTES
+        if at > start and (size + command_bytes > REQUESTS_BYTES_TARGET or at - start == _PART_ITEMS_MAX):
+            yield commands[start:at]
+            start, size = at, 0
+        size += command_bytes
+    if start < len(commands):
+        yield commands[start:]
 
 
 def _query_too_large(size_bytes: int, limit_bytes: int) -> QueryFailed:

@@ -12,7 +12,9 @@ order of their revisions. There is no checksum here, as the snapshot file has on
 from __future__ import annotations
 
 import struct
+from bisect import bisect_right
 from collections.abc import Iterator
+from itertools import accumulate
 from time import sleep
 from typing import BinaryIO, Final, TypeVar
 
@@ -24,18 +26,15 @@ from replog.kv.adoption import Adoption
 from replog.kv.auth import Auth
 from replog.kv.commands import Item
 from replog.kv.leases import Lease
-from replog.kv.versions import Frozen, History, Version, mark_of
+from replog.kv.versions import Frozen, History, Version
+from replog.kv.versions.version import items_of, marks_of
 from replog.types import Index, Time
 
 _T = TypeVar("_T")
 _MAGIC: Final = b"RKV2"
 _LENGTH = struct.Struct("<I")
-_BLOCK_BYTES: Final = 16 * 1024
-"""Keys and values of a block, or a single item that is larger.
-
-They are few, because the thread keeps the interpreter from the node's loop meanwhile.
-"""
-_BLOCK_ITEMS_MAX: Final = 256
+_BLOCK_BYTES: Final = 64 * 1024
+"""Keys and values of a block, or a single item that is larger."""
 _PAUSE_SECONDS: Final = 100e-6
 """Behind each block. Without it, this thread is the next one that has the interpreter, too."""
 _encoder = msgspec.msgpack.Encoder()
@@ -94,29 +93,29 @@ class StoreSnapshot:
         sink.write(_MAGIC)
         _write_block(sink, self.head)
         for versions in self.parts():
-            _write_block(sink, [version.item for version in versions])
+            _write_block(sink, items_of(versions))
         sink.write(_LENGTH.pack(0))
 
     def parts(self) -> Iterator[list[Version]]:
         """All versions in their order, some at a time. Raises `SnapshotDamaged`, as `write`."""
-        part: list[Version] = []
-        size_bytes = 0
-        for versions in self._versions.blocks():
-            for version, mark in versions:
-                expected = mark_of(version)
-                if mark != expected:
-                    self._damage.found = expected - mark
-                    raise SnapshotDamaged(
-                        f"the item of key {version.key[:64]!r} at revision {version.revision} has changed in memory"
-                    )
-                part.append(version)
-                size_bytes += version.size_bytes
-                if size_bytes >= _BLOCK_BYTES or len(part) == _BLOCK_ITEMS_MAX:
-                    yield part
-                    part, size_bytes = [], 0
-                    sleep(_PAUSE_SECONDS)
-        if part:
-            yield part
+        for versions, marks in self._versions.blocks():
+            ends = [0, *accumulate([len(version.put or version.key) for version in versions])]
+            start = 0
+            while start < len(versions):
+                end = max(start + 1, bisect_right(ends, ends[start] + _BLOCK_BYTES) - 1)
+                self._check(versions[start:end], marks[start:end])
+                yield versions[start:end]
+                start = end
+                sleep(_PAUSE_SECONDS)
+
+    def _check(self, versions: list[Version], marks: list[int]) -> None:
+        found = marks_of(versions)
+        if found != marks:
+            at = next(at for at, mark in enumerate(marks) if mark != found[at])
+            self._damage.found = found[at] - marks[at]
+            raise SnapshotDamaged(
+                f"the item of key {versions[at].key[:64]!r} at revision {versions[at].revision} has changed in memory"
+            )
 
 
 def _write_block(sink: BinaryIO, content: Head | list[Item]) -> None:

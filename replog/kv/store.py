@@ -14,7 +14,7 @@ digest is wrong from then on, so that the other nodes notice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from struct import Struct
 from threading import Lock
 from typing import BinaryIO, Final
@@ -70,6 +70,7 @@ _IDLE_WRITES: Final = 2048
 """`advance` frees as much memory as a batch of so many writes."""
 _pack_revision = Struct("<Q").pack
 _GET: Final = bytes((GET,))
+_KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
 ALARMS_MAX: Final = 1000
 
 
@@ -107,7 +108,7 @@ class KeyValueStore(StateMachine):
 
         Raises `InvalidCommand` or a `StoreRefusal`, and has changed nothing then.
         """
-        (result,) = self._apply_batch(entry.index, entry.time, [entry.payload])
+        (result,), _ = self._apply_batch(entry.index, entry.time, [entry.payload])
         if isinstance(result, Exception):
             raise result
         return result
@@ -120,56 +121,32 @@ class KeyValueStore(StateMachine):
         payloads: Sequence[bytes],
     ) -> list[bytes | CommandError]:
         """As `apply` one after another."""
-        results = self._apply_batch(first_index, time, payloads)
-        if set(map(type, results)) != {bytes}:
+        results, are_bytes = self._apply_batch(first_index, time, payloads)
+        if not are_bytes:
             return [result if isinstance(result, bytes) else _refused(result) for result in results]
         return results  # type: ignore[return-value]  # as was just seen
 
-    def _apply_batch(self, first_index: Index, time: Time, payloads: Sequence[bytes]) -> list[bytes | Exception]:
-        """Puts are decoded in place: this is a hot path."""
+    def _apply_batch(
+        self, first_index: Index, time: Time, payloads: Sequence[bytes]
+    ) -> tuple[list[bytes | Exception], bool]:
+        """The results, and whether all are bytes."""
         versions = self.versions
         self.time = time
         versions.clean(len(payloads))
         log = versions.log
-        append, add_key, make = log.append, versions.fresh.append, Version
         before, first_revision = len(log), self.revision
         results: list[bytes | Exception] = []
+        are_bytes = True
         rest: Sequence[bytes]
         rest = () if versions.removals else payloads  # `newest` does not tell all while there are any
         while len(results) < len(payloads):
-            # Each put has the next revision, until another command comes.
-            revision, newest = self.revision, versions.newest
-            find = newest.get
-            for payload in rest:
-                size = len(payload)
-                if size <= PUT_HEAD_BYTES or payload[0] != PUT:
-                    break
-                key_end = PUT_HEAD_BYTES + payload[1]
-                key = payload[PUT_HEAD_BYTES:key_end]
-                if key_end > size or not key:
-                    break
-                revision += 1
-                found = find(key)
-                if found is not None and found.version:
-                    if found.lease:
-                        self._transactions.detach(found)
-                    made = make(found.key, payload, revision, found.created, found.version + 1, found)
-                else:
-                    add_key(key)
-                    made = make(key, payload, revision, revision, 1, found)
-                newest[key] = made
-                append(made)
-            if revision > self.revision:
-                revisions = range(self.revision + 1, revision + 1)
-                begins = revisions if revision <= MARK_MASK else map(MARK_MASK.__and__, revisions)
-                versions.mark(map(crc32, rest, begins))
-                results += map(_pack_revision, revisions)
-                self.revision = revision
+            results += self._put_plainly(rest)
             if len(results) < len(payloads):
                 try:
                     results.append(self._apply(payloads[len(results)]))
                 except (InvalidCommand, StoreRefusal) as error:
                     results.append(error)
+                    are_bytes = False
                 rest = () if versions.removals else payloads[len(results) :]
         self.applied_index = first_index + len(payloads) - 1
         grown_bytes = sum(map(len, payloads)) + VERSION_BYTES * (len(log) - before)
@@ -178,7 +155,37 @@ class KeyValueStore(StateMachine):
             versions.size_bytes += grown_bytes
         if self.revision != first_revision:
             self.on_written()
-        return results
+        return results, are_bytes
+
+    def _put_plainly(self, payloads: Sequence[bytes]) -> Iterable[bytes]:
+        """Apply the puts in front of any other command. They are decoded in place: a hot path."""
+        versions, revision = self.versions, self.revision
+        newest, log = versions.newest, versions.log
+        revisions: list[int] = []
+        for payload in payloads:
+            try:
+                size = payload[1]
+            except IndexError:
+                break
+            key = payload[_KEY_PLACES[size]]
+            if payload[0] != PUT or len(key) != size or size == 0:
+                break
+            revision += 1
+            found = newest.get(key)
+            if found is not None and found.version != 0:
+                if found.lease != 0:
+                    self._transactions.detach(found)
+                key = found.key  # the dict knows this one without a comparison
+                made = Version(key, payload, revision, found.created, found.version + 1, found)
+            else:
+                versions.fresh.append(key)
+                made = Version(key, payload, revision, revision, 1, found)
+            newest[key] = made
+            log.append(made)
+            revisions.append(revision)
+        self.revision = revision
+        versions.mark(map(crc32, payloads, revisions if revision <= MARK_MASK else map(MARK_MASK.__and__, revisions)))
+        return map(_pack_revision, revisions)
 
     def _apply(self, payload: bytes) -> bytes:
         command = decode_command(payload)

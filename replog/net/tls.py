@@ -81,10 +81,9 @@ class TlsTransport(asyncio.Transport):
         super().__init__()
         self._below = below
         self._layer = layer
-
-    def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        if len(data):
-            self._layer.encrypt(data)
+        # These two are called for each message, so no method of this class stands in between.
+        self.write = layer.encrypt  # type: ignore[method-assign]
+        self.is_closing = below.is_closing  # type: ignore[method-assign]
 
     def writelines(self, list_of_data: Any) -> None:
         # In one piece, as each write makes a record of its own. That costs more than this copy.
@@ -104,9 +103,6 @@ class TlsTransport(asyncio.Transport):
 
     def abort(self) -> None:
         self._below.abort()
-
-    def is_closing(self) -> bool:
-        return self._below.is_closing()
 
     def pause_reading(self) -> None:
         self._layer.pause()
@@ -285,9 +281,9 @@ class TlsProtocol(asyncio.Protocol):
     # -- data -------------------------------------------------------------------------------------
 
     def encrypt(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        """Send `data`, which is not empty."""
+        """Send `data`."""
         below = self._below
-        if below is None or below.is_closing() or self._has_said_goodbye:
+        if below is None or below.is_closing() or self._has_said_goodbye or not data:
             return
         try:
             self.tls.write(data)
@@ -341,7 +337,7 @@ class TlsProtocol(asyncio.Protocol):
             data = b""
             self._not_read(error)
         else:
-            if incoming.pending or incoming.eof or not data:  # otherwise another read would only raise
+            if incoming.pending or incoming.eof or not data:
                 data, is_more = self._read_on(data)
         if self._outgoing.pending:
             self._flush()  # an answer of TLS itself, such as to a key update
@@ -360,6 +356,8 @@ class TlsProtocol(asyncio.Protocol):
         pieces, size = [data], len(data)
         try:
             while data:
+                if not self._incoming.pending and not self._incoming.eof:
+                    return b"".join(pieces), False  # another read would only raise
                 if size >= _PLAIN_BYTES_MAX:
                     self._decrypt_later()
                     return b"".join(pieces), True

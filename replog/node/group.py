@@ -193,7 +193,7 @@ class Group:
             if self.persister is not None:
                 steps.callback(self.persister.stop)
             if self.owner is not None:
-                steps.push_async_callback(self.owner.settle)
+                steps.push_async_callback(self.owner.snapshots.settle)
 
     async def _opened_storage(self, open_storage: OpenStorage) -> Storage:
         opened: list[Storage] = []
@@ -316,13 +316,17 @@ class Group:
                         return await forwarder.propose_many(commands)
                     return await forwarder.propose_again(commands, numbers)
 
-    def staleness_seconds(self) -> float:
-        """See `replog.node.node.Node.staleness_seconds`."""
+    def readable(self) -> Owner:
+        """As `running`. Raises why this node answers nothing about its state, if it does not."""
         owner = self.running()
-        refusal = owner.replica.refusal()
+        refusal = owner.replica.state_doubt.reason()
         if refusal is not None:
             raise refusal
-        return owner.staleness_seconds()
+        return owner
+
+    def staleness_seconds(self) -> float:
+        """See `replog.node.node.Node.staleness_seconds`."""
+        return self.readable().staleness_seconds()
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
         """See `replog.node.node.Node.read_barrier`."""

@@ -287,8 +287,7 @@ class Node(WithChanges, ForOperators):
         return await self._group.read_barrier(timeout=timeout)
 
     def read_for(self, waiter: WaitsFor[Index], *, by_lease: bool = False) -> None:
-        """As `read_barrier` or `lease_read`, for who needs no future, and knows that there is a
-        leader.
+        """As `read_barrier` or `lease_read`, for who needs no future. It waits for no leader.
 
         `waiter`: as for `propose_for`.
         """
@@ -316,6 +315,10 @@ class Node(WithChanges, ForOperators):
         it gets no word from a leader that a majority follows.
         """
         return self._group.staleness_seconds()
+
+    def check_readable(self) -> None:
+        """Raise `Unavailable` or `NodeStopped` where the local state must not be used now."""
+        self._group.readable()
 
     async def until_restored(self) -> None:
         """Wait while a snapshot replaces the state.

@@ -41,7 +41,7 @@ async def query(
         await lease_read(group, timeout)
     whole = group.until_restored() if consistency != "stale" or max_age is None else bound_age(group, max_age)
     await (whole if timeout is None else within(timeout, whole, reads=True))
-    group.staleness_seconds()  # raises where this node answers nothing about its state
+    group.readable()
     answer = answers_of(group.state_machine, [request])[0]
     if isinstance(answer, Exception):
         raise answer
@@ -60,12 +60,15 @@ async def lease_read(group: Group, timeout: float | None) -> Index:
 def read_for(group: Group, waiter: Waiter, *, by_lease: bool) -> None:
     """See `replog.node.node.Node.read_for`."""
     try:
-        inbox = group.writable().inbox
+        owner = group.writable()
     except ReplogError as error:
         waiter.set_exception(error)
         return
-    (inbox.inputs.lease_reads if by_lease else inbox.inputs.reads).append(waiter)
-    inbox.wake()
+    if by_lease:
+        owner.inbox.inputs.lease_reads.append(waiter)
+        owner.inbox.wake()
+    else:
+        owner.read(waiter)
 
 
 def has_newest_state(group: Group) -> bool:

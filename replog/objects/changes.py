@@ -15,10 +15,9 @@ from replog.objects.binding import name_in_cluster
 from replog.objects.calls import Method, decoder, methods_of
 from replog.objects.replicated import Replicated
 from replog.objects.versions import name_of, object_of
-from replog.types import INDEX_MAX, Applied, Index, Page, Time, made_often
+from replog.types import INDEX_MAX, Applied, Index, Page, Time
 
 
-@made_often
 @dataclass(frozen=True, slots=True)
 class Change:
     """A command that was applied."""

@@ -12,6 +12,8 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.types import NodeId
 
 MIB = 1024 * 1024
+_SPARED_MS_MAX = 50
+"""With longer ticks nobody is spared, as callers may have to wait for the next one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,6 +72,8 @@ class CoreConfig:
 
     False: wait for the next append or tick, unless somebody waits for it there.
     """
+    quickest_majority_after: int = 0
+    """Requests of a tick that go to all voters (`replog.raft.rules.quickest`). 0: all of them."""
     quiet_after_start: bool = False
     """Vote for nobody for the least election timeout after a restart.
 
@@ -96,5 +100,6 @@ class CoreConfig:
             # A message for each commit would slow down a lone writer. The next append or tick
             # carries the commit index as well.
             announce_commit_at_once=False,
+            quickest_majority_after=node.quickest_majority_after if cluster.tick_ms <= _SPARED_MS_MAX else 0,
             quiet_after_start=True,
         )

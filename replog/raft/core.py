@@ -10,6 +10,7 @@ Only one write is in progress at a time: call `persisted` before the next `ready
 
 `receive` calls the rule for each message. The rules are functions in `replog.raft.rules`. What can
 be asked of a core is in `replog.raft.status`; how a `Ready` is made, in `replog.raft.rules.output`.
+Some usual cases need none: `replog.raft.rules.short_ways`.
 """
 
 from __future__ import annotations
@@ -37,11 +38,12 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.raft.ready import EntriesToWrite, ReadReady
-from replog.raft.rules import election, follower, leader, read_index, transfer
+from replog.raft.rules import election, follower, leader, quickest, read_index, transfer
 from replog.raft.rules.membership import MembershipChange
 from replog.raft.rules.output import Output
 from replog.raft.rules.reconfiguration import change
 from replog.raft.rules.roles import CAMPAIGN_ASKED, STEPPED_DOWN, non_leading_role, step_down
+from replog.raft.rules.short_ways import ShortWays
 from replog.raft.rules.terms import take_term
 from replog.raft.state import ANYTHING, NOTHING, State
 from replog.raft.status import CoreView
@@ -50,7 +52,7 @@ from replog.types import EntryId, HardState, Index, Membership, NodeId, Role, Sn
 _LEADER = Role.LEADER
 
 
-class RaftCore(CoreView, Output):
+class RaftCore(CoreView, Output, ShortWays):
     """A node's part in the protocol."""
 
     def __init__(
@@ -168,14 +170,6 @@ class RaftCore(CoreView, Output):
         if s.transfer_target is not None and s.leader is not None:
             transfer.on_leader_known(s, s.leader)
 
-    def append_next(self, message: AppendEntries) -> AppendEntriesReply | None:
-        """Take an append that simply goes on at the end of the log, without a `Ready`.
-
-        Make its entries durable, call `persisted`, and then send the returned message: it promises
-        them. Only then call any other verb. None: call `receive` instead, as nothing was done.
-        """
-        return follower.append_next(self._s, message)
-
     # -- verbs: clients ---------------------------------------------------------------------------
 
     def propose(self, *, count: int, size_bytes: int, frames: object) -> EntryId:
@@ -203,6 +197,8 @@ class RaftCore(CoreView, Output):
                 config.unapplied_entries_max,
             )
         assert count > 0
+        if size_bytes > quickest.SMALL_BYTES_MAX:
+            quickest.append_to_all(s)
         term = s.term
         first = log.append(count, term, size_bytes)
         last = log.last_index

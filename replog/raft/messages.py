@@ -11,15 +11,14 @@ Replicas have more to say to each other: see `replog.replica.messages`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
-from replog.types import Index, Membership, NodeId, SnapshotMeta, Term, made_often
+from msgspec import Struct
+
+from replog.types import Index, Membership, NodeId, SnapshotMeta, Term
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EntryRange:
+class EntryRange(Struct, frozen=True, kw_only=True):
     """What the core knows of entries that follow each other. Never empty."""
 
     first_index: Index
@@ -39,9 +38,7 @@ class EntryRange:
         return self.last_index - self.first_index + 1
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PeerMessage:
+class PeerMessage(Struct, frozen=True, kw_only=True):
     """What every message says."""
 
     source: NodeId
@@ -49,9 +46,7 @@ class PeerMessage:
     term: Term
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PreVoteRequest(PeerMessage):
+class PreVoteRequest(PeerMessage, frozen=True, kw_only=True):
     """Would you vote for me in `term`, which is mine + 1?
 
     It changes nothing on either side (thesis 9.6).
@@ -61,9 +56,7 @@ class PreVoteRequest(PeerMessage):
     last_term: Term
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PreVoteReply(PeerMessage):
+class PreVoteReply(PeerMessage, frozen=True, kw_only=True):
     """`term` is the proposed one if granted or conditional, otherwise the replier's own.
 
     `conditional`: see `VoteReply`.
@@ -73,9 +66,7 @@ class PreVoteReply(PeerMessage):
     conditional: bool = False
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class VoteRequest(PeerMessage):
+class VoteRequest(PeerMessage, frozen=True, kw_only=True):
     """RequestVote (paper 5.2).
 
     `transfer`: the leader asked for this election, so voters do not refuse it because a leader is
@@ -87,9 +78,7 @@ class VoteRequest(PeerMessage):
     transfer: bool = False
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class VoteReply(PeerMessage):
+class VoteReply(PeerMessage, frozen=True, kw_only=True):
     """The vote is `granted`, or `conditional`, or neither: then it is refused.
 
     A conditional vote counts only if every other member votes for the candidate too. The voter has
@@ -101,9 +90,7 @@ class VoteReply(PeerMessage):
     conditional: bool = False
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AppendEntries(PeerMessage):
+class AppendEntries(PeerMessage, frozen=True, kw_only=True):
     """AppendEntries (paper 5.3).
 
     Without `entries` it asks whether the logs agree at `prev_index`, or announces the commit index.
@@ -117,9 +104,7 @@ class AppendEntries(PeerMessage):
     """The bytes of `entries` (an `EntryFrames`), attached by the replica."""
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AppendEntriesReply(PeerMessage):
+class AppendEntriesReply(PeerMessage, frozen=True, kw_only=True):
     """Accepted (`rejected_prev_index` is None): my synced log agrees with yours to `match_index`.
 
     Rejected: I have no entry (`rejected_prev_index`, prev_term). The logs may agree at
@@ -136,9 +121,7 @@ class AppendEntriesReply(PeerMessage):
     """Somebody waits here for what is committed next: announce it at once."""
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Heartbeat(PeerMessage):
+class Heartbeat(PeerMessage, frozen=True, kw_only=True):
     """Keeps leadership, and announces the commit index.
 
     A quorum of replies to `round` confirms all reads that waited when it began (thesis 6.4). The
@@ -153,23 +136,20 @@ class Heartbeat(PeerMessage):
     newest_index: Index = 0
     """The leader's whole commit index.
 
-    0: the leader has committed nothing in its term, so there may be a newer one.
+    0: this round does not tell. The leader has committed nothing in its term, so there may be a
+    newer one; or the round is for reads alone.
     """
     echo: int = 0
     """`HeartbeatReply.clock` of the follower's last answer; 0: none has come."""
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HeartbeatReply(PeerMessage):
+class HeartbeatReply(PeerMessage, frozen=True, kw_only=True):
     round: int = 0
     clock: int = 0
     """The sender's time, in a form that only the sender can read; 0: it has none."""
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class InstallSnapshot(PeerMessage):
+class InstallSnapshot(PeerMessage, frozen=True, kw_only=True):
     """Replace your log and state by the snapshot `meta` (paper 7).
 
     It leaves the core in `Ready.snapshots_to_send`, and the replica streams the body in chunks. The
@@ -181,23 +161,17 @@ class InstallSnapshot(PeerMessage):
     committed_index: Index = 0
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TimeoutNow(PeerMessage):
+class TimeoutNow(PeerMessage, frozen=True, kw_only=True):
     """Campaign at once, without pre-vote: I hand my leadership to you (thesis 3.10)."""
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReadIndexRequest(PeerMessage):
+class ReadIndexRequest(PeerMessage, frozen=True, kw_only=True):
     """A follower asks for a read index. `context` is its own number for the request."""
 
     context: int
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReadIndexReply(PeerMessage):
+class ReadIndexReply(PeerMessage, frozen=True, kw_only=True):
     context: int
     read_index: Index | None
     """None: this node cannot confirm it, because it does not lead or is busy. Ask again."""

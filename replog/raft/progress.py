@@ -45,6 +45,7 @@ class Progress:
         "commit_sent",
         "in_flight",
         "in_flight_bytes",
+        "is_spared",
         "last_wanted",
         "match_index",
         "may_have_lost_tail",
@@ -83,6 +84,8 @@ class Progress:
         """The commit index that the last append carried."""
         self.wants_commit = False
         """`AppendEntriesReply.wants_commit` of its last answer."""
+        self.is_spared = False
+        """It gets new entries with the next tick (`replog.raft.rules.quickest`)."""
         self.acked_round = 0
         """The newest heartbeat round that it has answered."""
         self.last_wanted: Index = INDEX_MAX

@@ -31,7 +31,11 @@ def majority_index(values: Sequence[Index]) -> Index:
         a, b, c = values
         if a > b:
             a, b = b, a
-        return a if c < a else min(b, c)
+        if c < a:
+            return a
+        if c > b:
+            return b
+        return c
     if count == 0:
         return INDEX_MAX
     return sorted(values)[(count - 1) // 2]

@@ -7,21 +7,21 @@ from __future__ import annotations
 
 from collections import deque
 
+from msgspec import Struct
+
+from replog.raft.progress import Progress
 from replog.types import Index, NodeId
 
 ROUNDS_REMEMBERED = 256
 """For so many unconfirmed rounds the time of sending is kept, for the lease."""
 
 
-class Round:
+class Round(Struct, frozen=True):
     """Reads that a heartbeat round will confirm."""
 
-    __slots__ = ("index", "number", "waiters")
-
-    def __init__(self, number: int, index: Index, waiters: list[tuple[NodeId | None, int]]) -> None:
-        self.number = number
-        self.index = index
-        self.waiters = waiters
+    number: int
+    index: Index
+    waiters: list[tuple[NodeId | None, int]]
 
 
 class Forwarded:
@@ -43,9 +43,11 @@ class Reads:
         "forwarded",
         "lease_start",
         "next_request",
+        "quickest",
         "round",
         "round_times",
         "rounds",
+        "rounds_in_tick",
         "waiting",
     )
 
@@ -63,6 +65,10 @@ class Reads:
         """(round, observed time when it was sent) of rounds that are not confirmed."""
         self.lease_start: int | None = None
         """Observed time at which the newest confirmed round was sent."""
+        self.rounds_in_tick = 0
+        """Leader: rounds with reads that were confirmed since the last tick."""
+        self.quickest: list[Progress] = []
+        """Leader: until the next tick, rounds for reads go to these alone. Empty: to all."""
         self.asked: list[int] = []
         """Follower: reads that no request stands for yet."""
         self.forwarded: dict[int, Forwarded] = {}

@@ -14,17 +14,16 @@ the core more to do.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from replog.raft.events import Event
 from replog.raft.messages import CoreMessage, InstallSnapshot
-from replog.types import EntryKind, HardState, Index, Membership, SnapshotMeta, Term, made_often
+from replog.types import EntryKind, HardState, Index, Membership, SnapshotMeta, Term
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EntriesToWrite:
+class EntriesToWrite(Struct, frozen=True, kw_only=True):
     """Entries for the log that follow each other.
 
     `frames` came with them, from `propose` or from `AppendEntries.frames`. It may hold more entries
@@ -42,9 +41,7 @@ class EntriesToWrite:
     membership: Membership | None = None
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReadReady:
+class ReadReady(Struct, frozen=True, kw_only=True):
     """The read `context` may be answered once the state machine has applied `index`.
 
     None: it was refused, begin it again.
@@ -54,9 +51,7 @@ class ReadReady:
     index: Index | None
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ready:
+class Ready(Struct, frozen=True, kw_only=True):
     """One batch of work; see the top of this file for its order."""
 
     messages_before_sync: tuple[CoreMessage, ...] = ()

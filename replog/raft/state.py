@@ -8,8 +8,9 @@ a `State`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
+
+from msgspec.structs import replace
 
 from replog.raft.config import CoreConfig
 from replog.raft.events import Event, MembershipChanged, MembershipCommitted, MessageIgnored, RemovedFromMembership
@@ -29,8 +30,6 @@ ANYTHING: Final = (TERM_MAX, INDEX_MAX)
 ANYTHING belongs to a first member with an empty log: it may start for the first time, or its disk
 was lost.
 """
-
-
 PROCESS_RUN_DRAWS: Final = 16
 """So many election timeouts are drawn to make `State.process_run`."""
 
@@ -43,6 +42,7 @@ class State:
         "after_sync",
         "applying_index",
         "before_sync",
+        "commits_in_tick",
         "conditional_votes",
         "config",
         "discard_from",
@@ -136,10 +136,7 @@ class State:
 
         # Time.
         self.ticks = 0
-        """Ticks since the start.
-
-        Overdue ticks are folded into one, so this clock may be slow but never fast.
-        """
+        """Ticks since the start. Overdue ones count as one, so this may be slow but never fast."""
         self.now_ticks: int | None = None
         """Time really elapsed, as last observed. None: never observed, so there are no leases."""
         self.election_elapsed = 0
@@ -180,6 +177,8 @@ class State:
         Voters let that election pass although a leader is there, so the leader has no lease any
         more.
         """
+        self.commits_in_tick = 0
+        """See `replog.raft.rules.quickest`."""
         self.reads = Reads()
         self.freshness = Freshness()
         self.sends_wanted = False

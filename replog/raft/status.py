@@ -16,6 +16,8 @@ from replog.raft.rules.replication import is_active
 from replog.raft.state import ANYTHING, State
 from replog.types import INDEX_MAX, EntryId, Index, Member, Membership, NodeId, Role, Term
 
+_LEADER = Role.LEADER
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerStatus:
@@ -112,7 +114,7 @@ class CoreView:
 
     @property
     def is_leader(self) -> bool:
-        return self._s.role is Role.LEADER
+        return self._s.role is _LEADER
 
     def lease_is_valid(self) -> bool:
         return lease_is_valid(self._s, self._s.now_ticks)

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
+
+from msgspec import Struct
 
 from replog.codec import decode_membership
 from replog.replica.application import Application
@@ -27,7 +29,7 @@ class Log(Protocol):
     def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]: ...
 
 
-class _Stretch(NamedTuple):
+class _Stretch(Struct, frozen=True):
     """Entries of one term and one time."""
 
     first: Index

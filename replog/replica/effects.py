@@ -6,31 +6,28 @@ Effects are values. The asyncio shell and the simulator carry them out in the sa
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from replog.replica.events import Event
 from replog.replica.messages import Message
 from replog.statemachine import CommandError
 from replog.storage.interface import Write
-from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter, made_often
+from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
 
 Waiter = Any
 """Who waits for a result. The asyncio shell uses futures, the simulator its operations."""
 Result = bytes | CommandError
 
 
-@made_often
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(Struct, frozen=True):
     """Hand these to the transport now; it must not block."""
 
     messages: Sequence[Message]
 
 
-@made_often
-@dataclass(frozen=True, slots=True)
-class Persist:
+class Persist(Struct, frozen=True):
     """Make this durable before the replica goes on: `storage.persist(write)`.
 
     An error is final for the node.
@@ -39,24 +36,20 @@ class Persist:
     write: Write
 
 
-@dataclass(frozen=True, slots=True)
-class RestoreState:
+class RestoreState(Struct, frozen=True):
     """Replace the state machine's state by this durable snapshot before the replica goes on."""
 
     meta: SnapshotMeta
 
 
-@dataclass(frozen=True, slots=True)
-class TakeSnapshot:
+class TakeSnapshot(Struct, frozen=True):
     """Write a snapshot in another thread. How it ended comes back in `Inputs.snapshots_done`."""
 
     meta: SnapshotMeta
     writer: SnapshotWriter
 
 
-@made_often
-@dataclass(frozen=True, slots=True)
-class Reply:
+class Reply(Struct, frozen=True):
     """Commands are committed and applied. Each has a waiter, and a result at the same position."""
 
     waiters: Sequence[Waiter]
@@ -65,26 +58,21 @@ class Reply:
     """True: no result is a `CommandError`. False: one may be."""
 
 
-@made_often
-@dataclass(frozen=True, slots=True)
-class ReplyGroup:
+class ReplyGroup(Struct, frozen=True):
     """Commands are committed and applied that have one waiter together."""
 
     waiter: Waiter
     results: list[Result]
 
 
-@made_often
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(Struct, frozen=True):
     """All of them get `value`: the index of a read, or what a request returned."""
 
     waiters: Sequence[Waiter]
     value: Any
 
 
-@dataclass(frozen=True, slots=True)
-class Fail:
+class Fail(Struct, frozen=True):
     """All of them get `error`, a `ReplogError` that says what the caller may do."""
 
     waiters: Sequence[Waiter]
@@ -93,15 +81,13 @@ class Fail:
     """What each of `waiters` has proposed, to be proposed again. Empty: something else."""
 
 
-@dataclass(frozen=True, slots=True)
-class SetPeers:
+class SetPeers(Struct, frozen=True):
     """The peers and their addresses, from now on."""
 
     addresses: dict[NodeId, str]
 
 
-@dataclass(frozen=True, slots=True)
-class Observe:
+class Observe(Struct, frozen=True):
     """For logs, metrics and traces."""
 
     events: Sequence[Event]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from replog.replica.effects import Waiter
 from replog.replica.messages import Message
-from replog.types import EntryId, NodeId, Numbers, SnapshotMeta, made_often
+from replog.types import EntryId, NodeId, Numbers, SnapshotMeta
 
 Group = tuple[Sequence[bytes], Waiter, Numbers | None]
 """Commands that were proposed together, who waits for all of them, and their numbers.
@@ -17,9 +18,7 @@ Without numbers they get the next ones of this node's own session.
 """
 
 
-@made_often
-@dataclass(slots=True)
-class Inputs:
+class Inputs(Struct):
     """Everything that reached the owner since its last turn."""
 
     messages: list[Message] = field(default_factory=list)

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 from replog.raft.messages import CoreMessage, PeerMessage
-from replog.types import Index, SnapshotMeta, Term, made_often
+from replog.types import Index, SnapshotMeta, Term
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotChunk(PeerMessage):
+class SnapshotChunk(PeerMessage, frozen=True, kw_only=True):
     """A piece of a snapshot's body (`replog.storage.snapshots.chunks`)."""
 
     meta: SnapshotMeta
@@ -27,9 +24,7 @@ class SnapshotChunk(PeerMessage):
     """The receiver has asked for this snapshot. False: the sender leads."""
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotChunkReply(PeerMessage):
+class SnapshotChunkReply(PeerMessage, frozen=True, kw_only=True):
     """The receiver has everything before `next_offset` on its disk, and wants what follows."""
 
     snapshot_index: Index
@@ -39,8 +34,7 @@ class SnapshotChunkReply(PeerMessage):
     """Why the receiver does not want this snapshot; empty: it does. The sender then gives it up."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotRequest(PeerMessage):
+class SnapshotRequest(PeerMessage, frozen=True, kw_only=True):
     """The sender's own state has diverged, and it wants a snapshot of the receiver's.
 
     Repeated while it is wanted: a node that is not asked any more stops sending.
@@ -50,8 +44,7 @@ class SnapshotRequest(PeerMessage):
     """Least index that helps. A node that has no such snapshot takes one."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StateDigest(PeerMessage):
+class StateDigest(PeerMessage, frozen=True, kw_only=True):
     """The digest of the sender's state at `index` (`replog.replica.guards.state_digest`)."""
 
     index: Index

@@ -105,7 +105,8 @@ class Proposals:
             return
         index, number = self._core.last_index - len(payloads) + 1, taken.first
         for commands, waiter, _ in groups:
-            self._applier.pending.add_group(index, len(commands), waiter, taken._replace(first=number))
+            theirs = taken if number == taken.first else taken._replace(first=number)
+            self._applier.pending.add_group(index, len(commands), waiter, theirs)
             index += len(commands)
             number += len(commands)
 

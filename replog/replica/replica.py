@@ -53,6 +53,7 @@ from replog.replica.messages import REPLICA_MESSAGES
 from replog.replica.peer_messages import PeerMessages
 from replog.replica.pending.reads import PendingReads
 from replog.replica.proposals import Proposals
+from replog.replica.read_rounds import ReadRounds
 from replog.replica.requests import take_requests
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restoring import Restoring
@@ -61,8 +62,8 @@ from replog.statemachine import StateMachine
 from replog.storage.interface import FrameCodec, Storage, Write
 from replog.types import EntryId, Index, SnapshotMeta, Time
 
-_APPLIED_LATER_MAX: Final = 64
-"""So many committed entries may wait for the next tick. More would make that turn a long one."""
+_APPLIED_LATER_MAX: Final = 4_096
+"""So many committed entries may wait for the next tick. That is about what one turn applies."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,13 +110,8 @@ class Replica:
         self._clock = Clock(newest_time(storage), self.application.sessions.time)
         self._entries = Entries(config.node, storage, frame_codec, self._clock)
         base = base_membership(config.cluster, found)
-        self._applier = Applier(
-            self.application,
-            self._entries,
-            digests,
-            applied_index,
-            membership_at(applied_index, base, found.memberships),
-        )
+        membership = membership_at(applied_index, base, found.memberships)
+        self._applier = Applier(self.application, self._entries, digests, applied_index, membership)
         self.history = History(storage, self._entries, self._applier)
         self.state_repair = StateRepair(config.node.node_id, self.core, digests)
         self._pending_reads = PendingReads()
@@ -150,7 +146,9 @@ class Replica:
             self._pending_reads,
             (base, *dict(found.memberships).values()),
         )
-        self._now_ticks = -1
+        self.read_rounds = ReadRounds(
+            self.core, self._pending_reads, self._applier, self.epoch_guard, self.process_runs, self.state_doubt
+        )
         self._wants_commits = False
         self._applies_later = False
         """The last turn took only a lone append. What that commits is applied by the next tick."""
@@ -288,8 +286,8 @@ class Replica:
         """Give everything to the core: messages before ticks, and ticks before proposals."""
         core = self.core
         self._clock.observe_time(inputs.now_ms)
-        if inputs.now_ticks != self._now_ticks:
-            self._now_ticks = inputs.now_ticks
+        if inputs.now_ticks != self.read_rounds.now_ticks:
+            self.read_rounds.now_ticks = inputs.now_ticks
             core.observe_time(inputs.now_ticks)
             self.snapshots.observe_time(inputs.now_ticks)
         if inputs.windows is not None:

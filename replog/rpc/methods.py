@@ -30,7 +30,7 @@ def admin_method(name: str) -> str:
     return f"/{ADMIN_SERVICE}/{name}"
 
 
-PROTOCOL_VERSION: Final = 2
+PROTOCOL_VERSION: Final = 3
 """What this replog speaks with its peers and clients. The older of two sides decides."""
 OLDEST_VERSION: Final = 1
 """... and what it still understands, so that a cluster can be upgraded node by node."""
@@ -38,6 +38,8 @@ OLDEST_VERSION: Final = 1
 
 FOLLOW_VERSION: Final = 2
 """From here on nodes answer `Follow`, and `Query.wants_index`."""
+SHORT_VERSION: Final = 3
+"""From here on peers read the short form of messages (`replog.transport.short`)."""
 
 
 def is_understood(version: int, oldest: int) -> bool:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import sys
 from array import array
+from functools import lru_cache
 from itertools import groupby
+from struct import Struct
 from typing import Final
 
 from replog.codec import ORIGIN
@@ -71,6 +73,25 @@ def check_indexes(data: bytes, offset: int, stride: int, first_index: Index, cou
         found = int.from_bytes(data[start : start + 8], "little")
         if found != first_index + position:
             raise MalformedMessage(f"entry {found} where entry {first_index + position} belongs")
+
+
+_CUT_AT_ONCE: Final = 32
+
+
+@lru_cache(maxsize=64)
+def _cutters(before: int, length: int, behind: int) -> tuple[Struct, Struct]:
+    one = f"{before}x{length}s{behind}x"
+    return Struct(one), Struct(one * _CUT_AT_ONCE)
+
+
+def cut_out(data: bytes, before: int, length: int, behind: int) -> list[bytes]:
+    """Of each entry, the `length` bytes that have so many `before` and `behind` them."""
+    one, many = _cutters(before, length, behind)
+    view, rest = memoryview(data), len(data) - len(data) % many.size
+    found: list[bytes] = []
+    for some in (*many.iter_unpack(view[:rest]), *one.iter_unpack(view[rest:])):
+        found += some
+    return found
 
 
 def are_equal(data: bytes, width: int, stride: int, count: int) -> bool:

@@ -59,6 +59,8 @@ from replog.storage.snapshots.files import storage_error
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWriter
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
+_FEW_BLOCKS_BYTES = range(1024, 32 * 1024)
+"""Smaller writes rarely begin a block. For larger ones, zeros ahead cost more than they save."""
 
 
 def _draw_incarnation() -> int:
@@ -262,6 +264,8 @@ class DiskStorage:
             first_index = log.next_sequence
             append_several(log, batches)
         assert batches[0].first_index == first_index
+        if len(batches) == 1 and batches[0].size_bytes in _FEW_BLOCKS_BYTES:
+            log.zero_ahead()
         log.sync()
         for frames in batches:
             if _MEMBERSHIP in frames.kinds:

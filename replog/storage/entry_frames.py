@@ -30,6 +30,7 @@ from replog.errors import MalformedMessage
 from replog.storage.columns import (
     are_equal,
     check_indexes,
+    cut_out,
     fill_indexes,
     little_endian,
     origin_runs,
@@ -45,7 +46,7 @@ DATA_BYTES_MAX: Final = 64 * MIB + ENTRY_HEAD_BYTES
 """Longest data of an entry: the largest `entry_bytes_max` that can be configured, and the head."""
 
 _COLUMNS_ENTRIES_MIN: Final = 12
-_COLUMNS_DECODED_MIN: Final = 128
+_COLUMNS_DECODED_MIN: Final = 32
 """Below these counts the plain loops are faster than the columns."""
 _LONG_RUN_BYTES_MIN: Final = _COLUMNS_DECODED_MIN * ENTRY_HEAD_BYTES
 """Fewer bytes are fewer entries than `_COLUMNS_DECODED_MIN`."""
@@ -159,15 +160,12 @@ class EntryFrameCodec:
     ) -> tuple[bytes, Sequence[int]]:
         count = len(payloads)
         head = self._pack_head(length + ENTRY_HEAD_BYTES, term, first_index, kind, origin)
-        no_check = bytes(self.codec.check_bytes)
-        buffer = bytearray(no_check + head).join([b"", *payloads, b""])  # one copy, and then without both ends
-        del buffer[: len(no_check)], buffer[-len(head) :]
+        width = self.codec.check_bytes
+        buffer = _without_checksums(head, payloads, width, first_index)
         size = len(buffer)
         stride = size // count
-        fill_indexes(buffer, len(head) - ENTRY_HEAD_BYTES + _INDEX_OFFSET, stride, first_index, count)
         seeds = self._head_checksums.of(first_index, count, head)
-        checks = little_endian(array(self._check_typecode, map(self.codec.crc, payloads, seeds)))
-        width = len(no_check)
+        checks = little_endian(array(self._check_typecode, [*map(self.codec.crc, payloads, seeds)]))
         for column in range(width):
             buffer[stride - width + column :: stride] = checks[column::width]
         return bytes(buffer), range(stride, size + 1, stride)
@@ -179,7 +177,8 @@ class EntryFrameCodec:
         stride = self._stride_of_long_run(buffer) if len(buffer) >= _LONG_RUN_BYTES_MIN else 0
         if stride:
             if self.codec.crc(buffer) == self._checksum_of_run(stride, len(buffer) // stride):
-                return self._extract(buffer, first_index, range(stride, len(buffer) + 1, stride))
+                run = range(stride, len(buffer) + 1, stride)
+                return self._decode_alike(buffer, first_index, run) or self._extract(buffer, first_index, run)
         elif self._unpack_head is not None:
             frames = self._decode_one(buffer, first_index) or self._decode_each(buffer, first_index)
             if frames is not None:
@@ -224,6 +223,26 @@ class EntryFrameCodec:
                 chain.append(self.codec.crc(frame, chain[-1]))
             self._chains[stride] = chain
         return chain[count]
+
+    def _decode_alike(self, buffer: bytes, first_index: Index, ends: range) -> EntryFrames | None:
+        """Verified frames whose heads differ only in the index. None: they differ in more.
+
+        To frame the payloads again, and to compare, is quicker than to look at 41 columns.
+        """
+        stride, width = ends.step, self.codec.check_bytes
+        before = self.codec.head_bytes + ENTRY_HEAD_BYTES
+        if self._unpack_head is None or stride - before - width > _COLUMNS_PAYLOAD_BYTES_MAX:
+            return None
+        first = self._decode_one(buffer[:stride], first_index)
+        if first is None or first_index > INDEX_MAX - len(ends):
+            return None
+        payloads = cut_out(buffer, before, stride - before - width, width)
+        again = _without_checksums(buffer[:before], payloads, width, first_index)
+        for column in range(stride - width, stride):
+            again[column::stride] = buffer[column::stride]
+        if again != buffer:
+            return None
+        return EntryFrames(first_index, first.terms, first.origins, first.kinds * len(ends), buffer, ends, payloads)
 
     def _decode_one(self, buffer: bytes, first_index: Index) -> EntryFrames | None:
         """A batch of one entry, as a lone caller makes it. None: it is none, or is wrong."""
@@ -343,8 +362,7 @@ class EntryFrameCodec:
         head_bytes = decoded[1]
         least = head_bytes + ENTRY_HEAD_BYTES + check_bytes
         if stride * count == len(buffer) and stride >= least and are_equal(buffer, head_bytes, stride, count):
-            payload_struct = Struct(f"{head_bytes + ENTRY_HEAD_BYTES}x{stride - least}s{check_bytes}x")
-            payloads = [payload for (payload,) in payload_struct.iter_unpack(buffer)]
+            payloads = cut_out(buffer, head_bytes + ENTRY_HEAD_BYTES, stride - least, check_bytes)
             return buffer, head_bytes, stride, payloads, range(stride, len(buffer) + 1, stride)
         if self.codec.head_bytes:
             starts = [head_bytes, *[end + head_bytes for end in ends[:-1]]]
@@ -360,6 +378,15 @@ class EntryFrameCodec:
         if shortest < ENTRY_HEAD_BYTES:
             raise MalformedMessage(f"entry data of {shortest} bytes; at least {ENTRY_HEAD_BYTES} are needed")
         return heads, 0, ENTRY_HEAD_BYTES, payloads, ends
+
+
+def _without_checksums(head: bytes, payloads: list[bytes], check_bytes: int, first_index: Index) -> bytearray:
+    """Frames of `payloads` of one length, with zeros for checksums. `head` is the first one's."""
+    buffer = bytearray(bytes(check_bytes) + head).join([b"", *payloads, b""])  # one copy, and then without both ends
+    del buffer[:check_bytes], buffer[-len(head) :]
+    count = len(payloads)
+    fill_indexes(buffer, len(head) - ENTRY_HEAD_BYTES + _INDEX_OFFSET, len(buffer) // count, first_index, count)
+    return buffer
 
 
 _STOPS: Final = {

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import BinaryIO, Protocol
 
+from msgspec import Struct
+
 from replog.runs import NO_RUN, Met, Run
 from replog.storage.repairs import Repair
 from replog.types import (
@@ -24,7 +26,6 @@ from replog.types import (
     SnapshotWriter,
     Term,
     Time,
-    made_often,
 )
 
 
@@ -62,9 +63,7 @@ class Recovered:
     """The newest run of each other node that this one has met."""
 
 
-@made_often
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Write:
+class Write(Struct, frozen=True, kw_only=True):
     """Step 2 of a `Ready`, made durable by one `persist`, in the order of the fields."""
 
     hard_state: HardState | None = None
@@ -90,6 +89,12 @@ class Write:
 
     Under that one it has promised nothing.
     """
+
+    @property
+    def size_bytes(self) -> int:
+        """Of its entries."""
+        frames = self.frames
+        return frames[0].size_bytes if len(frames) == 1 else sum([each.size_bytes for each in frames])
 
 
 class Storage(Protocol):

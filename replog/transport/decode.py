@@ -20,7 +20,6 @@ from replog.errors import MalformedMessage
 from replog.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
-    EntryRange,
     Heartbeat,
     HeartbeatReply,
     PreVoteReply,
@@ -40,17 +39,15 @@ from replog.replica.messages import (
 )
 from replog.rpc import raft_pb2 as pb
 from replog.transport.fields import (
-    check_entries,
     check_position,
     check_term,
     checked_index,
     checked_membership,
     checked_term,
 )
-from replog.transport.interface import DecodeFrames
-from replog.transport.limits import WireLimits
-from replog.transport.reach import Reach, anywhere, bad
-from replog.types import INDEX_MAX, EntryFrames, Index, NodeId, SnapshotMeta, Term
+from replog.transport.reach import bad
+from replog.transport.short import SHORT_KINDS, ShortGateway
+from replog.types import Index, SnapshotMeta, Term
 
 STATE_DIGEST_BYTES: Final = 8
 
@@ -63,114 +60,42 @@ def parse_envelope(data: bytes) -> pb.Envelope:
         raise MalformedMessage(f"envelope of {len(data)} bytes does not parse as protobuf") from None
 
 
-class Gateway:
-    """Turns the messages of one stream into the core's, checking all of them.
-
-    `source` and `target` are the stream's, `reach` is for `replog.transport.reach`.
-    """
-
-    def __init__(
-        self,
-        source: NodeId,
-        target: NodeId,
-        limits: WireLimits,
-        decode_frames: DecodeFrames,
-        reach: Callable[[], tuple[Term, Index]] = anywhere,
-    ) -> None:
-        self.source = source
-        self.target = target
-        self._limits = limits
-        self._decode_frames = decode_frames
-        self._reach = Reach(reach)
-        self._decoders: dict[str | None, Callable[[pb.Message, Term], Message]] = {
-            "append_entries": self._append_entries,
-            "append_entries_reply": self._append_entries_reply,
-            "heartbeat": self._heartbeat,
-            "heartbeat_reply": self._heartbeat_reply,
-            "pre_vote_request": self._pre_vote_request,
-            "pre_vote_reply": self._pre_vote_reply,
-            "vote_request": self._vote_request,
-            "vote_reply": self._vote_reply,
-            "timeout_now": self._timeout_now,
-            "read_index_request": self._read_index_request,
-            "read_index_reply": self._read_index_reply,
-            "snapshot_chunk": self._snapshot_chunk,
-            "snapshot_chunk_reply": self._snapshot_chunk_reply,
-            "snapshot_request": self._snapshot_request,
-            "state_digest": self._state_digest,
-        }
+class Gateway(ShortGateway):
+    """Turns the messages of one stream into the core's, checking all of them."""
 
     def decode(self, data: bytes) -> list[Message]:
-        """The messages of one envelope, in order.
+        """The messages of one frame, in order.
 
         Raises `MalformedMessage` if any of them breaks a rule. Then none counts.
         """
+        if data and data[0] in SHORT_KINDS:
+            return [self._decode_short(data)]
         envelope = parse_envelope(data)
         if envelope.HasField("hello"):
             raise MalformedMessage(f"hello from {self.source} after the first envelope of its stream")
-        decoders, reach = self._decoders, self._reach
+        reach = self._reach
         decoded: list[Message] = []
         for message in envelope.messages:
             kind = message.WhichOneof("content")
-            decoder = decoders.get(kind)
+            decoder = _DECODERS.get(kind)
             if decoder is None:
                 raise MalformedMessage(f"message from {self.source} without a content that is known here")
             term = message.term
             if term > reach.term_max:
                 reach.check_term(kind, term)
-            decoded.append(decoder(message, term))
+            decoded.append(decoder(self, message, term))
         return decoded
 
     # -- one method a type, in the order of the proto file ----------------------------------------
 
     def _append_entries(self, message: pb.Message, term: Term) -> AppendEntries:
-        kind, append = "append_entries", message.append_entries
-        prev_index, prev_term, committed_index = append.prev_index, append.prev_term, append.committed_index
-        reached = self._reach.index_max
-        if not (0 < prev_term <= term and 0 < prev_index <= reached and committed_index <= reached):
-            # It is the first append of a log, goes further than was known, or breaks a rule.
-            check_term(kind, term)
-            self._reach.check_index(kind, "prev_index", prev_index)
-            check_position(kind, "prev", prev_index, prev_term, term)
-            self._reach.check_index(kind, "committed_index", committed_index)
-        buffer = append.frames
-        entries: EntryRange | None = None
-        frames: EntryFrames | None = None
-        if buffer:
-            if len(buffer) > self._limits.frames_bytes_max:
-                raise bad(kind, "frames", f"{len(buffer)} bytes", f"at most {self._limits.frames_bytes_max}")
-            if prev_index == INDEX_MAX:
-                raise bad(kind, "prev_index", prev_index, f"less than {INDEX_MAX} when entries follow")
-            frames = self._decode_frames(buffer, prev_index + 1)
-            entries = check_entries(frames, prev_index, prev_term, term)
-        return AppendEntries(
-            source=self.source,
-            target=self.target,
-            term=term,
-            prev_index=prev_index,
-            prev_term=prev_term,
-            committed_index=committed_index,
-            entries=entries,
-            frames=frames,
-        )
+        append = message.append_entries
+        return self._checked_append(term, append.prev_index, append.prev_term, append.committed_index, append.frames)
 
     def _append_entries_reply(self, message: pb.Message, term: Term) -> AppendEntriesReply:
         kind, reply = "append_entries_reply", message.append_entries_reply
-        match_index, last_index, reached = reply.match_index, reply.last_index, self._reach.index_max
-        if (
-            term
-            and match_index <= reached
-            and last_index <= reached
-            and not (reply.hint_index or reply.hint_term or reply.HasField("rejected_prev_index"))
-        ):
-            return AppendEntriesReply(
-                source=self.source,
-                target=self.target,
-                term=term,
-                match_index=match_index,
-                last_index=last_index,
-                wants_commit=reply.wants_commit,
-            )
+        if not (reply.hint_index or reply.hint_term or reply.HasField("rejected_prev_index")):
+            return self._checked_acknowledgement(term, reply.match_index, reply.last_index, reply.wants_commit)
         check_term(kind, term)
         rejected: Index | None = None
         if reply.HasField("rejected_prev_index"):
@@ -190,24 +115,13 @@ class Gateway:
         )
 
     def _heartbeat(self, message: pb.Message, term: Term) -> Heartbeat:
-        kind, heartbeat = "heartbeat", message.heartbeat
-        check_term(kind, term)
-        return Heartbeat(
-            source=self.source,
-            target=self.target,
-            term=term,
-            committed_index=self._reach.check_index(kind, "committed_index", heartbeat.committed_index),
-            round=checked_index(kind, "round", heartbeat.round),
-            confirmed_round=checked_index(kind, "confirmed_round", heartbeat.confirmed_round),
-            newest_index=self._reach.check_index(kind, "newest_index", heartbeat.newest_index),
-            echo=checked_index(kind, "echo", heartbeat.echo),
+        beat = message.heartbeat
+        return self._checked_heartbeat(
+            term, beat.committed_index, beat.round, beat.confirmed_round, beat.newest_index, beat.echo
         )
 
     def _heartbeat_reply(self, message: pb.Message, term: Term) -> HeartbeatReply:
-        check_term("heartbeat_reply", term)
-        kind, reply = "heartbeat_reply", message.heartbeat_reply
-        round_, clock = checked_index(kind, "round", reply.round), checked_index(kind, "clock", reply.clock)
-        return HeartbeatReply(source=self.source, target=self.target, term=term, round=round_, clock=clock)
+        return self._checked_heartbeat_reply(term, message.heartbeat_reply.round, message.heartbeat_reply.clock)
 
     def _pre_vote_request(self, message: pb.Message, term: Term) -> PreVoteRequest:
         last_index, last_term = self._campaign("pre_vote_request", message.pre_vote_request, term)
@@ -336,3 +250,22 @@ class Gateway:
         return SnapshotMeta(
             index=index, term=meta.term, membership=checked_membership(kind, meta.membership), size_bytes=size_bytes
         )
+
+
+_DECODERS: Final[dict[str | None, Callable[[Gateway, pb.Message, Term], Message]]] = {
+    "append_entries": Gateway._append_entries,
+    "append_entries_reply": Gateway._append_entries_reply,
+    "heartbeat": Gateway._heartbeat,
+    "heartbeat_reply": Gateway._heartbeat_reply,
+    "pre_vote_request": Gateway._pre_vote_request,
+    "pre_vote_reply": Gateway._pre_vote_reply,
+    "vote_request": Gateway._vote_request,
+    "vote_reply": Gateway._vote_reply,
+    "timeout_now": Gateway._timeout_now,
+    "read_index_request": Gateway._read_index_request,
+    "read_index_reply": Gateway._read_index_reply,
+    "snapshot_chunk": Gateway._snapshot_chunk,
+    "snapshot_chunk_reply": Gateway._snapshot_chunk_reply,
+    "snapshot_request": Gateway._snapshot_request,
+    "state_digest": Gateway._state_digest,
+}

@@ -57,8 +57,8 @@ def encode_envelope(messages: Iterable[Message]) -> bytes:
     return envelope.SerializeToString()
 
 
-def encode_message(message: Message, into: pb.Message, *, with_frames: bool = True) -> None:
-    """Fill the empty `into`; the frames of an append may be left to the caller."""
+def encode_message(message: Message, into: pb.Message) -> None:
+    """Fill the empty `into`."""
     into.term = message.term
     match message:
         case AppendEntries():
@@ -66,7 +66,7 @@ def encode_message(message: Message, into: pb.Message, *, with_frames: bool = Tr
             append.prev_index = message.prev_index
             append.prev_term = message.prev_term
             append.committed_index = message.committed_index
-            if message.entries is not None and with_frames:
+            if message.entries is not None:
                 frames = message.frames
                 assert isinstance(frames, EntryFrames), "the frames of an AppendEntries are attached before it is sent"
                 assert frames.first_index == message.prev_index + 1

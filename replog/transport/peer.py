@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -32,9 +32,10 @@ from replog.net.frames import Frames, Goodbye
 from replog.net.streams import UNAVAILABLE
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
-from replog.rpc.methods import PEER_PROTOCOL
+from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
 from replog.security.trust import Credential
 from replog.transport.counters import Counters
+from replog.transport.encode import encode_envelope
 from replog.transport.handshake import Identity, describe
 from replog.transport.limits import (
     ENVELOPE_BYTES_TARGET,
@@ -43,7 +44,7 @@ from replog.transport.limits import (
     WireLimits,
 )
 from replog.transport.outbox import Outbox
-from replog.transport.pieces import EnvelopeEncoder
+from replog.transport.short import encode_many, encode_one
 from replog.types import NodeId
 
 logger = named_logger("replog.transport")
@@ -90,7 +91,6 @@ class Peer:
         silence_seconds_max: float,
         outbox_bytes_max: int,
         counters: Counters,
-        encoder: EnvelopeEncoder,
         certificates: Certificates | None,
         on_lost: Callable[[NodeId], None],
     ) -> None:
@@ -108,7 +108,8 @@ class Peer:
         self._silence_seconds_max = silence_seconds_max
         self._outbox_bytes_max = outbox_bytes_max
         self._counters = counters
-        self._encoder = encoder
+        self._reads_short = False
+        """The peer has said that it knows `replog.transport.short`."""
         self._certificates = certificates
         self._on_lost = on_lost
         self._outbox = Outbox()
@@ -141,7 +142,11 @@ class Peer:
         frames = self._frames
         if frames is None or frames.is_blocked or self._outbox.size_bytes:
             return False
-        self._write(frames, (message,))
+        pieces = encode_one(message) if self._reads_short else (encode_envelope((message,)),)
+        frames.write(pieces)
+        counters = self._counters
+        counters.messages_sent += 1
+        counters.bytes_sent += len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
         return True
 
     def put(self, message: Message) -> None:
@@ -258,6 +263,7 @@ class Peer:
             self._identity.refused_by(self.node, notice.refused)
             raise PeerRefused(f"{self._where} refused this node: {describe(notice.refused)}")
         self._identity.judge_accepted(notice.accepted, self.node)
+        self._reads_short = notice.accepted.version >= SHORT_VERSION
         return credential
 
     async def _until_ended(self, attempt: _Attempt, credential: Credential | None) -> None:
@@ -296,17 +302,12 @@ class Peer:
     def _write_on(self) -> None:
         """Write what is queued, as far as the connection takes it."""
         frames, outbox = self._frames, self._outbox
-        while outbox and frames is not None and not frames.is_blocked:
-            if not self._write(frames, outbox.take(ENVELOPE_BYTES_TARGET)):
-                return
-
-    def _write(self, frames: Frames, messages: Sequence[Message]) -> bool:
-        """As `Frames.write`, with one envelope of `messages`."""
-        pieces = self._encoder.encode(messages)
-        counters = self._counters
-        counters.messages_sent += len(messages)
-        counters.bytes_sent += len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
-        return frames.write(pieces)
+        while outbox and frames is not None and frames.is_open and not frames.is_blocked:
+            messages = outbox.take(ENVELOPE_BYTES_TARGET)
+            self._counters.messages_sent += len(messages)
+            for pieces in encode_many(messages) if self._reads_short else [(encode_envelope(messages),)]:
+                self._counters.bytes_sent += sum(map(len, pieces))
+                frames.write(pieces)
 
     # -- what is lost, and who is told ------------------------------------------------------------
 

@@ -21,7 +21,6 @@ from replog.transport.inbound import InboundConnections
 from replog.transport.interface import DecodeFrames, PeerLost, Receive
 from replog.transport.limits import WireLimits
 from replog.transport.peer import Peer
-from replog.transport.pieces import EnvelopeEncoder
 from replog.types import NodeId
 
 
@@ -45,7 +44,6 @@ class PeerTransport:
         """`silence_seconds_max`: a peer that owes a sign of life for so long is connected anew."""
         self.identity = identity
         self.counters = Counters()
-        self._encoder = EnvelopeEncoder()
         self._limits = limits
         self._outbox_bytes_max = outbox_bytes_max
         self._silence_seconds_max = silence_seconds_max
@@ -82,20 +80,21 @@ class PeerTransport:
         """Queue each message for its `target`; one for a node whose address is not known is
         dropped.
         """
-        peers = self._peers
+        by_node = self._peers
+        if len(messages) == 1:
+            peer = by_node.get(messages[0].target)
+            if peer is not None and peer.write_at_once(messages[0]):
+                return
+        elif len({message.target for message in messages}) == len(messages):
+            messages = [
+                each for each in messages if each.target not in by_node or not by_node[each.target].write_at_once(each)
+            ]
         touched: dict[NodeId, Peer] = {}
-        if len(messages) == 1 or len({message.target for message in messages}) == len(messages):
-            rest = []
-            for message in messages:
-                peer = peers.get(message.target)
-                if peer is None or not peer.write_at_once(message):
-                    rest.append(message)
-            messages = rest
         for message in messages:
             target = message.target
             peer = touched.get(target)
             if peer is None:
-                peer = peers.get(target) or self._answer_to(target)
+                peer = by_node.get(target) or self._answer_to(target)
                 if peer is None:
                     self.counters.messages_dropped += 1
                     continue
@@ -103,7 +102,6 @@ class PeerTransport:
             peer.put(message)
         for peer in touched.values():
             peer.flush()
-        self._encoder.forget()
 
     def set_peers(self, addresses: Mapping[NodeId, str]) -> None:
         """The membership's nodes, without this one.
@@ -172,7 +170,6 @@ class PeerTransport:
             silence_seconds_max=self._silence_seconds_max,
             outbox_bytes_max=self._outbox_bytes_max,
             counters=self.counters,
-            encoder=self._encoder,
             certificates=self._certificates,
             on_lost=self._report_lost,
         )

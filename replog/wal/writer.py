@@ -39,6 +39,7 @@ No lock is held.
 _NEVER: Final = 2**63
 _WRITE_BYTES_MAX: Final = 1 << 30
 """No write is much larger: the system takes at most 2 GiB at once."""
+_ZEROS_AHEAD_BYTES: Final = 128 * 1024
 
 
 class LogWriter(LogState):
@@ -52,6 +53,7 @@ class LogWriter(LogState):
         "_roll_at",
         "_rolled",
         "_waits",
+        "_zeroed_upto",
         "append",
         "policy",
     )
@@ -103,6 +105,7 @@ class LogWriter(LogState):
         Its `next_sequence` and `end_offset` are old from here on: the append position has them.
         """
         self._active = segment
+        self._zeroed_upto = 0
         self._append_position.enter(file, segment.codec, segment.end_offset, segment.next_sequence)
         self._roll_at = max(self.options.segment_bytes_max, HEADER_BYTES + 1)
         self._prepare_at = self._roll_at // 2 if self._preparer is not None else _NEVER
@@ -175,6 +178,22 @@ class LogWriter(LogState):
         if self._waits is not None and ends:
             self._wait_for_promise(first + len(ends), era)
         return first
+
+    def zero_ahead(self) -> None:
+        """Write zeros into the reserved blocks behind the log's end, unless that was done.
+
+        The file reads the same afterwards. But the first sync of a reserved block also has to
+        record that the block is in use, which doubles its time. This way one sync does so for many.
+        Call it before a sync, where each sync has a few blocks.
+        """
+        with self._append_lock:
+            self.check_usable()
+            offset = self._append_position.end_offset
+            upto = min(offset + _ZEROS_AHEAD_BYTES, self.options.preallocation, self._roll_at)
+            if self._zeroed_upto <= offset < upto and not self._interrupted:
+                self._zeroed_upto = upto
+                with self._all_or_fail("writing zeros ahead"):
+                    self._append_position.file.pwrite(bytes(upto - offset), offset)  # fewer do no harm
 
     def _store(self, buffer: Bytes, ends: Sequence[int]) -> int:
         """Write framed entries, rolling over between them where the limit says so.

@@ -244,7 +244,7 @@ class EtcdApi:
             await self._confirm_read()
         await self.query_time.wait()
         await self.node.until_restored()
-        self.node.staleness_seconds()  # raises where this node answers nothing about its state
+        self.node.check_readable()
 
     async def _confirm_read(self) -> None:
         """A read that loses its leader is confirmed by the next one."""

@@ -5,6 +5,8 @@ protobuf writes and reads them as well. Here it is done for many, whose answers 
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from replog.kv.commands import PUT
 from replog.kv.versions import Version
 
@@ -22,6 +24,8 @@ def varint(number: int) -> bytes:
     """As protobuf writes `number`, which is not negative."""
     if number < 0x80:
         return _LOW[number]
+    if number < 0x4000:
+        return _LOW[number & 0x7F | 0x80] + _LOW[number >> 7]
     parts = bytearray()
     while number >= 0x80:
         parts.append(number & 0x7F | 0x80)
@@ -65,7 +69,7 @@ class Headers:
     def __init__(self, begins: bytes) -> None:
         """`begins`: the header's fields that never change, encoded."""
         self._begins = begins
-        self._known = (-1, -1)
+        self._run = self._term = -1
         self._front = self._back = b""
 
     def answer(self, revision: int, term: int) -> bytes:
@@ -73,9 +77,8 @@ class Headers:
         if revision < 0x80:
             header = b"%b\x18%b\x20%b" % (self._begins, varint(revision), varint(term))
             return b"\x0a%b%b" % (varint(len(header)), header)
-        known = revision >> 7, term
-        if known != self._known:
-            self._known = known
+        if revision >> 7 != self._run or term != self._term:
+            self._run, self._term = revision >> 7, term
             self._back = b"%b\x20%b" % (varint(revision >> 7), varint(term))
             self._front = b"\x0a%b%b\x18" % (varint(len(self._begins) + 2 + len(self._back)), self._begins)
         return self._front + _LOW[revision & 0x7F | 0x80] + self._back
@@ -83,19 +86,23 @@ class Headers:
 
 def found_one(header: bytes, version: Version) -> bytes:
     """The answer to a read of one key. `header`: what `Headers.answer` has made."""
-    item = _item(version)
+    key, value = version.key, version.value
+    item = b"\x0a%b%b%b%b%b" % (
+        varint(len(key)),
+        key,
+        _numbers(version.created, version.revision, version.version, len(value)),
+        value,
+        b"\x30" + varint(version.lease & _MASK) if version.lease else b"",
+    )
     return b"%b\x12%b%b\x20\x01" % (header, varint(len(item)), item)
 
 
-def _item(version: Version) -> bytes:
-    """As ``KeyValue``. Numbers that are 0 are left out."""
-    key, value, lease, created, count = version.key, version.value, version.lease, version.created, version.version
-    return b"\x0a%b%b%b\x18%b%b%b%b" % (
-        varint(len(key)),
-        key,
+@lru_cache(maxsize=1024)
+def _numbers(created: int, revision: int, count: int, value_bytes: int) -> bytes:
+    """What a ``KeyValue`` has between its key and its value. Numbers that are 0 are left out."""
+    return b"%b\x18%b%b%b" % (
         b"\x10" + varint(created) if created else b"",
-        varint(version.revision),
+        varint(revision),
         b"\x20" + varint(count) if count else b"",
-        b"\x2a%b%b" % (varint(len(value)), value) if value else b"",
-        b"\x30" + varint(lease & _MASK) if lease else b"",
+        b"\x2a" + varint(value_bytes) if value_bytes else b"",
     )

@@ -14,7 +14,9 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from replog.errors import Busy, CommandFailed, NotLeader, ReplogError, Unavailable
+from msgspec import Struct
+
+from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.methods import NEEDS_LEADER, Method
 from replog.kv.etcd.plain import Headers, command_of, found_one, key_of
 from replog.log_lines import named_logger
@@ -36,13 +38,17 @@ class Together:
     def __init__(self, api: EtcdApi, put: Method, read: Method) -> None:
         """`put` and `read`: the methods for what is not plain."""
         self._api = api
+        self._loop = asyncio.get_running_loop()
         self._put_method = put
         self._range_method = read
         self._putting: list[UnaryCall] = []
         self._commands: list[bytes] = []
-        """Of `_putting`, one for each."""
+        self._requests: list[bytes] = []
+        """Both have one for each of `_putting`."""
         self._headers = Headers(api.header_begins)
-        self._reads: list[tuple[UnaryCall, bytes]] = []
+        self._reading: list[UnaryCall] = []
+        self._keys: list[bytes] = []
+        """Of `_reading`, one for each."""
         self._waiting_bytes = 0
         self._under_way: dict[_Batch, float] = {}
         """With the time at which each is given up, in the order of these."""
@@ -51,7 +57,7 @@ class Together:
 
     def look(self) -> None:
         """Give up what takes too long. Call it now and then."""
-        now = asyncio.get_running_loop().time()
+        now = self._loop.time()
         for batch in [batch for batch, until in self._under_way.items() if until <= now]:
             batch.set_exception(TimeoutError())
 
@@ -60,17 +66,17 @@ class Together:
         return self._last_count == 1 and not self._under_way
 
     def _begin(self, batch: _Batch) -> None:
-        self._count(len(batch.calls))
-        self._under_way[batch] = asyncio.get_running_loop().time() + self._api.request_seconds_max
+        self._last_count = len(batch.calls)
+        self._under_way[batch] = self._loop.time() + self._api.request_seconds_max
 
-    def _count(self, calls: int) -> None:
-        """So many go on together now."""
-        self._last_count = calls
-        if self._is_alone():
-            # A node without followers, or with a lease, may answer at once. What else comes in this
-            # iteration must not be taken one by one then, each with a sync of its own.
+    def _wait_if_answered(self) -> None:
+        """A node without followers, or with a lease, may have answered at once.
+
+        What else comes in this iteration must not be taken one by one, each with a sync of its own.
+        """
+        if self._last_count == 1 and not self._under_way:
             self._last_count = 0
-            asyncio.get_running_loop().call_soon(self._was_alone)
+            self._loop.call_soon(self._was_alone)
 
     def _was_alone(self) -> None:
         self._last_count = self._last_count or 1
@@ -82,34 +88,36 @@ class Together:
     def put(self, call: UnaryCall, data: bytes) -> None:
         """Answers ``KV/Put``."""
         command = command_of(data)
-        if command is None or not self._is_open(call) or not self._has_room(len(data)):
+        if command is None or not self._is_open(call) or len(data) >= self._api.options.request_bytes_max:
             self._api.answer(self._put_method, call, data)
             return
         self._putting.append(call)
+        self._requests.append(data)
         self._commands.append(command)
         if len(self._putting) == 1:
             if self._is_alone():
                 self._send_puts()
             else:
-                asyncio.get_running_loop().call_soon(self._send_puts)
+                self._loop.call_soon(self._send_puts)
 
     def _is_open(self, call: UnaryCall) -> bool:
         """Nothing about the caller has to be looked at."""
         store = self._api.store
-        return not store.auth.is_on and not store.alarms and NEEDS_LEADER not in call.stream.head.fields
+        return not store.auth.is_on and not store.alarms and NEEDS_LEADER not in call.head.fields
 
     def _has_room(self, size_bytes: int) -> bool:
-        api = self._api
-        return (
-            size_bytes < api.options.request_bytes_max
-            and self._waiting_bytes + size_bytes <= _WAITING_BYTES_MAX
-            and api.has_room(self._waiting_bytes + size_bytes)
-        )
+        waiting_bytes = self._waiting_bytes + size_bytes
+        return waiting_bytes <= _WAITING_BYTES_MAX and self._api.has_room(waiting_bytes)
 
     def _send_puts(self) -> None:
         """Where this node leads, a batch needs no task."""
         calls, self._putting, commands, self._commands = self._putting, [], self._commands, []
         api, size_bytes = self._api, sum(map(len, commands))
+        requests, self._requests = self._requests, []
+        if not self._has_room(size_bytes):
+            for call, request in zip(calls, requests, strict=True):
+                api.answer(self._put_method, call, request)
+            return
         self._waiting_bytes += size_bytes
         if not api.node.is_leader:
             api.spawn(self._write(calls, api.node.propose_many(commands), size_bytes))
@@ -117,13 +125,14 @@ class Together:
         batch = _Puts(self, calls, commands, size_bytes)
         self._begin(batch)
         api.node.propose_for(batch, commands, None)
+        self._wait_if_answered()
 
     def written(self, batch: _Puts, results: Sequence[Result]) -> None:
         self._waiting_bytes -= batch.size_bytes
         self._answer_puts(batch.calls, results)
 
     def not_written(self, batch: _Puts, error: BaseException) -> None:
-        node, calls, commands, size_bytes = self._api.node, batch.calls, batch.commands, batch.size_bytes
+        node, calls, commands, size_bytes = self._api.node, batch.calls, batch.asked, batch.size_bytes
         if isinstance(error, (NotLeader, Busy)):  # nothing of it was done
             self._api.spawn(self._write(calls, node.propose_many(commands), size_bytes))
         elif isinstance(error, Interrupted):
@@ -173,25 +182,24 @@ class Together:
         if not key or not self._is_open(call):
             self._api.answer(self._range_method, call, data)
             return
-        self._reads.append((call, key))
-        if len(self._reads) == 1:
+        self._reading.append(call)
+        self._keys.append(key)
+        if len(self._reading) == 1:
             if self._is_alone():
                 self._send_reads()
             else:
-                asyncio.get_running_loop().call_soon(self._send_reads)
+                self._loop.call_soon(self._send_reads)
 
     def _send_reads(self) -> None:
-        reads, self._reads = self._reads, []
-        if self._api.has_newest_state():
-            self._count(len(reads))
-            self._answer_reads(reads)
-            return
-        batch = _Reads(self, reads)
-        if self._api.has_leader:
-            self._begin(batch)
-            self._api.node.read_for(batch, by_lease=self._api.options.lease_reads)
+        batch, api = _Reads(self, self._reading, self._keys), self._api
+        self._reading, self._keys = [], []
+        if api.has_newest_state():
+            self._last_count = len(batch.calls)
+            self.answer_reads(batch)
         else:
-            self._api.spawn(self._read_later(batch))
+            self._begin(batch)
+            api.node.read_for(batch, by_lease=api.options.lease_reads)
+        self._wait_if_answered()
 
     async def _read_later(self, batch: _Reads) -> None:
         """Wait for a leader first."""
@@ -203,27 +211,19 @@ class Together:
             self.answer_reads(batch)
 
     def not_read(self, batch: _Reads, error: BaseException) -> None:
-        if isinstance(error, Unavailable):  # as when the leader is lost
+        if isinstance(error, Unavailable):  # as when there is no leader
             self._api.spawn(self._read_later(batch))
         else:
             self.fail(batch.calls, error)
 
     def answer_reads(self, batch: _Reads) -> None:
-        """The store has everything that was written before they came."""
-        api = self._api
-        try:
-            api.node.staleness_seconds()  # raises where this node answers nothing about its state
-        except ReplogError as error:
-            self.fail(batch.calls, error)
-        else:
-            self._answer_reads(batch.reads)
-
-    def _answer_reads(self, reads: Sequence[tuple[UnaryCall, bytes]]) -> None:
+        """The store has everything that was written before they came, and is not in doubt."""
         api = self._api
         find = api.store.versions.quick_find
         header = self._headers.answer(api.store.revision, api.node.term)
         answers: dict[bytes, bytes] = {}  # by key: many callers may ask for the same one
-        for call, key in reads:
+        for position, call in enumerate(batch.calls):
+            key = batch.asked[position]
             answer = answers.get(key)
             if answer is None:
                 found = find(key)
@@ -232,18 +232,18 @@ class Together:
             call.reply(answer)
 
 
-class _Batch:
+class _Batch(Struct, eq=False):
     """Calls that are done together. Is told how that ended, as a future would be.
 
     This happens within the owner's turn. So nothing may be raised: that would end the node.
     """
 
-    __slots__ = ("_is_done", "_together", "calls")
-
-    def __init__(self, together: Together, calls: Sequence[UnaryCall]) -> None:
-        self.calls = calls
-        self._together = together
-        self._is_done = False
+    together: Together
+    calls: Sequence[UnaryCall]
+    asked: Sequence[bytes]
+    """The command of each call, or the key that it reads."""
+    size_bytes: int = 0
+    is_done: bool = False
 
     def succeed(self, result: Any) -> None:
         raise NotImplementedError
@@ -252,7 +252,7 @@ class _Batch:
         raise NotImplementedError
 
     def done(self) -> bool:
-        return self._is_done
+        return self.is_done
 
     def set_result(self, result: Any) -> None:
         self._end(self.succeed, result)
@@ -261,8 +261,8 @@ class _Batch:
         self._end(self.fail, error)
 
     def _end(self, tell: Callable[[Any], None], what: Any) -> None:
-        self._is_done = True
-        self._together.end(self)
+        self.is_done = True
+        self.together.end(self)
         try:
             tell(what)
         except Exception:
@@ -270,35 +270,19 @@ class _Batch:
 
 
 class _Puts(_Batch):
-    __slots__ = ("commands", "size_bytes")
-
-    def __init__(
-        self, together: Together, calls: Sequence[UnaryCall], commands: Sequence[bytes], size_bytes: int
-    ) -> None:
-        super().__init__(together, calls)
-        self.commands = commands
-        self.size_bytes = size_bytes
-
     def succeed(self, result: Sequence[Result]) -> None:
-        self._together.written(self, result)
+        self.together.written(self, result)
 
     def fail(self, error: BaseException) -> None:
-        self._together.not_written(self, error)
+        self.together.not_written(self, error)
 
 
 class _Reads(_Batch):
-    __slots__ = ("reads",)
-
-    def __init__(self, together: Together, reads: Sequence[tuple[UnaryCall, bytes]]) -> None:
-        super().__init__(together, [call for call, _ in reads])
-        self.reads = reads
-        """With the key that each wants."""
-
     def succeed(self, result: Index) -> None:  # noqa: ARG002 - the state has it
-        self._together.answer_reads(self)
+        self.together.answer_reads(self)
 
     def fail(self, error: BaseException) -> None:
-        self._together.not_read(self, error)
+        self.together.not_read(self, error)
 
 
 def _revision_of(result: Result) -> int:

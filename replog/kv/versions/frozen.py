@@ -7,10 +7,10 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from replog.kv.versions.removal import Removal
-from replog.kv.versions.version import MARK_MASK, Version
-from replog.wal.format.checksum import crc32
+from replog.kv.versions.version import Version, marks_of
 
-_AT_ONCE: Final = 2048
+_AT_ONCE: Final = 256
+"""Few, because the thread keeps the interpreter from the node's loop meanwhile."""
 
 
 class Frozen:
@@ -29,13 +29,15 @@ class Frozen:
     def has(self, log: list[Version]) -> bool:
         return self._log is log
 
-    def blocks(self) -> Iterator[Iterable[tuple[Version, int]]]:
-        """Versions with their marks."""
+    def blocks(self) -> Iterator[tuple[list[Version], list[int]]]:
+        """Some versions at a time, and their marks."""
         begin = 0
         for place, revision, blocks in (*self._removed, (self._count, 0, ())):
             for start in range(begin, place, _AT_ONCE):
                 end = min(start + _AT_ONCE, place)
-                yield zip(self._log[start:end], self._marks[start:end], strict=True)
+                yield self._log[start:end], self._marks[start:end].tolist()
             for keys in blocks:
-                yield [(Version(key, b"", revision, 0, 0, None), crc32(key, revision & MARK_MASK)) for key in keys]
+                for start in range(0, len(keys), _AT_ONCE):
+                    deletions = [Version(key, b"", revision, 0, 0, None) for key in keys[start : start + _AT_ONCE]]
+                    yield deletions, marks_of(deletions)
             begin = place + sum(map(len, blocks))

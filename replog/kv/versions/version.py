@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from replog.kv.commands import Item, encode_put, value_at
+from replog.kv.commands import PUT_HEAD_BYTES, Item, encode_put, value_at
 from replog.wal.format.checksum import crc32
 
 VERSION_BYTES: Final = 300
@@ -61,6 +61,24 @@ def mark_of(version: Version) -> int:
     content = encode_put(version.key, version.value) if version.version else version.key
     mark: int = crc32(content, version.revision & MARK_MASK)
     return mark
+
+
+def marks_of(versions: Sequence[Version]) -> list[int]:
+    """`mark_of` each. A put that has its key in the usual place is not made again for that."""
+    return [
+        crc32(each.put, each.revision & MARK_MASK)
+        if each.version and each.put and each.put[PUT_HEAD_BYTES : PUT_HEAD_BYTES + each.put[1]] == each.key
+        else mark_of(each)
+        for each in versions
+    ]
+
+
+def items_of(versions: Sequence[Version]) -> list[Item]:
+    """`Version.item` of each."""
+    return [
+        Item(each.key, each.revision, each.put[value_at(each.key) :], each.created, each.version, each.lease)
+        for each in versions
+    ]
 
 
 def written_by(item: Item) -> bytes:

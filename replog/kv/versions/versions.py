@@ -161,9 +161,9 @@ class Versions:
 
     def mark(self, marks: Iterable[int]) -> None:
         """Keep the marks of the versions that were appended to the log last."""
-        before = len(self._marks)
-        self._marks.extend(marks)
-        self.sum += sum(self._marks[before:])
+        listed = list(marks)
+        self._marks.fromlist(listed)
+        self.sum += sum(listed)
 
     # -- reading ----------------------------------------------------------------------------------
 

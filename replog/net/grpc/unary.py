@@ -9,6 +9,7 @@ from replog.log_lines import named_logger
 from replog.net import streams
 from replog.net.grpc.messages import PREFIX, PREFIX_BYTES, Messages
 from replog.net.grpc.status import DONE, HEAD, status_block
+from replog.net.http2.headers import Head
 from replog.net.http2.small import Envelope, SmallRequest
 from replog.net.http2.streams import Stream
 from replog.net.streams import Refused
@@ -35,6 +36,11 @@ class UnaryCall(Protocol):
         ...
 
     @property
+    def head(self) -> Head:
+        """That of `stream`."""
+        ...
+
+    @property
     def is_over(self) -> bool:
         """It was answered, or the client has given it up."""
         ...
@@ -55,29 +61,24 @@ Refusal = Callable[[Caller, str, str], str]
 class SmallCall(SmallRequest):
     """A call whose request comes in one piece. `method`: its answer, and who may not have it."""
 
-    __slots__ = ("_request",)
-
     method: tuple[Answer, Refusal]
 
     def take(self, body: bytes) -> bool:
         length = len(body) - PREFIX_BYTES
-        if not 0 <= length <= _SMALL_BYTES_MAX or body[:PREFIX_BYTES] != PREFIX.pack(0, length):
+        if not 0 <= length <= _SMALL_BYTES_MAX or PREFIX.unpack_from(body) != (0, length):
             return False
         if self.head.length is not None and self.head.length != len(body):
             return False
-        self._request = body[PREFIX_BYTES:]
         self.is_received = True
-        return True
-
-    def begin(self) -> None:
         answer, refusal = self.method
         caller = self.connection.place.caller
         if not caller.is_trusted:
             reason = refusal(caller, self.peer, self.head.path)
             if reason:
                 self.fail(status_for(caller), reason)
-                return
-        _begin(answer, self, self._request)
+                return True
+        _begin(answer, self, body[PREFIX_BYTES:])
+        return True
 
     @property
     def stream(self) -> SmallRequest:
@@ -103,7 +104,7 @@ def _begin(answer: Answer, call: UnaryCall, request: bytes) -> None:
     try:
         answer(call, request)
     except Exception:
-        logger.exception("a mistake of ours: %s", call.stream.head.path[:100])
+        logger.exception("a mistake of ours: %s", call.head.path[:100])
         call.fail(streams.INTERNAL, "a mistake of this node's; its log has more")
 
 
@@ -123,6 +124,10 @@ class PartialCall:
         self._request: bytes | None = None
         self._messages: Messages | None = None
         """Of a request that does not come in one piece."""
+
+    @property
+    def head(self) -> Head:
+        return self.stream.head
 
     def reply(self, message: bytes) -> None:
         if not self.is_over:

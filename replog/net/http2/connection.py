@@ -189,7 +189,6 @@ class Http2(Windows):
         if (
             stream != self._numbers.next  # so it is odd
             or self._block is not None
-            or len(self.streams) >= self._allowance.streams
         ):
             return False
         newest = self._newest
@@ -199,10 +198,12 @@ class Http2(Windows):
                 return False
         _, make, head, timeout = newest
         self._numbers.next = stream + 2
+        if len(self.streams) >= self._allowance.streams:
+            self._allowance.grow(stream)
         if not self.streams:
             self.place.hold()
             self._watch.begin()
-        self.streams[stream] = make(self, stream, head, timeout)
+        self.streams[stream] = make(self, stream, head, timeout, self.stream_window)
         return True
 
     def _look_up(self, block: bytes) -> tuple[bytes, MakeSmall, Head, str] | None:
@@ -228,7 +229,6 @@ class Http2(Windows):
             return False
         self._room -= size
         self.consumed(size)
-        request.begin()
         return True
 
     def as_stream(self, request: SmallRequest) -> Stream:
@@ -344,10 +344,12 @@ class Http2(Windows):
 
     def end_small(self, number: int, frames: bytes) -> None:
         """`frames` are the answer to a `SmallRequest`, of which nothing else is kept."""
-        self.send(frames)
         del self.streams[number]
+        self._out.append(frames)
         if not self.streams:
             self._rest()
+        elif not self._is_flushing_later:
+            self._flush_later()
 
     def _rest(self) -> None:
         """No request is open. So nothing more comes that the last answers could leave with."""

@@ -40,6 +40,8 @@ class Framing(asyncio.Protocol):
 
     def __init__(self, place: Place) -> None:
         self.place = place
+        self._loop = asyncio.get_running_loop()
+        """Kept, because asking which loop runs is a system call (Python 3.11)."""
         self.is_blocked = False
         """The client does not read."""
         self.is_heard = True
@@ -67,7 +69,7 @@ class Framing(asyncio.Protocol):
     def begin_call(self, stream: int, block: bytes) -> bool:
         """A request begins that has nothing unusual: take its headers.
 
-        False: it has, or may have, and nothing was done.
+        False: it has, or may have, and nothing was done. Raises `StreamFault`.
         """
         raise NotImplementedError
 
@@ -127,7 +129,8 @@ class Framing(asyncio.Protocol):
         if rest < len(data) or self._received:
             self._received = bytearray(memoryview(data)[rest:])
             self._count_received()
-        self.flush()
+        if self._out:
+            self.flush()
 
     def _take_frames(self, data: bytes) -> int:
         """Returns where the frames begin that were not taken."""
@@ -137,7 +140,7 @@ class Framing(asyncio.Protocol):
                 raise ConnectionFault(Code.PROTOCOL_ERROR, "no preface of HTTP/2")
             self._is_greeted = True
             at = len(PREFACE)
-        clock, unpack = asyncio.get_running_loop().time, wire.HEAD.unpack_from
+        clock, unpack = self._loop.time, wire.HEAD.unpack_from
         begin_call, end_call = self.begin_call, self.end_call
         until, count = clock() + _SLICE_SECONDS_MAX, 0
         while size - at >= wire.HEAD_BYTES:
@@ -152,15 +155,15 @@ class Framing(asyncio.Protocol):
             at = begin + length
             count += 1
             payload = data[begin:at]
-            # Nearly all frames are of one of the first two sorts.
-            if not (
-                (kind == wire.HEADERS and flags == wire.END_HEADERS and begin_call(stream, payload))
-                or (kind == wire.DATA and flags == wire.END_STREAM and end_call(stream, payload))
-            ):
-                try:
+            try:
+                # Nearly all frames are of one of the first two sorts.
+                if not (
+                    (kind == wire.HEADERS and flags == wire.END_HEADERS and begin_call(stream, payload))
+                    or (kind == wire.DATA and flags == wire.END_STREAM and end_call(stream, payload))
+                ):
                     self.take(kind, flags, stream & wire.STREAM_MASK, payload)
-                except StreamFault as fault:
-                    self.blame(fault)
+            except StreamFault as fault:
+                self.blame(fault)
             if (length > _LARGE_FRAME_BYTES or count % _FRAMES_BETWEEN_LOOKS == 0) and clock() >= until:
                 self._work_later()
                 break
@@ -170,7 +173,7 @@ class Framing(asyncio.Protocol):
     def _work_later(self) -> None:
         self._is_working_later = True
         self._read_or_not()
-        asyncio.get_running_loop().call_soon(self._work_on)
+        self._loop.call_soon(self._work_on)
 
     def _work_on(self) -> None:
         self._is_working_later = False
@@ -204,8 +207,11 @@ class Framing(asyncio.Protocol):
         """Have whole frames written at the end of this iteration at the latest."""
         self._out.append(data)
         if not self._is_flushing_later:
-            self._is_flushing_later = True
-            asyncio.get_running_loop().call_soon(self._flush_now)
+            self._flush_later()
+
+    def _flush_later(self) -> None:
+        self._is_flushing_later = True
+        self._loop.call_soon(self._flush_now)
 
     @property
     def takes_more(self) -> bool:

@@ -6,9 +6,10 @@ and becomes a `Stream` when it turns out to be more.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
 
 from replog.net.http2 import wire
 from replog.net.http2.headers import Head
@@ -17,6 +18,8 @@ from replog.security.callers import Caller
 
 if TYPE_CHECKING:
     from replog.net.http2.connection import Http2
+
+_SIZES_MAX = 4096
 
 
 class Envelope:
@@ -28,52 +31,47 @@ class Envelope:
     def __init__(self, head: bytes, trailers: bytes) -> None:
         self.head = head
         self.trailers = trailers
-        self._begin = wire.frame(wire.HEADERS, wire.END_HEADERS, 0, head)[: -len(head) - 4]
-        self._end = wire.frame(wire.HEADERS, wire.END_HEADERS | wire.END_STREAM, 0, trailers)[: -len(trailers) - 4]
-        self._pack_begin = struct.Struct(f">{len(self._begin)}sI{len(head)}sHBBBI").pack
-        self._pack_end = struct.Struct(f">{len(self._end)}sI{len(trailers)}s").pack
+        self._by_size: dict[int, tuple[bytes, bytes, bytes]] = {}
 
     def around(self, data: bytes, stream: int) -> bytes:
         """The frames of an answer."""
-        size = len(data)
-        return (
-            self._pack_begin(self._begin, stream, self.head, size >> 8, size & 0xFF, wire.DATA, 0, stream)
-            + data
-            + self._pack_end(self._end, stream, self.trailers)
+        first, second, third = self._by_size.get(len(data)) or self._between_numbers(len(data))
+        return stream.to_bytes(4).join((first, second, data + third, self.trailers))
+
+    def _between_numbers(self, size: int) -> tuple[bytes, bytes, bytes]:
+        """What stands in front of the stream's number in each of three frames, but for the data."""
+        if len(self._by_size) >= _SIZES_MAX:
+            self._by_size.clear()
+        parts = self._by_size[size] = (
+            _frame_begins(len(self.head), wire.HEADERS, wire.END_HEADERS),
+            self.head + _frame_begins(size, wire.DATA, 0),
+            _frame_begins(len(self.trailers), wire.HEADERS, wire.END_HEADERS | wire.END_STREAM),
         )
+        return parts
 
 
-class SmallRequest:
+def _frame_begins(size: int, kind: int, flags: int) -> bytes:
+    return size.to_bytes(3) + bytes((kind, flags))
+
+
+class SmallRequest(Struct, eq=False):
     """Stands among the connection's streams until it is answered, or is not small any more."""
 
-    __slots__ = (
-        "connection",
-        "head",
-        "is_received",
-        "is_sent",
-        "method",
-        "number",
-        "on_cancelled",
-        "timeout",
-        "window",
-    )
-
-    def __init__(self, method: Any, connection: Http2, number: int, head: Head, timeout: str) -> None:
-        self.method = method
-        """What answers it, for the subclass."""
-        self.connection = connection
-        self.number = number
-        self.head = head
-        self.timeout = timeout
-        """As `Stream.timeout`."""
-        self.window = connection.stream_window
-        """As `Stream.window`."""
-        self.is_received = False
-        """The body has come, and `take` has found it good."""
-        self.is_sent = False
-        """The answer was given, or nobody wants it any more."""
-        self.on_cancelled: Callable[[], None] | None = None
-        """Called when the client gives the request up."""
+    method: Any
+    """What answers it, for the subclass."""
+    connection: Http2
+    number: int
+    head: Head
+    timeout: str
+    """As `Stream.timeout`."""
+    window: int
+    """As `Stream.window`."""
+    is_received: bool = False
+    """The body has come, and `take` has found it good."""
+    is_sent: bool = False
+    """The answer was given, or nobody wants it any more."""
+    on_cancelled: Callable[[], None] | None = None
+    """Called when the client gives the request up."""
 
     @property
     def peer(self) -> str:
@@ -85,11 +83,7 @@ class SmallRequest:
         return self.connection.place.caller
 
     def take(self, body: bytes) -> bool:
-        """The body has come in one frame. False: it needs a `Stream`."""
-        raise NotImplementedError
-
-    def begin(self) -> None:
-        """Answer what was taken, now or later."""
+        """The body has come in one frame: answer it, now or later. False: it needs a `Stream`."""
         raise NotImplementedError
 
     def answer(self, envelope: Envelope, data: bytes) -> None:
@@ -164,7 +158,7 @@ class _Nobody:
 
 
 _NOBODY = _Nobody()
-MakeSmall = Callable[["Http2", int, Head, str], SmallRequest]
-"""Given the stream's number, its head and ``grpc-timeout``."""
+MakeSmall = Callable[["Http2", int, Head, str, int], SmallRequest]
+"""Given the stream's number, its head, ``grpc-timeout`` and its window."""
 FindSmall = Callable[[Head], MakeSmall | None]
 """How to make a request with such a head. None: it needs a `Stream`."""

@@ -33,9 +33,8 @@ class Audience:
         self._waiting += 1
         if not self.is_there:
             self.is_there = True
-            core = self._core
-            if not core.is_leader and core.last_index > core.committed_index:
-                self._inbox.wake()  # the leader may have committed these entries, and has to be asked
+            if not self._core.is_leader:
+                self._inbox.wake()  # the leader has to be told
 
     def leave(self) -> None:
         self._waiting -= 1

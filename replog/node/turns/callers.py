@@ -25,6 +25,12 @@ def resolve(waiters: Sequence[Waiter], results: Sequence[Result], *, are_bytes: 
                 future.set_result(result)
 
 
+def answer(waiters: Sequence[Waiter], value: object) -> None:
+    for future in waiters:
+        if not future.done():
+            future.set_result(value)
+
+
 def error_of(result: CommandError) -> Exception:
     """What the caller of the command gets."""
     return result.error if isinstance(result, Refusal) else CommandFailed(result.kind, result.message)

@@ -36,7 +36,8 @@ class Inbox:
         self.turn_bytes_max = turn_bytes_max
         """The owner may lower it where the disk is slow."""
         self._grouped = 0
-        self._waiter: asyncio.Future[None] | None = None
+        self.waiter: asyncio.Future[None] | None = None
+        """The owner waits for this. None: it was woken, or is at work."""
         self.on_command: Callable[[], None] = self.wake
         """Called when a command comes while the owner waits."""
         self._room: deque[asyncio.Future[None]] = deque()
@@ -61,14 +62,14 @@ class Inbox:
 
     def add(self, command: bytes) -> asyncio.Future[bytes]:
         """Add a command that is proposed alone. The future gets its result."""
-        inputs = self.inputs
-        future: asyncio.Future[bytes] = self._create_future()
+        inputs, create_future = self.inputs, self._create_future  # Python 3.11 is slow to call an attribute
+        future: asyncio.Future[bytes] = create_future()
         inputs.waiters.append(future)
         payloads = inputs.payloads
         payloads.append(command)
         if len(payloads) >= self._proposals_max:
             self.command_bytes_max = -1
-        if self._waiter is not None:
+        if self.waiter is not None:
             self.on_command()
         return future
 
@@ -76,14 +77,14 @@ class Inbox:
         """As in `Inputs.groups`."""
         self.inputs.groups.append((payloads, waiter, numbers))
         self._grouped += len(payloads)
-        if self._waiter is not None:
+        if self.waiter is not None:
             self.on_command()
 
     def wake(self) -> None:
         """The owner has something to do."""
-        waiter = self._waiter
+        waiter = self.waiter
         if waiter is not None:
-            self._waiter = None
+            self.waiter = None
             if not waiter.done():
                 waiter.set_result(None)
 
@@ -98,13 +99,8 @@ class Inbox:
         if self.inputs:
             return None
         waiter: asyncio.Future[None] = self._create_future()
-        self._waiter = waiter
+        self.waiter = waiter
         return waiter
-
-    @property
-    def has_waiter(self) -> bool:
-        """Whether the owner waits, and was not woken yet."""
-        return self._waiter is not None
 
     @property
     def has_rest(self) -> bool:

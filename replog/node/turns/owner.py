@@ -1,8 +1,8 @@
 """The owner task of a group. It alone touches the core, the state machine and the log.
 
 So nothing needs a lock. The owner waits for the inbox and drains it into one turn of the replica.
-Then it carries out the turn's effects, in their order. While the task waits, a lone append or
-answer of a peer is taken where it arrives, as the task would do it: `Owner.receive`. So is the
+Then it carries out the turn's effects, in their order. While the task waits, a lone
+message of a peer is taken where it arrives, as the task would do it: `Owner.receive`. So is the
 command of a caller that has been alone for a while: `Owner._take_command`.
 """
 
@@ -10,28 +10,26 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
 from contextvars import copy_context
-from typing import BinaryIO, Final
+from typing import Any, Final
 
 from replog.errors import (
     NodeStopped,
     NotLeader,
     OutcomeUnknown,
-    ReplogError,
-    StateMachineFailed,
 )
 from replog.log_lines import named_logger
 from replog.node.turns.audience import Audience
-from replog.node.turns.callers import fail, fail_inputs, resolve
+from replog.node.turns.callers import answer, fail, fail_inputs, resolve
 from replog.node.turns.inbox import Inbox
 from replog.node.turns.lone_commands import LoneCommands
 from replog.node.turns.persist_thread import Persister
+from replog.node.turns.snapshot_threads import SnapshotThreads
 from replog.node.turns.ticker import Ticker
 from replog.node.turns.watched_disk import WatchedDisk
-from replog.raft.messages import AppendEntries, AppendEntriesReply
-from replog.replica.application import Application
+from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.effects import (
     Answer,
     Effect,
@@ -48,17 +46,18 @@ from replog.replica.effects import (
 )
 from replog.replica.flow_control import SendWindows
 from replog.replica.inputs import Inputs
+from replog.replica.log.turn_size import TurnSize
 from replog.replica.messages import Message
 from replog.replica.replica import Replica
 from replog.replica.sessions.interrupted import Interrupted
-from replog.replica.turn_size import TurnSize
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Write
 from replog.transport.interface import Transport
-from replog.types import NodeId, SnapshotMeta
+from replog.types import NodeId
 
 logger = named_logger("replog")
 
-_TAKEN_AT_ONCE: Final = (AppendEntries, AppendEntriesReply)
+_OF_ROUNDS: Final = (Heartbeat, HeartbeatReply)
+_TAKEN_AT_ONCE: Final = (AppendEntries, AppendEntriesReply, *_OF_ROUNDS)
 """For these a caller waits. Others may as well wait for company."""
 
 Observer = Callable[[Observe], None]
@@ -97,7 +96,7 @@ class Owner:
         self._turn_size = TurnSize(node.turn_bytes_max, target_seconds)
         self.windows = SendWindows(node.in_flight_bytes_max, target_seconds, messages_max=node.in_flight_messages_max)
         self._observers = observers
-        self._threads = threads
+        self.snapshots = SnapshotThreads(replica, inbox, threads)
         self.propose_again: ProposeAgain = lambda waiters, _, error: fail(waiters, error)
         """What becomes of commands that were proposed one by one, and lost their leader."""
         self._stopping = False
@@ -108,7 +107,6 @@ class Owner:
         state machine then.
         """
         self.restored.set()
-        self._snapshots: set[asyncio.Task[None]] = set()
         self.has_ended = False
         """Nobody takes from the inbox any more. This is set before callers get their errors, so
         that one who tries again at once is refused.
@@ -139,16 +137,26 @@ class Owner:
         Answers that change nothing do not wake the owner. They are taken in with the next turn, at
         the next tick at the latest.
         """
+        first = messages[0]
+        is_alone = self._is_idle and len(messages) == 1 and self.inbox.waiter is not None
+        if is_alone and type(first) in _OF_ROUNDS and self._step(self.replica.read_rounds.receive, first):
+            return
         self.windows.received(messages, self.ticker.seconds)
         self.inbox.inputs.messages += messages
-        can_wait = self.replica.core.can_wait
         for message in messages:
-            if not can_wait(message):
-                if self._is_idle and len(messages) == 1 and type(message) in _TAKEN_AT_ONCE and self.inbox.has_waiter:
+            if not self.replica.core.can_wait(message):
+                if is_alone and self._is_idle and type(message) in _TAKEN_AT_ONCE:
                     self._turn_at_once()
                 else:
                     self.inbox.wake()
                 return
+
+    def read(self, waiter: Waiter) -> None:
+        """Take a linearizable read that expects no company."""
+        is_alone = self._is_idle and self.inbox.waiter is not None
+        if not (is_alone and self._step(self.replica.read_rounds.begin, waiter)):
+            self.inbox.inputs.reads.append(waiter)
+            self.inbox.wake()
 
     def peer_lost(self, peer: NodeId) -> None:
         self.windows.lost(peer)
@@ -173,8 +181,7 @@ class Owner:
 
     def _measure(self, write: Write) -> None:
         """`write` is durable, and had entries."""
-        frames = write.frames
-        size_bytes = frames[0].size_bytes if len(frames) == 1 else sum([each.size_bytes for each in frames])
+        size_bytes = write.size_bytes
         self.persisted_bytes += size_bytes
         self._turn_size.measured(size_bytes, self.persister.last_seconds)
         self.inbox.turn_bytes_max = self._turn_size.bytes
@@ -229,6 +236,27 @@ class Owner:
         else:
             self.inbox.wake()
 
+    def _step(self, step: Callable[[Any], Iterable[Effect] | None], given: object) -> bool:
+        """As `_turn_at_once`, for a step of `Replica.read_rounds`. False: it needs a turn."""
+        self._is_idle = False
+        try:
+            effects = step(given)
+            for effect in effects or ():
+                if type(effect) is Send:
+                    self._transport.send(effect.messages)
+                elif type(effect) is Answer:
+                    answer(effect.waiters, effect.value)
+                else:
+                    self._carry_out(effect)
+            if self.replica.core.has_ready():
+                self.inbox.wake()
+        except Exception as error:  # noqa: BLE001 - as in `run`, which ends now
+            self.failure = error
+            self.inbox.wake()
+            return False
+        self._is_idle = True
+        return effects is not None
+
     def _turn_at_once(self) -> None:
         """Take a turn without waiting for the loop's next iteration: somebody waits for the answer.
 
@@ -261,17 +289,23 @@ class Owner:
         """Carry out the turn up to an effect that takes long. None: the turn is over."""
         for effect in self._effects:
             self._effect = effect
-            kind = type(effect)
-            if kind is Persist:
-                # The line above has narrowed the type, and faster than isinstance.
-                write: Write = effect.write  # type: ignore[union-attr]
-                if not self.persister.persist_inline(write):
-                    return effect  # type: ignore[return-value]
-                if write.frames:
-                    self._measure(write)
-            elif kind is RestoreState:
+            if type(effect) is Send:
+                self._transport.send(effect.messages)
+                self.windows.sent(effect.messages, self.ticker.seconds)
+            elif type(effect) is Persist:
+                if not self.persister.persist_inline(effect.write):
+                    return effect
+                if effect.write.frames:
+                    self._measure(effect.write)
+            elif type(effect) is Reply:
+                resolve(effect.waiters, effect.results, are_bytes=effect.are_bytes)
+            elif type(effect) is ReplyGroup:
+                answer((effect.waiter,), effect.results)
+            elif type(effect) is Answer:
+                answer(effect.waiters, effect.value)
+            elif type(effect) is RestoreState:
                 self.restored.clear()
-                return effect  # type: ignore[return-value]
+                return effect
             else:
                 self._carry_out(effect)
         self.inbox.admit(self._entry_bytes_max if self.replica.core.is_leader else -1)
@@ -285,7 +319,7 @@ class Owner:
             if effect.write.frames:
                 self._measure(effect.write)
         else:
-            await self._restore(effect.meta)
+            await self.snapshots.restore(effect.meta)
             self.restored.set()
 
     def stop(self) -> None:
@@ -294,19 +328,8 @@ class Owner:
         self.inbox.wake()
 
     def _carry_out(self, effect: Effect) -> None:
+        """The rare effects. `match` is too slow for the others."""
         match effect:
-            case Send(messages):
-                self._transport.send(messages)
-                self.windows.sent(messages, self.ticker.seconds)
-            case Reply(waiters, results, are_bytes):
-                resolve(waiters, results, are_bytes=are_bytes)
-            case ReplyGroup(waiter, results):
-                if not waiter.done():
-                    waiter.set_result(results)
-            case Answer(waiters, value):
-                for waiter in waiters:
-                    if not waiter.done():
-                        waiter.set_result(value)
             case Fail():
                 self._fail(effect)
             case SetPeers(addresses):
@@ -315,52 +338,15 @@ class Owner:
                 for observer in self._observers:
                     observer(effect)
             case TakeSnapshot():
-                task = asyncio.get_running_loop().create_task(self._take_snapshot(effect))
-                self._snapshots.add(task)
-                task.add_done_callback(self._snapshots.discard)
-            case Persist() | RestoreState():
-                raise AssertionError("carried out by run")
+                self.snapshots.take(effect)
+            case _:
+                raise AssertionError(effect)
 
     def _fail(self, effect: Fail) -> None:
         if effect.commands and isinstance(effect.error, (NotLeader, Interrupted)):
             self.propose_again(effect.waiters, effect.commands, effect.error)
         else:
             fail(effect.waiters, effect.error)
-
-    async def _restore(self, meta: SnapshotMeta) -> None:
-        try:
-            await asyncio.get_running_loop().run_in_executor(
-                self._threads, restore_snapshot, self.replica.storage, self.replica.application, meta
-            )
-        except (ReplogError, OSError) as error:
-            logger.warning(
-                "%s: the snapshot at %d was not restored; this node serves nothing until it is: %s",
-                self._name,
-                meta.index,
-                error,
-            )
-            self.replica.restore_failed(error)
-
-    async def _take_snapshot(self, effect: TakeSnapshot) -> None:
-        meta, failure = effect.meta, None
-        try:
-            meta = await asyncio.get_running_loop().run_in_executor(
-                self._threads, self.replica.storage.write_snapshot, effect.meta, effect.writer
-            )
-        except Exception as error:  # noqa: BLE001 - the log goes on, and the snapshot is tried again later
-            failure = error
-            is_logged = isinstance(error, StateMachineFailed)
-            if self.replica.snapshots.last_error is None and not is_logged:  # once for each streak of failures
-                logger.warning(
-                    "%s: the snapshot at %d could not be written and is tried again: %s", self._name, meta.index, error
-                )
-        self.inbox.inputs.snapshots_done.append((meta, failure))
-        self.inbox.wake()
-
-    async def settle(self) -> None:
-        """Wait for snapshots that are being written."""
-        if self._snapshots:
-            await asyncio.wait(self._snapshots)
 
     def close(self) -> None:
         """Fail everything that is pending, queued or in the hands of the last turn.
@@ -384,13 +370,3 @@ class Owner:
         fail_inputs(self.inbox.close(), error)
         if self.after_turn is not None:
             self.after_turn()
-
-
-def restore_snapshot(storage: Storage, application: Application, meta: SnapshotMeta) -> None:
-    """Replace the state by a durable snapshot's.
-
-    Raises `StorageError`, `StateMachineFailed`, `OSError`.
-    """
-    body: BinaryIO
-    with storage.open_snapshot(meta) as body:
-        application.restore(meta.index, body)

@@ -1,10 +1,11 @@
 """Where the data sync runs: on the loop ("inline"), or in a thread.
 
 A thread lets the loop receive meanwhile, but handing a write over takes longer than a sync of a
-quick disk. So a lone writer is better off inline. Under load, or with a slow disk, the thread is.
+quick disk. Under load the thread also waits for the interpreter. So it is for slow disks, and for
+very large writes.
 
 `adaptive` decides by what the turn has to write, and by the typical time of the last syncs. That is
-a running median, so that one hiccup of the disk or of the machine changes nothing.
+the time within which a quarter of them ended, so that a hiccup of the machine changes nothing.
 """
 
 from __future__ import annotations
@@ -22,21 +23,20 @@ from replog.storage.interface import Storage, Write
 
 _T = TypeVar("_T")
 _INLINE_SECONDS_MAX = 0.001
-"""A disk that is typically slower than this never holds up the loop."""
+"""A disk whose typical time is longer is synced in the thread."""
 _TYPICAL_STEP = 1.125
 """One sync moves the typical time by this factor. A disk that becomes ten times slower is noticed
 after 20 syncs.
 """
+_QUICK_STEP = _TYPICAL_STEP**3
+"""A quick sync says more. A slow one may have waited for the interpreter, and not for the disk."""
 _TYPICAL_SECONDS_MIN = 1e-5
 _STALL_SECONDS = 0.01
 """Two syncs in a row that take so long are no hiccup. The next ones go to the thread at once."""
-_INLINE_ENTRIES_MAX = 256
-"""More entries come from many callers, and the loop has something to receive meanwhile.
-
-For fewer ones, the way to the thread and back costs a fifth of all CPU time.
-"""
-_INLINE_BYTES_MAX = 256 * KIB
-"""To write more takes longer than to sync it."""
+_INLINE_BYTES_MAX = 768 * KIB
+"""To write more holds the loop for longer than a turn may apply."""
+_SYNC_BYTES = 128 * KIB
+"""To write so much takes about as long as a sync. A disk is not slow because it has much to do."""
 
 
 class Persister:
@@ -49,7 +49,7 @@ class Persister:
         self._loop = asyncio.get_running_loop()
         self._thread = OneThread("replog-persist", self._loop)
         self.typical_seconds = _INLINE_SECONDS_MAX / 4
-        """Running median of a persist, seconds."""
+        """Typical time of a small persist, seconds."""
         self.last_seconds = 0.0
         """Time of the last persist, seconds."""
         self.persists = 0
@@ -60,15 +60,16 @@ class Persister:
         """Returns when `write` is durable; raises what the storage raised."""
         if not self.persist_inline(write):
             self.persists += 1
-            self.measured(await self._loop.run_in_executor(self._thread, self._timed, write))
+            self.measured(await self._loop.run_in_executor(self._thread, self._timed, write), write.size_bytes)
 
     def persist_inline(self, write: Write) -> bool:
         """Make `write` durable now, if no thread is better. False: nothing was done."""
-        if not self._is_inline(write):
+        size_bytes = write.size_bytes
+        if not self._is_inline(size_bytes):
             return False
         self.persists += 1
         self.inline_persists += 1
-        self.measured(self._timed(write))
+        self.measured(self._timed(write), size_bytes)
         return True
 
     def _timed(self, write: Write) -> float:
@@ -80,28 +81,20 @@ class Persister:
     def stop(self) -> None:
         self._thread.shutdown()
 
-    def _is_inline(self, write: Write) -> bool:
+    def _is_inline(self, size_bytes: int) -> bool:
         if self._mode != "adaptive":
             return self._mode == "inline"
-        if self.typical_seconds >= _INLINE_SECONDS_MAX:
-            return False
-        frames = write.frames
-        if len(frames) == 1:  # as nearly always
-            return frames[0].count <= _INLINE_ENTRIES_MAX and frames[0].size_bytes <= _INLINE_BYTES_MAX
-        return (
-            sum([each.count for each in frames]) <= _INLINE_ENTRIES_MAX
-            and sum([each.size_bytes for each in frames]) <= _INLINE_BYTES_MAX
-        )
+        return self.typical_seconds < _INLINE_SECONDS_MAX and size_bytes <= _INLINE_BYTES_MAX
 
-    def measured(self, seconds: float) -> None:
-        """A persist took `seconds`."""
+    def measured(self, seconds: float, size_bytes: int = 0) -> None:
+        """A persist of so many bytes took `seconds`."""
         before, self.last_seconds = self.last_seconds, seconds
         if seconds >= _STALL_SECONDS and before >= _STALL_SECONDS:
-            self.typical_seconds = max(self.typical_seconds, 2 * _INLINE_SECONDS_MAX)
-        if seconds > self.typical_seconds:
+            self.typical_seconds = max(self.typical_seconds, _STALL_SECONDS)
+        if seconds > self.typical_seconds * (1 + size_bytes / _SYNC_BYTES):
             self.typical_seconds *= _TYPICAL_STEP
         else:
-            self.typical_seconds = max(_TYPICAL_SECONDS_MIN, self.typical_seconds / _TYPICAL_STEP)
+            self.typical_seconds = max(_TYPICAL_SECONDS_MIN, self.typical_seconds / _QUICK_STEP)
         if self.on_duration is not None:
             self.on_duration(seconds)
 

@@ -217,11 +217,17 @@ def on_vote_request(state: State, message: VoteRequest) -> None:
 
 
 def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
-    """Nothing of ours changes. `message.term` is the term that would come."""
+    """Neither term nor vote changes. `message.term` is the term that would come."""
     may_vote = (
         message.term > state.term or state.vote == message.source or (state.vote is None and state.leader is None)
     )
     granted, conditional = evaluate_vote(state, message, may_vote=may_vote)
+    is_behind = may_vote and not (granted or conditional)
+    is_free = state.role is Role.FOLLOWER and not state.quiet_ticks_left  # no lease counts on us
+    if is_behind and is_free and state.config.quickest_majority_after:
+        # Neither of us hears a leader, and the other one cannot win: it may have been spared the
+        # last entries. So do not wait much longer. What is left keeps several of us apart.
+        state.election_elapsed += max(0, state.election_timeout - state.election_elapsed) * 7 // 8
     term = message.term if granted or conditional else state.term
     state.after_sync.append(
         PreVoteReply(source=state.node_id, target=message.source, term=term, granted=granted, conditional=conditional)

@@ -140,8 +140,8 @@ def append_next(state: State, message: AppendEntries) -> AppendEntriesReply | No
 def want_commits(state: State, *, wanted: bool) -> None:
     """See `RaftCore.want_commits`."""
     state.wants_commit = wanted
-    if wanted and state.log.last_index > state.log.committed_index:
-        read_index.ask_for_commit(state)  # the answers to these entries have left, and did not say so
+    if wanted:
+        read_index.ask_for_commit(state)  # our last answer did not say so, and the leader may spare us
 
 
 def check_range(message: AppendEntries, entries: EntryRange) -> None:
@@ -212,7 +212,7 @@ def on_heartbeat(state: State, message: Heartbeat) -> None:
     if state.now_ticks is not None:
         began = state.process_run << CLOCK_BITS
         clock = began + state.now_ticks
-        if began <= message.echo <= clock and message.newest_index:
+        if message.newest_index and began <= message.echo <= clock:
             state.freshness.begun(state.term, message.round, message.echo - began, message.newest_index)
             state.freshness.confirmed(state.term, message.confirmed_round)
     state.before_sync.append(

@@ -10,7 +10,7 @@ from __future__ import annotations
 from replog.errors import MalformedMessage
 from replog.raft.messages import AppendEntriesReply, HeartbeatReply
 from replog.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
-from replog.raft.rules import read_index, reconfiguration, replication, transfer
+from replog.raft.rules import quickest, read_index, reconfiguration, replication, transfer
 from replog.raft.rules.replication import (
     announce_commit,
     append_own_entry,
@@ -50,6 +50,7 @@ def become_leader(state: State) -> None:
 def after_commit(state: State) -> None:
     """The leader has raised the commit index."""
     reconfiguration.after_commit(state)
+    quickest.on_commit(state)
     if state.reads.waiting:
         state.sends_wanted = True
 
@@ -87,6 +88,7 @@ def tick(state: State) -> None:
     if not config.announce_commit_at_once:
         announce_commit(state)
     state.heartbeat_elapsed += 1
+    quickest.tick(state)
     if state.heartbeat_elapsed >= config.heartbeat_ticks:
         broadcast_heartbeat(state)
 
@@ -182,7 +184,10 @@ def on_heartbeat_reply(state: State, message: HeartbeatReply) -> None:
     if peer.removal_round and message.round >= peer.removal_round:
         reconfiguration.forget_removed(state, peer)
         return
-    transfer.on_match(state, peer)
+    if state.transfer_target is not None:
+        transfer.on_match(state, peer)
+    elif peer.match_index == state.log.last_index and peer.state is REPLICATE:
+        return  # it lacks nothing
     wanted = min(state.log.last_index, peer.last_wanted)
     if peer.state is PROBE and peer.paused:
         peer.paused = False  # the probe or its answer may be lost
@@ -223,6 +228,7 @@ def on_connection_lost(state: State, target: NodeId) -> None:
     if peer is None:
         return
     peer.may_have_lost_tail = True
+    quickest.ask_all(state)
     # A follower in PROBE stays paused until it answers a heartbeat. Otherwise every probe to a
     # node that is down would be lost at once, and cause the next one.
     if peer.state is REPLICATE:

@@ -19,9 +19,11 @@ from __future__ import annotations
 
 from replog.errors import Busy
 from replog.raft.messages import AppendEntriesReply, ReadIndexReply, ReadIndexRequest
+from replog.raft.progress import Progress
 from replog.raft.quorum import majority_index
 from replog.raft.reads import Forwarded, Round
 from replog.raft.ready import ReadReady
+from replog.raft.rules import quickest
 from replog.raft.state import State
 from replog.types import Index, NodeId, Role
 
@@ -34,6 +36,7 @@ With the count alone a read could be stale:
 2. It sends request 1 again, for a read that began later.
 3. The answer to the first one arrives, with an index from before that read.
 """
+_LEADER = Role.LEADER
 
 
 # -- asking --------------------------------------------------------------------------------------
@@ -45,7 +48,7 @@ def ask(state: State, context: int) -> None:
     limit = state.config.reads_waiting_max
     if reads.count >= limit:
         raise Busy("reads waiting for their index", reads.count, limit)
-    if state.role is Role.LEADER:
+    if state.role is _LEADER:
         reads.count += 1
         reads.waiting.append((None, context))
         state.sends_wanted = True
@@ -68,6 +71,8 @@ def on_request(state: State, message: ReadIndexRequest) -> None:
         return
     reads.count += 1
     reads.waiting.append((message.source, message.context))
+    if message.source in state.peers:
+        state.peers[message.source].is_spared = False  # it needs the entries to answer
     state.sends_wanted = True
 
 
@@ -166,10 +171,10 @@ def begin_round(state: State) -> int:
 def confirm(state: State) -> None:
     """Answer every read whose round a quorum has answered."""
     reads = state.reads
-    confirmed = min(
-        _confirmed(state, state.membership.voters, [peer.acked_round for peer in state.voter_peers]),
-        _confirmed(state, state.membership.voters_outgoing, [peer.acked_round for peer in state.voter_peers_outgoing]),
-    )
+    membership = state.membership
+    confirmed = _confirmed(state, membership.voters, state.voter_peers)
+    if membership.voters_outgoing:
+        confirmed = min(confirmed, _confirmed(state, membership.voters_outgoing, state.voter_peers_outgoing))
     state.freshness.confirmed(state.term, confirmed)
     times = reads.round_times
     while times and times[0][0] <= confirmed:
@@ -180,6 +185,7 @@ def confirm(state: State) -> None:
         reads.count -= len(done.waiters)
         for asker, context in done.waiters:
             _answer(state, asker, context, done.index)
+        quickest.on_round(state, confirmed)
     if reads.waiting:
         state.sends_wanted = True
 
@@ -234,6 +240,7 @@ def fail_all(state: State) -> None:
     reads.count = 0
     reads.round_times.clear()
     reads.lease_start = None
+    quickest.ask_all(state)
 
 
 def _refuse(state: State, contexts: list[int]) -> None:
@@ -252,8 +259,9 @@ def _answer(state: State, asker: NodeId | None, context: int, index: Index | Non
         )
 
 
-def _confirmed(state: State, voters: tuple[NodeId, ...], acked: list[int]) -> int:
+def _confirmed(state: State, voters: tuple[NodeId, ...], peers: list[Progress]) -> int:
     """The newest round that a majority of `voters` has answered, the leader among them."""
+    acked = [peer.acked_round for peer in peers]
     if state.node_id in voters:
         acked.append(state.reads.round)
     return majority_index(acked)

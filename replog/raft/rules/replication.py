@@ -7,6 +7,7 @@ follower. It sends each follower what its state of progress allows (`replog.raft
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from replog.raft.events import ProgressChanged
@@ -44,12 +45,14 @@ def flush(state: State) -> None:
     """
     state.sends_wanted = False
     if read_index.wants_round(state):
-        broadcast_heartbeat(state)
+        broadcast_heartbeat(state, state.reads.quickest)
     log = state.log
     last, committed = log.last_index, log.committed_index
     announce = state.config.announce_commit_at_once
     for peer in state.peers.values():
         if peer.state is REPLICATE:
+            if peer.is_spared and not peer.wants_commit:
+                continue
             end = min(peer.last_wanted, last)
             if peer.next_index <= end:
                 while peer.next_index <= end and not window_is_full(state, peer) and send_append(state, peer, end):
@@ -178,19 +181,19 @@ def send_snapshot(state: State, peer: Progress) -> None:
     )
 
 
-def broadcast_heartbeat(state: State) -> None:
-    """Begin a round: send a heartbeat to every follower.
+def broadcast_heartbeat(state: State, only: Sequence[Progress] = ()) -> None:
+    """Begin a round: send a heartbeat to every follower, or `only` to some.
 
     Each gets the commit index only as far as it is known to hold the log, so that it can commit at
     once.
     """
     number = read_index.begin_round(state)
     committed = state.log.committed_index
-    newest = committed if state.committed_in_term else 0
+    newest = committed if not only and state.committed_in_term else 0
     freshness = state.freshness
     if newest and state.now_ticks is not None:
         freshness.begun(state.term, number, state.now_ticks, newest)
-    for peer in state.peers.values():
+    for peer in only or state.peers.values():
         known = min(peer.match_index, committed)
         if known >= peer.last_wanted and not peer.removal_round:
             peer.removal_round = number
@@ -206,8 +209,9 @@ def broadcast_heartbeat(state: State) -> None:
                 echo=peer.clock,
             )
         )
-    state.heartbeat_elapsed = 0
-    read_index.confirm(state)  # for a leader that is a quorum alone
+    if not only:
+        state.heartbeat_elapsed = 0
+        read_index.confirm(state)  # for a leader that is a quorum alone
 
 
 def is_active(state: State, peer: Progress) -> bool:

@@ -22,8 +22,9 @@ led since.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
+
+from msgspec.structs import replace
 
 from replog.raft.core import RaftCore
 from replog.runs import Met, Promises, Run

@@ -12,8 +12,12 @@ from replog.raft.ready import EntriesToWrite, Ready
 from replog.replica.clock import Clock
 from replog.replica.log.entry_cache import EntryCache
 from replog.replica.messages import Message
+from replog.storage.batches import join
 from replog.storage.interface import FrameCodec, Storage, Write
 from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term
+
+_JOINED_BYTES_MAX = 32 * 1024
+"""Batches that have no more together leave as one message."""
 
 
 class Entries:
@@ -66,8 +70,8 @@ class Entries:
         """Put the bytes of their entries into the appends.
 
         One that has what was just proposed has them from the core. An append whose entries are in
-        several batches becomes a message for each. Followers that share a range get the same
-        objects, so the transport encodes them once.
+        several larger batches becomes a message for each. Followers that share a range get the same
+        objects.
         """
         filled: list[Message] = []
         fetched: EntryRange | None = None
@@ -106,9 +110,12 @@ class Entries:
             and newest.size_bytes <= bytes_max
         ):
             return [(newest, entries)]  # as nearly always
+        fetched = list(self.fetch(entries.first_index, entries.last_index, bytes_max))
+        if sum([frames.size_bytes for frames in fetched]) <= min(bytes_max, _JOINED_BYTES_MAX):
+            fetched = [join(fetched)]
         return [
             (part, _range_of(part))
-            for frames in self.fetch(entries.first_index, entries.last_index, bytes_max)
+            for frames in fetched
             for part in ((frames,) if frames.size_bytes <= bytes_max else _cut(frames, bytes_max))
         ]
 
@@ -142,7 +149,7 @@ class Entries:
 
     def evict(self) -> None:
         """Make the cache keep its limit. Only entries on disk leave it, applied or not."""
-        if self._cache.size_bytes > self._cache.bytes_max:
+        if self._cache.is_too_full():
             self._cache.evict(self._storage.last_index)
 
 

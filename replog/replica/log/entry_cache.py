@@ -36,6 +36,9 @@ class EntryCache:
         """The last batch."""
         return self._batches[-1] if self._batches else None
 
+    def is_too_full(self) -> bool:
+        return self.size_bytes > self.bytes_max or len(self._batches) > BATCHES_MAX
+
     def append(self, frames: EntryFrames) -> None:
         """Add a batch that begins behind the last entry."""
         assert not self._batches or frames.first_index == self._batches[-1].last_index + 1
@@ -64,12 +67,12 @@ class EntryCache:
         of its own limit.
         """
         limit = self.bytes_max if bytes_max is None else bytes_max
-        if self.size_bytes <= limit:
+        if self.size_bytes <= limit and len(self._batches) <= BATCHES_MAX:
             return
         limit -= limit // _SPARE_PARTS
-        count = 0
+        count, count_min = 0, len(self._batches) - BATCHES_MAX + BATCHES_MAX // _SPARE_PARTS
         for batch in self._batches:
-            if self.size_bytes <= limit or batch.last_index > upto:
+            if (self.size_bytes <= limit and count >= count_min) or batch.last_index > upto:
                 break
             self.size_bytes -= _memory_of(batch)
             count += 1
@@ -103,6 +106,8 @@ _SPARE_PARTS: Final = 16
 _ENTRY_BYTES: Final = 64
 _BATCH_BYTES: Final = 1_000
 """What Python needs for each, about. Of lone small commands this is nearly everything."""
+BATCHES_MAX: Final = 2_048
+"""The garbage collector looks at each batch. With 40,000 it holds the process for 100 ms."""
 
 
 def _memory_of(frames: EntryFrames) -> int:

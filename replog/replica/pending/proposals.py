@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from replog.replica.effects import Fail, Reply, ReplyGroup, Result, Waiter
 from replog.replica.sessions.interrupted import Interrupted
@@ -17,8 +18,7 @@ from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.types import NO_NUMBERS, Index, Numbers
 
 
-@dataclass(slots=True)
-class _Run:
+class _Run(Struct):
     first_index: Index
     last_index: Index
     waiters: list[Waiter] | None
@@ -47,7 +47,7 @@ class PendingProposals:
 
     def __len__(self) -> int:
         """How many entries somebody waits for."""
-        return sum(run.last_index - run.first_index + 1 for run in self._runs)
+        return sum(run.last_index - run.first_index + 1 for run in self._runs) if self._runs else 0
 
     def add(
         self,

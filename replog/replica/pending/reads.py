@@ -26,7 +26,7 @@ class PendingReads:
         self._reads: list[tuple[Index, int, list[Waiter], int]] = []
         """Heap of reads whose index is confirmed and not applied yet."""
         self._changes: list[tuple[EntryId, Waiter]] = []
-        self._next_context = 1
+        self.next_context = 1
 
     def __bool__(self) -> bool:
         """Whether anybody waits."""
@@ -34,28 +34,42 @@ class PendingReads:
 
     def begin_read(self, waiters: list[Waiter], verb: Callable[[int], None], now_ticks: int) -> Iterator[Fail]:
         """Ask the core for an index, by `verb`. One round confirms all of them (thesis 6.4)."""
-        context = self._next_context
-        self._next_context += 1
-        self._contexts[context] = (waiters, now_ticks)
         try:
-            verb(context)
+            verb(self.next_context)
         except ReplogError as error:
-            del self._contexts[context]
             yield Fail(waiters, error)
+        else:
+            self.add(waiters, now_ticks)
 
-    def confirmed(self, reads: Sequence[ReadReady]) -> Iterator[Fail]:
-        """The core has confirmed reads, or could not confirm them."""
+    def add(self, waiters: list[Waiter], now_ticks: int) -> None:
+        """They wait for the read that the core has just begun, as `next_context`."""
+        self._contexts[self.next_context] = (waiters, now_ticks)
+        self.next_context += 1
+
+    def confirmed(self, reads: Sequence[ReadReady], applied_index: Index = -1) -> list[Answer | Fail]:
+        """The core has confirmed reads, or could not confirm them.
+
+        Those up to `applied_index` are answered now, the others by `release`.
+        """
+        effects: list[Answer | Fail] = []
         for read in reads:
             pending = self._contexts.pop(read.context, None)
             if pending is None:
                 continue
             waiters, began = pending
             if read.index is None:
-                yield Fail(
-                    waiters, Unavailable("the read could not be confirmed by a leader; nothing was read, try again")
-                )
+                error = Unavailable("the read could not be confirmed by a leader; nothing was read, try again")
+                effects.append(Fail(waiters, error))
+            elif read.index <= applied_index:
+                effects.append(self._answer(waiters, read.index, began))
             else:
                 heappush(self._reads, (read.index, read.context, waiters, began))
+        return effects
+
+    def _answer(self, waiters: list[Waiter], index: Index, began: int) -> Answer:
+        if self.fresh_tick is None or began > self.fresh_tick:
+            self.fresh_tick = began
+        return Answer(waiters, index)
 
     def add_change(self, entry_id: EntryId, waiter: Waiter) -> None:
         """`waiter` waits until the change at `entry_id` is applied."""
@@ -65,9 +79,7 @@ class PendingReads:
         """Answer all whose index is applied."""
         while self._reads and self._reads[0][0] <= applied_index:
             index, _, waiters, began = heappop(self._reads)
-            if self.fresh_tick is None or began > self.fresh_tick:
-                self.fresh_tick = began
-            yield Answer(waiters, index)
+            yield self._answer(waiters, index, began)
         if self._reads and core.is_cut_off:
             yield from self._fail_reads_behind(core.committed_index)
         if self._changes:

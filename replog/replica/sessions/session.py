@@ -89,13 +89,17 @@ class Session:
         for first, results in self.results:
             if first > number:
                 break
-            dropped.append(results[: number + 1 - first])
             if first + len(results) > number + 1:  # how the commands were cut into batches must not matter
+                dropped.append(results[: number + 1 - first])
                 self.results[whole] = (number + 1, results[number + 1 - first :])
                 break
+            dropped.append(results)
             whole += 1
         del self.results[:whole]
-        return sum(map(len, dropped)), sum(map(size_of, dropped))
+        count = sum(map(len, dropped))
+        if 2 * count > self.result_count:  # what stays is measured sooner
+            return count, self.result_bytes - sum([size_of(results) for _, results in self.results])
+        return count, sum(map(size_of, dropped))
 
 
 def size_of(results: Sequence[Result]) -> int:

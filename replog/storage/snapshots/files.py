@@ -25,7 +25,9 @@ macOS has no EUCLEAN.
 """
 BUFFER_BYTES: Final = 1 << 20
 SYNC_BYTES: Final = 8 << 20
-"""After so many bytes there is a sync, so that the one at the end is short."""
+"""After so many bytes that were received there is a sync, so that the one at the end is short."""
+_OWN_SYNC_BYTES: Final = 1 << 20
+"""The same for a node's own snapshot. Fewer, as the syncs of its log wait behind these."""
 
 
 def storage_error(error: OSError, doing: str) -> StorageError:
@@ -62,7 +64,7 @@ class BodySink(io.RawIOBase):
         self.checksum = zlib.crc32(view, self.checksum)
         self.size_bytes += len(view)
         self._unsynced_bytes += len(view)
-        if self._unsynced_bytes >= SYNC_BYTES:
+        if self._unsynced_bytes >= _OWN_SYNC_BYTES:
             self._file.sync()
             self._unsynced_bytes = 0
         return len(view)

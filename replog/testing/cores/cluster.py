@@ -18,7 +18,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from replog.raft import CoreConfig, RaftCore, Ready
 from replog.raft.messages import AppendEntries, AppendEntriesReply, CoreMessage, VoteReply, VoteRequest

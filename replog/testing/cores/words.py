@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import fields
 from typing import Any
 
 from replog.errors import ReplogError
@@ -57,7 +56,7 @@ def parse_message(words: Sequence[str]) -> CoreMessage:
         raise ScriptError(f"no message {words[0]!r}")
     source, target = parse_link(words[1])
     values: dict[str, Any] = {"source": source, "target": target}
-    known = {one.name for one in fields(kind)}
+    known = set(kind.__struct_fields__)
     for word in words[2:]:
         name, _, text = word.partition("=")
         if name not in known:

@@ -8,12 +8,12 @@ commits here, too. Left out are asyncio, threads and gRPC.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from random import Random
 from typing import Any, Protocol
 
 from replog.errors import DiskFull, StorageError
-from replog.raft.messages import AppendEntriesReply
+from replog.raft.messages import AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.application import Application
 from replog.replica.effects import (
     Answer,
@@ -148,6 +148,12 @@ class OwnerTask(ABC):
                 return
             replica.incarnations.seen(message.source, incarnation)
             self._met.add(meeting)
+        if (
+            isinstance(message, (Heartbeat, HeartbeatReply))
+            and self._is_idle
+            and self._step(replica.read_rounds.receive(message))
+        ):
+            return
         self._inputs.messages.append(message)
         if type(message) is AppendEntriesReply:
             self._replies.append(message)
@@ -167,6 +173,9 @@ class OwnerTask(ABC):
         self._wake()
 
     def read(self, waiter: Any) -> None:
+        replica = self.replica
+        if replica is not None and self._is_idle and self._step(replica.read_rounds.begin(waiter)):
+            return
         self._inputs.reads.append(waiter)
         self._wake()
 
@@ -203,6 +212,18 @@ class OwnerTask(ABC):
                 self.world.clock.after(self.apply_us, self._turn_later, self._boot)
             else:
                 self._turn()
+
+    @property
+    def _is_idle(self) -> bool:
+        """No turn is under way, or due."""
+        return self._effects is None and not (self._scheduled or self._paused_until_us or self._inputs)
+
+    def _step(self, effects: Iterable[Effect] | None) -> bool:
+        """Carry out a step of `Replica.read_rounds`. False: its input needs a turn."""
+        if effects is not None:
+            self._effects = iter(effects)
+            self._go_on()
+        return effects is not None
 
     def _turn_later(self, boot: int) -> None:
         if boot == self._boot:

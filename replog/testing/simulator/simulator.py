@@ -210,6 +210,7 @@ class Simulator:
             "in_flight_messages_max": random.choice((1, 3, 16)),
             "cache_bytes": random.choice((256, 2048, 65536)),
             "segment_bytes_max": random.choice((4096, 16384)),
+            "quickest_majority_after": random.choice((0, 1, 2, 6)),
         }
 
     def start_node(self, name: NodeId) -> bool:

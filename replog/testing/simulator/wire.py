@@ -6,7 +6,7 @@ and the checks of the transport. If a correct node's message is refused there, t
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from replog.codec import decode_membership
 from replog.config import ClusterConfig
@@ -16,8 +16,8 @@ from replog.replica.messages import Message
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.properties.ledger import PropertyBroken
 from replog.transport.decode import Gateway
-from replog.transport.encode import encode_envelope
 from replog.transport.limits import WireLimits
+from replog.transport.short import encode_one
 from replog.types import EntryKind
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
@@ -47,7 +47,7 @@ class Wire:
         """The message as the other side decodes it."""
         gateway = Gateway(message.source, message.target, self._limits, self._codec.decode)
         try:
-            (decoded,) = gateway.decode(encode_envelope([message]))
+            (decoded,) = gateway.decode(b"".join(encode_one(message)))
         except MalformedMessage as error:
             raise PropertyBroken(
                 "gateway", f"a message of {message.source} is refused by {message.target}: {error}"

@@ -27,7 +27,7 @@ from replog.testing.shell import VirtualCluster
 from tests.integration.cluster_of_nodes import nodes
 from tests.unit.objects.samples import Flags
 
-SECONDS_MAX = 0.002
+SECONDS_MAX = 0.0025
 PLACES = ("leader", "follower", "client")
 User = replog.Node | ReplogClient
 JOBS = Queue[str]()

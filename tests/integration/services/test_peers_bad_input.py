@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.kv.store import KeyValueStore
@@ -75,8 +76,7 @@ async def test_rubbish_in_a_stream_ends_it_and_the_next_one_works(data: bytes) -
 async def test_a_peer_that_sends_what_it_must_not_is_told_dropped_and_counted() -> None:
     """The sender's own log names the field; it connects again with pauses, not in a tight loop."""
     a, b = Endpoint("a"), Endpoint("b")
-    broken = append("a", "b", 1, [b"x"])
-    object.__setattr__(broken, "term", 2**64 - 1)
+    broken = replace(append("a", "b", 1, [b"x"]), term=2**64 - 1)
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
         await until(lambda: a.transport.connected)

@@ -32,6 +32,7 @@ OF_THE_NODE_ITSELF = {
     "propose_again",
     "read_for",
     "has_newest_state",  # as `until_restored`
+    "check_readable",
     "applied_page",
     "audience",
     "query_until_true",

@@ -24,11 +24,15 @@ class FakeNode:
     def __init__(self) -> None:
         self.batches: list[Any] = []
         """Whoever waits."""
+        self.at_once: list[bytes] = []
+        """Results for which nobody has to wait, as on a node without followers."""
         self.proposed_later: list[Any] = []
         self.asks_by_lease: list[bool] = []
 
     def propose_for(self, waiter: Any, _commands: Any, _numbers: Any) -> None:
         self.batches.append(waiter)
+        if self.at_once:
+            waiter.set_result(self.at_once)
 
     def read_for(self, waiter: Any, *, by_lease: bool) -> None:
         self.batches.append(waiter)
@@ -37,9 +41,6 @@ class FakeNode:
     async def propose_many(self, commands: Any) -> list[bytes]:
         self.proposed_later += commands
         return [bytes([9]) + bytes(7)] * len(commands)
-
-    def staleness_seconds(self) -> float:
-        return 0.0
 
 
 class FakeApi:
@@ -71,7 +72,7 @@ class FakeApi:
 
 
 class FakeCall:
-    stream = SimpleNamespace(head=SimpleNamespace(fields={}))
+    head = SimpleNamespace(fields={})
 
     def __init__(self) -> None:
         self.ends: list[Any] = []
@@ -133,8 +134,10 @@ async def test_many_who_come_behind_a_lone_caller_share_a_batch_although_he_was_
         api.node.batches.pop().set_result([revision(2)])
         await asyncio.sleep(0)
 
+    api.node.at_once = [revision(3)]
     together.put(FakeCall(), PUT)  # type: ignore[arg-type]
-    api.node.batches.pop().set_result([revision(3)])
+    assert api.node.batches.pop().done()
+    api.node.at_once = []
     for _ in range(3):
         together.put(FakeCall(), PUT)  # type: ignore[arg-type]
     assert not api.node.batches

@@ -44,7 +44,21 @@ async def test_the_commands_of_some_callers_are_synced_on_the_loop(persister: Pe
 
 
 async def test_the_commands_of_very_many_callers_are_synced_in_the_thread(persister: Persister) -> None:
-    assert not await persisted_inline(persister, batch(*[b"a command"] * 1_000))
+    assert not await persisted_inline(persister, batch(*[b"a command"] * 20_000))
+
+
+async def test_a_disk_is_not_slow_because_it_had_much_to_write(persister: Persister) -> None:
+    for _ in range(100):
+        persister.measured(0.002, 600_000)
+
+    assert await persisted_inline(persister)
+
+
+async def test_a_disk_is_not_slow_because_the_thread_mostly_waits_for_the_interpreter(persister: Persister) -> None:
+    for seconds in (0.0002, 0.005, 0.005) * 100:
+        persister.measured(seconds)
+
+    assert await persisted_inline(persister)
 
 
 async def test_a_large_command_is_written_in_the_thread(persister: Persister) -> None:
@@ -69,6 +83,8 @@ async def test_a_disk_that_stalls_holds_up_the_loop_no_more_than_twice(persister
         persister.measured(0.00001)
     for _ in range(2):
         persister.measured(0.1)
+    for _ in range(4):
+        persister.measured(0.00001)  # these prove nothing yet
 
     assert not await persisted_inline(persister)
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
+from msgspec.structs import replace
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import Busy
@@ -427,4 +426,4 @@ def test_who_begins_to_wait_at_a_follower_asks_for_the_commit_of_what_is_there_a
     assert one(AppendEntriesReply, drain(core)).wants_commit
     core.want_commits(wanted=False)
     core.want_commits(wanted=True)
-    assert drain(core) == [], "it has everything"
+    assert one(AppendEntriesReply, drain(core)).wants_commit, "the leader may have more, and spare this node"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.replica.log.entry_cache import EntryCache
+from replog.replica.log.entry_cache import BATCHES_MAX, EntryCache
 from replog.types import EntryFrames, Origin
 
 
@@ -22,6 +22,18 @@ def frames(first: int, count: int, size: int = 10, term: int = 1) -> EntryFrames
 def indexes(pieces: list[EntryFrames] | None) -> list[tuple[int, int]]:
     assert pieces is not None
     return [(piece.first_index, piece.last_index) for piece in pieces]
+
+
+def test_very_many_small_batches_leave_though_their_bytes_fit_but_only_when_they_are_on_disk() -> None:
+    cache = EntryCache(2**40)
+    for index in range(1, 2 * BATCHES_MAX):
+        cache.append(frames(index, 1))
+
+    cache.evict(10)
+    assert (cache.first_index, cache.is_too_full()) == (11, True)
+    cache.evict(2 * BATCHES_MAX)
+    assert not cache.is_too_full()
+    assert cache.pieces(BATCHES_MAX * 3 // 2, 2 * BATCHES_MAX - 1)
 
 
 def test_a_range_inside_one_batch_is_cut_out_of_it() -> None:

@@ -10,7 +10,7 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
 from replog.testing.disks.memory_files import MemoryFile, MemoryFileSystem
-from replog.types import EntryFrames, EntryKind
+from replog.types import EntryFrames, EntryKind, HardState
 
 CLUSTER = ClusterConfig()
 CONFIG = NodeConfig(node_id="n1", data_dir="data", preallocate=False)
@@ -49,4 +49,25 @@ def test_large_batches_are_written_as_they_are_and_small_ones_joined(written: li
     assert written[2] is frames[3].buffer
     found = [payload for index in range(1, 8) for payload in storage.read_frames(index, index, 1 << 22).payloads]
     assert found == [payload for batch in frames for payload in batch.payloads]
+    storage.close()
+
+
+@pytest.mark.parametrize("preallocate", [True, False])
+def test_zeros_go_ahead_of_medium_batches_once_and_only_into_reserved_blocks(
+    written: list[Bytes], preallocate: bool
+) -> None:
+    files, frames = MemoryFileSystem(), batches(*[5_000] * 100)
+    config = NodeConfig(node_id="n1", data_dir="data", preallocate=preallocate, segment_bytes_max=300_000)
+    storage = DiskStorage.open_for(CLUSTER, config, filesystem=files)
+    written.clear()
+
+    for batch in frames:
+        storage.persist(Write(hard_state=HardState(term=1), frames=[batch]))
+    storage.close()
+
+    zeros = sum(len(data) for data in written if not any(data))
+    assert 400_000 < zeros < 600_000 if preallocate else zeros == 0
+    storage = DiskStorage.open_for(CLUSTER, config, filesystem=files)
+    assert [storage.read_frames(index, index, 0).buffer for index in range(1, 101)] == [one.buffer for one in frames]
+    assert not storage.repairs
     storage.close()

@@ -105,8 +105,7 @@ class Members:
     async def add(self, request: pb.MemberAddRequest, call: Call) -> pb.MemberAddResponse:
         """The new member has no name yet, so it is its address. Start the node with it."""
         address = _address_of(request.peerURLs)
-        if any(address == member.address for member in self._api.node.status().membership.members.values()):
-            raise Refused(*errors.MEMBER_EXISTS)
+        await self._check_unused(address)
         node = address.replace(":", "-").strip("[]")
         await self._change(
             call,
@@ -122,9 +121,7 @@ class Members:
 
     async def update(self, request: pb.MemberUpdateRequest, call: Call) -> pb.MemberUpdateResponse:
         node, address = self.name_of(request.ID), _address_of(request.peerURLs)
-        known = self._api.node.status().membership.members
-        if any(address == member.address for name, member in known.items() if name != node):
-            raise Refused(*errors.MEMBER_EXISTS)
+        await self._check_unused(address, but_for=node)
         await self._change(call, MemberChange(kind=MemberChange.UPDATE_ADDRESS, node=node, address=address))
         members = self._members()
         for member in members:
@@ -141,6 +138,18 @@ class Members:
         except Unavailable:  # a voter that is behind would hold up every commit
             raise Refused(*errors.LEARNER_BEHIND) from None
         return pb.MemberPromoteResponse(header=self._api.header(0), members=self._members())
+
+    async def _check_unused(self, address: str, but_for: NodeId = "") -> None:
+        """Raises `Refused` if a member has this address."""
+
+        def is_used() -> bool:
+            members = self._api.node.status().membership.members
+            return any(address == member.address for name, member in members.items() if name != but_for)
+
+        if is_used():
+            await self._api.read()  # a follower may not know yet that it was given up
+            if is_used():
+                raise Refused(*errors.MEMBER_EXISTS)
 
     async def _change(self, call: Call, change: MemberChange) -> None:
         """Here, or on the leader. It is known here then, unless this node is the one that moves."""

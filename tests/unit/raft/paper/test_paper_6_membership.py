@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+import dataclasses
 
 import pytest
+from msgspec.structs import replace
 
 from replog.errors import MembershipRefused, NotLeader
 from replog.raft import AddLearner, AddVoter, MembershipChange, RemoveNode
@@ -112,7 +113,7 @@ def test_joint_agreement_needs_majorities_of_both_memberships(acks: tuple[str, .
 @pytest.mark.parametrize(("votes", "won"), [(("2", "3"), False), (("4", "5"), False), (("2", "4"), True)])
 def test_joint_elections_need_majorities_of_both_memberships(votes: tuple[str, ...], won: bool) -> None:
     """6: the same, for elections."""
-    joint = replace(
+    joint = dataclasses.replace(
         members(["1", "4", "5"]), voters_outgoing=("1", "2", "3"), members={n: Member(address=n) for n in "12345"}
     )
     core = make(membership=joint)

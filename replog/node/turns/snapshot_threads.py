@@ -1,0 +1,70 @@
+"""Snapshots are written and restored in threads, while the loop goes on."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import Executor
+
+from replog.errors import ReplogError, StateMachineFailed
+from replog.log_lines import named_logger
+from replog.node.turns.inbox import Inbox
+from replog.replica.effects import TakeSnapshot
+from replog.replica.replica import Replica
+from replog.types import SnapshotMeta
+
+logger = named_logger("replog")
+
+
+class SnapshotThreads:
+    """Carries out `TakeSnapshot` and `RestoreState` for the owner."""
+
+    def __init__(self, replica: Replica, inbox: Inbox, threads: Executor) -> None:
+        self._replica = replica
+        self._inbox = inbox
+        self._threads = threads
+        self._name = replica.config.node.node_id
+        self._snapshots: set[asyncio.Task[None]] = set()
+
+    def take(self, effect: TakeSnapshot) -> None:
+        """Begin to write it. How that ends goes into the inbox."""
+        task = asyncio.get_running_loop().create_task(self._take_snapshot(effect))
+        self._snapshots.add(task)
+        task.add_done_callback(self._snapshots.discard)
+
+    async def restore(self, meta: SnapshotMeta) -> None:
+        """Replace the state by a durable snapshot's. If that fails, the replica is told."""
+        try:
+            await asyncio.get_running_loop().run_in_executor(self._threads, self._read_state, meta)
+        except (ReplogError, OSError) as error:
+            logger.warning(
+                "%s: the snapshot at %d was not restored; this node serves nothing until it is: %s",
+                self._name,
+                meta.index,
+                error,
+            )
+            self._replica.restore_failed(error)
+
+    async def _take_snapshot(self, effect: TakeSnapshot) -> None:
+        meta, failure = effect.meta, None
+        try:
+            meta = await asyncio.get_running_loop().run_in_executor(
+                self._threads, self._replica.storage.write_snapshot, effect.meta, effect.writer
+            )
+        except Exception as error:  # noqa: BLE001 - the log goes on, and the snapshot is tried again later
+            failure = error
+            is_logged = isinstance(error, StateMachineFailed)
+            if self._replica.snapshots.last_error is None and not is_logged:  # once for each streak of failures
+                logger.warning(
+                    "%s: the snapshot at %d could not be written and is tried again: %s", self._name, meta.index, error
+                )
+        self._inbox.inputs.snapshots_done.append((meta, failure))
+        self._inbox.wake()
+
+    async def settle(self) -> None:
+        """Wait for snapshots that are being written."""
+        if self._snapshots:
+            await asyncio.wait(self._snapshots)
+
+    def _read_state(self, meta: SnapshotMeta) -> None:
+        with self._replica.storage.open_snapshot(meta) as body:
+            self._replica.application.restore(meta.index, body)

@@ -1,0 +1,66 @@
+"""The three steps of a read's round of heartbeats, each in place of a whole turn.
+
+Nothing is written or applied in them. They may be called while no turn is under way, or due. Each
+returns its effects. None: nothing was done, so give the input to a turn.
+
+The time is that of the last turn. It can only be too early, which makes a lease shorter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from replog.raft.core import RaftCore
+from replog.raft.messages import Heartbeat, HeartbeatReply
+from replog.replica.apply import Applier
+from replog.replica.effects import Effect, Send, Waiter
+from replog.replica.guards.epoch import EpochGuard
+from replog.replica.guards.process_runs import ProcessRuns
+from replog.replica.guards.state_doubt import StateDoubt
+from replog.replica.pending.reads import PendingReads
+
+
+class ReadRounds:
+    def __init__(
+        self,
+        core: RaftCore,
+        pending: PendingReads,
+        applier: Applier,
+        epoch_guard: EpochGuard,
+        process_runs: ProcessRuns,
+        state_doubt: StateDoubt,
+    ) -> None:
+        self.now_ticks = -1
+        """`Inputs.now_ticks` of the last turn."""
+        self._core = core
+        self._pending = pending
+        self._applier = applier
+        self._epoch_guard = epoch_guard
+        self._process_runs = process_runs
+        self._state_doubt = state_doubt
+
+    def begin(self, waiter: Waiter) -> Iterable[Effect] | None:
+        """As one of `Inputs.reads`."""
+        if self._is_shut_out() or self._state_doubt.reason() is not None:
+            return None
+        heartbeats = self._core.read_next(self._pending.next_context)
+        if heartbeats is None:
+            return None
+        self._pending.add([waiter], self.now_ticks)
+        return (Send(heartbeats),)
+
+    def receive(self, message: Heartbeat | HeartbeatReply) -> Iterable[Effect] | None:
+        """As one of `Inputs.messages`."""
+        if self._is_shut_out():
+            return None
+        if isinstance(message, Heartbeat):
+            reply = self._core.answer_heartbeat(message)
+            return None if reply is None else (Send((reply,)),)
+        confirmed = self._core.confirm_reads(message)
+        if confirmed is None:
+            return None
+        return self._pending.confirmed(confirmed, self._applier.applied_index)
+
+    def _is_shut_out(self) -> bool:
+        """Whether a handshake has shown that this node may not go on as it is."""
+        return bool(self._epoch_guard.met or self._epoch_guard.epoch or self._process_runs.restored)
