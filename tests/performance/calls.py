@@ -9,6 +9,7 @@ what is done once a batch falls out.
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -41,6 +42,8 @@ class CallCounter:
         self._calls: Counter[tuple[CodeType, CodeType | str]] = Counter()
 
     def __enter__(self) -> Self:
+        self._collects = gc.isenabled()
+        gc.disable()  # to free what other tests have left makes calls too
         sys.setprofile(self._on_event)
         return self
 
@@ -48,6 +51,8 @@ class CallCounter:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         sys.setprofile(None)
+        if self._collects:
+            gc.enable()
 
     def counts(self) -> Counter[str]:
         """Calls by function, ``module name`` or ``module name -> what it called``."""
