@@ -124,7 +124,7 @@ class KeyValueStore(StateMachine):
         results, are_bytes = self._apply_batch(first_index, time, payloads)
         if not are_bytes:
             return [result if isinstance(result, bytes) else _refused(result) for result in results]
-        return results  # type: ignore[return-value]  # as was just seen
+        return results  # type: ignore[return-value]  # all are bytes
 
     def _apply_batch(
         self, first_index: Index, time: Time, payloads: Sequence[bytes]

@@ -74,7 +74,7 @@ class Together:
 
         What else comes in this iteration must not be taken one by one, each with a sync of its own.
         """
-        if self._last_count == 1 and not self._under_way:
+        if self._is_alone():
             self._last_count = 0
             self._loop.call_soon(self._was_alone)
 

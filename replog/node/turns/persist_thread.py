@@ -25,7 +25,7 @@ _T = TypeVar("_T")
 _INLINE_SECONDS_MAX = 0.001
 """A disk whose typical time is longer is synced in the thread."""
 _TYPICAL_STEP = 1.125
-"""One sync moves the typical time by this factor. A disk that becomes ten times slower is noticed
+"""A slow sync raises the typical time so much. A disk that becomes ten times slower is noticed
 after 20 syncs.
 """
 _QUICK_STEP = _TYPICAL_STEP**3

@@ -257,7 +257,7 @@ class OwnerTask(ABC):
             self._raise_broken()
             kind = type(effect)
             if kind is Send:
-                world.send(self, effect.messages)  # type: ignore[union-attr]  # the line above narrowed it, faster than isinstance
+                world.send(self, effect.messages)  # type: ignore[union-attr]  # narrowed by the line above
             elif kind is Persist:
                 self._begin_write(effect.write)  # type: ignore[union-attr]  # as above
                 return
