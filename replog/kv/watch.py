@@ -13,7 +13,7 @@ no memory. A watch that begins in the past is behind at first, too.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -68,8 +68,8 @@ class WatchHub:
         """Every watch that is not behind has everything up to this revision in its queue."""
         self._exact: defaultdict[bytes, dict[Watch, None]] = defaultdict(dict)
         self._prefixes: defaultdict[bytes, dict[Watch, None]] = defaultdict(dict)
-        self._lengths: list[int] = []
-        """Of the prefixes."""
+        self._lengths: Counter[int] = Counter()
+        """How many of the prefixes have each length."""
         self._ranges: dict[Watch, None] = {}
         self.watches = 0
         """How many there are, those that are behind included."""
@@ -113,7 +113,7 @@ class WatchHub:
                 newest = removal.revision
         self.delivered = newest or max(self.delivered, store.revision)
         for queue in woken:
-            queue.wake()
+            queue.on_news()
 
     def _queue(self, versions: list[Version], woken: set[WatchQueue]) -> None:
         """Hand them to those who watch their keys, and note who has to be woken."""
@@ -122,7 +122,7 @@ class WatchHub:
             key = version.key
             found = [*exact[key]] if key in exact else []
             for length in lengths:
-                if key[:length] in prefixes:
+                if length <= len(key) and key[:length] in prefixes:
                     found += prefixes[key[:length]]
             if ranges:
                 found += [watch for watch in ranges if is_within(key, watch.key, watch.end)]
@@ -177,27 +177,32 @@ class WatchHub:
     def join(self, watch: Watch) -> None:
         """From now on `watch` gets what comes behind `delivered`."""
         watch.goes_on = True
-        group = self._group_of(watch)
-        group[watch] = None
-        self._measure()
+        self._group_of(watch)[watch] = None
 
     def leave(self, watch: Watch) -> None:
         """It may have left before."""
         group = self._group_of(watch)
         group.pop(watch, None)
-        if not group and group is not self._ranges:
-            (self._prefixes if watch.end else self._exact).pop(_prefix_of(watch), None)
-            self._measure()
+        if group or group is self._ranges:
+            return
+        if not watch.end:
+            del self._exact[watch.key]
+            return
+        prefix = _prefix_of(watch)
+        del self._prefixes[prefix]
+        self._lengths[len(prefix)] -= 1
+        if not self._lengths[len(prefix)]:
+            del self._lengths[len(prefix)]
 
     def _group_of(self, watch: Watch) -> dict[Watch, None]:
         if not watch.end:
             return self._exact[watch.key]
         prefix = _prefix_of(watch)
-        return self._prefixes[prefix] if end_of(prefix) == watch.end else self._ranges
-
-    def _measure(self) -> None:
-        if len(self._lengths) != len(self._prefixes):
-            self._lengths = sorted({len(prefix) for prefix in self._prefixes})
+        if end_of(prefix) != watch.end:
+            return self._ranges
+        if prefix not in self._prefixes:
+            self._lengths[len(prefix)] += 1
+        return self._prefixes[prefix]
 
 
 def _prefix_of(watch: Watch) -> bytes:
@@ -211,12 +216,14 @@ class WatchQueue:
     def __init__(self, hub: WatchHub) -> None:
         self.hub = hub
         self.behind: dict[Watch, None] = {}
-        self._queued: dict[Watch, list[Version]] = {}
-        self._queued_bytes = 0
+        self.queued: dict[Watch, list[Version]] = {}
+        self.queued_bytes = 0
         self._news = asyncio.Event()
+        self.on_news: Callable[[], None] = self.wake
+        """Called when the hub has queued something. A reader may take it there and then."""
 
     def __bool__(self) -> bool:
-        return bool(self._queued)
+        return bool(self.queued)
 
     def watch(self, key: bytes, end: bytes, start: int) -> Watch:
         """Watch a range from the revision `start` on; 0: from now on."""
@@ -242,18 +249,18 @@ class WatchQueue:
     # -- filled by the hub ------------------------------------------------------------------------
 
     def add(self, watch: Watch, version: Version) -> None:
-        queued = self._queued.get(watch)
+        queued = self.queued.get(watch)
         if queued is None:
-            self._queued[watch] = [version]
+            self.queued[watch] = [version]
         else:
             queued.append(version)
-        self._queued_bytes += _VERSION_BYTES + version.size_bytes
-        if self._queued_bytes > QUEUED_BYTES_MAX:
+        self.queued_bytes += _VERSION_BYTES + version.size_bytes
+        if self.queued_bytes > QUEUED_BYTES_MAX:
             self.fall_behind_at(watch, version.revision)
 
     def fall_behind_at(self, watch: Watch, revision: int) -> None:
         """It reads what `revision` has later, from the store's history, and what is queued."""
-        queued = self._queued.get(watch)
+        queued = self.queued.get(watch)
         watch.next = queued[0].revision if queued else revision
         self.fall_behind(watch)
 
@@ -264,8 +271,8 @@ class WatchQueue:
         self.behind[watch] = None
 
     def _drop(self, watch: Watch) -> None:
-        dropped = self._queued.pop(watch, ())
-        self._queued_bytes -= _bytes_of(dropped)
+        dropped = self.queued.pop(watch, ())
+        self.queued_bytes -= _bytes_of(dropped)
 
     def wake(self) -> None:
         self._news.set()
@@ -274,13 +281,13 @@ class WatchQueue:
 
     async def wait(self) -> None:
         """Until something is queued or behind, or `wake` was called."""
-        if not self._queued and not self.behind:
+        if not self.queued and not self.behind:
             await self._news.wait()
         self._news.clear()
 
     def take(self) -> dict[Watch, list[Version]]:
         """What is queued, in the order of revisions for each watch."""
-        taken, self._queued, self._queued_bytes = self._queued, {}, 0
+        taken, self.queued, self.queued_bytes = self.queued, {}, 0
         return taken
 
     def catch_up(self, watch: Watch, bytes_max: int = _PART_BYTES) -> list[Version]:
@@ -293,9 +300,11 @@ class WatchQueue:
         found, (watch.next, watch.skipped) = written_to(
             hub.store.versions, watch.key, watch.end, place, hub.delivered, bytes_max
         )
+        self.behind.pop(watch, None)
         if watch.next > hub.delivered:
-            self.behind.pop(watch, None)
             hub.join(watch)
+        else:
+            self.behind[watch] = None  # the others come first
         return found
 
 
@@ -303,11 +312,13 @@ def _bytes_of(versions: Iterable[Version]) -> int:
     return sum(_VERSION_BYTES + version.size_bytes for version in versions)
 
 
-def in_parts(versions: list[Version], bytes_max: int) -> Iterator[list[Version]]:
+def in_parts(versions: list[Version], bytes_max: int, *, with_previous: bool = False) -> Iterator[list[Version]]:
     """Cut `versions`: a part has at most `bytes_max` bytes, unless a single one has more."""
     start = size_bytes = 0
     for position, version in enumerate(versions):
         version_bytes = _VERSION_BYTES + version.size_bytes
+        if with_previous and version.previous is not None:
+            version_bytes += version.previous.size_bytes
         if size_bytes + version_bytes > bytes_max and position > start:
             yield versions[start:position]
             start, size_bytes = position, 0

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
 from replog.errors import MalformedMessage
@@ -52,6 +52,10 @@ class Stream(Protocol):
 
         Raises `StreamBroken`.
         """
+        ...
+
+    def write_if_free(self, messages: Sequence[bytes]) -> bool:
+        """Send all of these small messages without waiting. False: none was sent."""
         ...
 
 
@@ -134,6 +138,13 @@ class FrameStream:
     def write_at_once(self, message: bytes) -> None:
         """As `write`, without waiting."""
         self.frames.write((message,))
+
+    def write_if_free(self, messages: Sequence[bytes]) -> bool:
+        if not self.is_free:
+            return False
+        for message in messages:
+            self.write_at_once(message)
+        return True
 
     def close(self, status: int = OK, text: str = "") -> None:
         """End the connection; with a status other than `OK`, the other side is told why."""

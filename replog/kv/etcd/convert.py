@@ -140,14 +140,6 @@ def permission(known: Permission) -> pb.Permission:
     return pb.Permission(permType=kind, key=known.key, range_end=known.end)
 
 
-def event(version: Version, *, with_previous: bool) -> pb.Event:
-    made = pb.Event(kv=key_value(version), type=pb.Event.PUT if version.version else pb.Event.DELETE)
-    previous = version.previous
-    if with_previous and previous is not None and previous.version:
-        made.prev_kv.CopyFrom(key_value(previous))
-    return made
-
-
 def written(header: pb.ResponseHeader, previous: Item | None) -> pb.PutResponse:
     return pb.PutResponse(header=header, prev_kv=key_value(previous) if previous is not None else None)
 

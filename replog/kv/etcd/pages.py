@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf import json_format
@@ -165,6 +165,9 @@ class _OneRequest:
         if self._is_over:
             raise StreamBroken("the client is gone")
         await self._written.put(message)
+
+    def write_if_free(self, messages: Sequence[bytes]) -> bool:  # noqa: ARG002 - a task turns each into JSON
+        return False
 
     async def next_written(self) -> bytes | None:
         """None: that was all."""

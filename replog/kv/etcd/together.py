@@ -11,14 +11,16 @@ Answers leave from within the owner's turn, as soon as their batch is applied or
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections.abc import Callable, Coroutine, Sequence
+from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.methods import NEEDS_LEADER, Method
-from replog.kv.etcd.plain import Headers, command_of, found_one, key_of
+from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
 from replog.log_lines import named_logger
 from replog.net.grpc import UnaryCall
 from replog.replica.effects import Result
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 
 logger = named_logger("replog.etcd")
 
+_pack_revision: Final = struct.Struct("<Q").pack
 _WAITING_BYTES_MAX: Final = 64 * 1024 * 1024
 """Of puts that are under way here. With more, each of them waits by itself, and is counted."""
 
@@ -39,12 +42,12 @@ class Together:
         """`put` and `read`: the methods for what is not plain."""
         self._api = api
         self._loop = asyncio.get_running_loop()
+        self._plain_bytes_max = min(api.options.request_bytes_max, PUT_BYTES_MAX)
         self._put_method = put
         self._range_method = read
         self._putting: list[UnaryCall] = []
-        self._commands: list[bytes] = []
         self._requests: list[bytes] = []
-        """Both have one for each of `_putting`."""
+        """One for each of `_putting`."""
         self._headers = Headers(api.header_begins)
         self._reading: list[UnaryCall] = []
         self._keys: list[bytes] = []
@@ -87,23 +90,21 @@ class Together:
 
     def put(self, call: UnaryCall, data: bytes) -> None:
         """Answers ``KV/Put``."""
-        command = command_of(data)
-        if command is None or not self._is_open(call) or len(data) >= self._api.options.request_bytes_max:
+        if NEEDS_LEADER in call.head.fields or len(data) >= self._plain_bytes_max:
             self._api.answer(self._put_method, call, data)
             return
         self._putting.append(call)
         self._requests.append(data)
-        self._commands.append(command)
         if len(self._putting) == 1:
             if self._is_alone():
                 self._send_puts()
             else:
                 self._loop.call_soon(self._send_puts)
 
-    def _is_open(self, call: UnaryCall) -> bool:
-        """Nothing about the caller has to be looked at."""
+    def _is_open(self) -> bool:
+        """Nothing about a caller has to be looked at."""
         store = self._api.store
-        return not store.auth.is_on and not store.alarms and NEEDS_LEADER not in call.head.fields
+        return not store.auth.is_on and not store.alarms
 
     def _has_room(self, size_bytes: int) -> bool:
         waiting_bytes = self._waiting_bytes + size_bytes
@@ -111,13 +112,18 @@ class Together:
 
     def _send_puts(self) -> None:
         """Where this node leads, a batch needs no task."""
-        calls, self._putting, commands, self._commands = self._putting, [], self._commands, []
-        api, size_bytes = self._api, sum(map(len, commands))
-        requests, self._requests = self._requests, []
-        if not self._has_room(size_bytes):
-            for call, request in zip(calls, requests, strict=True):
-                api.answer(self._put_method, call, request)
-            return
+        calls, self._putting, requests, self._requests = self._putting, [], self._requests, []
+        api, commands = self._api, commands_of(requests)
+        size_bytes = sum(map(len, commands))
+        if not self._is_open() or not self._has_room(size_bytes):
+            commands = [b""] * len(calls)
+        if not all(commands):
+            for call, request, command in zip(calls, requests, commands, strict=True):
+                if not command and not call.is_over:
+                    api.answer(self._put_method, call, request)
+            calls, commands = list(compress(calls, commands)), list(filter(None, commands))
+            if not calls:
+                return
         self._waiting_bytes += size_bytes
         if not api.node.is_leader:
             api.spawn(self._write(calls, api.node.propose_many(commands), size_bytes))
@@ -160,6 +166,12 @@ class Together:
 
     def _answer_puts(self, calls: Sequence[UnaryCall], results: Sequence[Result]) -> None:
         answer, term = self._headers.answer, self._api.node.term
+        if len(results) > 1:
+            first = _revision_of(results[0])
+            if results == list(map(_pack_revision, range(first, first + len(results)))):  # as nearly always
+                for call, message in zip(calls, self._headers.answers(first, len(results), term), strict=True):
+                    call.reply(message)
+                return
         for call, result in zip(calls, results, strict=True):
             if type(result) is bytes:
                 call.reply(answer(int.from_bytes(result, "little"), term))
@@ -179,7 +191,7 @@ class Together:
     def range(self, call: UnaryCall, data: bytes) -> None:
         """Answers ``KV/Range``."""
         key = key_of(data)
-        if not key or not self._is_open(call):
+        if not key or NEEDS_LEADER in call.head.fields or not self._is_open():
             self._api.answer(self._range_method, call, data)
             return
         self._reading.append(call)

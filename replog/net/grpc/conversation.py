@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from replog.log_lines import named_logger
@@ -102,6 +102,12 @@ class Conversation:
         if not self._is_gone:
             self._writer = asyncio.get_running_loop().create_future()
             await self._writer
+
+    def write_if_free(self, messages: Sequence[bytes]) -> bool:
+        data = b""
+        for message in messages:
+            data += PREFIX.pack(0, len(message)) + message
+        return self._is_begun and self._stream.write_if_free(data)
 
     # -- Receiver ---------------------------------------------------------------------------------
 

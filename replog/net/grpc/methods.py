@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 
 from replog.net import streams
 from replog.net.grpc.conversation import Conversation, Converse
@@ -35,7 +34,7 @@ class GrpcMethods:
     ) -> None:
         """`otherwise` answers what is no gRPC."""
         self.unary = unary
-        self._small = {path: partial(SmallCall, (answer, refusal)) for path, answer in unary.items()}
+        self._small: dict[str, MakeSmall] = {path: (SmallCall, (answer, refusal)) for path, answer in unary.items()}
         self.streaming = streaming
         self._otherwise = otherwise
         self._message_bytes_max = message_bytes_max

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Protocol
+from functools import partial
+from typing import ClassVar, Final, Protocol
 
 from replog.log_lines import named_logger
 from replog.net import streams
@@ -18,7 +19,7 @@ from replog.security.callers import Caller
 logger = named_logger("replog.net")
 
 _SMALL_BYTES_MAX: Final = 16 * 1024
-_ENVELOPE: Final = Envelope(HEAD, DONE)
+_unpack_prefix: Final = PREFIX.unpack_from
 
 Answer = Callable[["UnaryCall", bytes], None]
 """A method with one request and one reply. It says `UnaryCall.reply` or `fail`, now or later."""
@@ -61,13 +62,16 @@ Refusal = Callable[[Caller, str, str], str]
 class SmallCall(SmallRequest):
     """A call whose request comes in one piece. `method`: its answer, and who may not have it."""
 
+    envelope: ClassVar[Envelope] = Envelope(HEAD, partial(PREFIX.pack, 0), DONE)
     method: tuple[Answer, Refusal]
 
-    def take(self, body: bytes) -> bool:
-        length = len(body) - PREFIX_BYTES
-        if not 0 <= length <= _SMALL_BYTES_MAX or PREFIX.unpack_from(body) != (0, length):
+    def take(self, data: bytes, begin: int, end: int) -> bool:
+        message = data[begin + PREFIX_BYTES : end]
+        size, told_size = end - begin, self.head.length
+        if self.is_received or not PREFIX_BYTES <= size <= _SMALL_BYTES_MAX:
             return False
-        if self.head.length is not None and self.head.length != len(body):
+        is_packed, length = _unpack_prefix(data, begin)
+        if is_packed or length != len(message) or (told_size is not None and told_size != size):
             return False
         self.is_received = True
         answer, refusal = self.method
@@ -77,7 +81,10 @@ class SmallCall(SmallRequest):
             if reason:
                 self.fail(status_for(caller), reason)
                 return True
-        _begin(answer, self, body[PREFIX_BYTES:])
+        try:
+            answer(self, message)
+        except Exception as error:  # noqa: BLE001 - it is logged
+            _fail_by_mistake(self, error)
         return True
 
     @property
@@ -88,9 +95,6 @@ class SmallCall(SmallRequest):
     def is_over(self) -> bool:
         return self.is_sent
 
-    def reply(self, message: bytes) -> None:
-        self.answer(_ENVELOPE, PREFIX.pack(0, len(message)) + message)
-
     def fail(self, status: int, text: str) -> None:
         self.refuse(status_block(status, text, with_head=True))
 
@@ -100,12 +104,9 @@ def status_for(caller: Caller) -> int:
     return streams.UNAUTHENTICATED if caller.identity is None else streams.PERMISSION_DENIED
 
 
-def _begin(answer: Answer, call: UnaryCall, request: bytes) -> None:
-    try:
-        answer(call, request)
-    except Exception:
-        logger.exception("a mistake of ours: %s", call.head.path[:100])
-        call.fail(streams.INTERNAL, "a mistake of this node's; its log has more")
+def _fail_by_mistake(call: UnaryCall, error: Exception) -> None:
+    logger.error("a mistake of ours: %s", call.head.path[:100], exc_info=error)
+    call.fail(streams.INTERNAL, "a mistake of this node's; its log has more")
 
 
 class PartialCall:
@@ -188,7 +189,10 @@ class PartialCall:
             self.fail(streams.UNIMPLEMENTED, "no request in a call that has one")
             return
         self._request = None
-        _begin(self._answer, self, request)
+        try:
+            self._answer(self, request)
+        except Exception as error:  # noqa: BLE001 - it is logged
+            _fail_by_mistake(self, error)
 
     def late(self) -> None:
         self.fail(streams.DEADLINE_EXCEEDED, "the request did not come whole in time")

@@ -35,6 +35,14 @@ class Allowance:
             raise StreamFault(number, Code.REFUSED_STREAM, str(busy)) from None
         self.streams, self._counted = 2 * allowed, self._counted + allowed
 
+    def can_grow(self) -> bool:
+        """As `grow`. Returns whether more are allowed now."""
+        try:
+            self.grow(0)
+        except StreamFault:
+            return False
+        return True
+
     def give_back(self) -> None:
         """No stream is open any more."""
         if self._counted:

@@ -7,6 +7,7 @@ how much both sides may still send. Bytes come and go through `framing`.
 from __future__ import annotations
 
 import asyncio
+from struct import Struct
 from typing import Final
 
 from hpack.exceptions import HPACKError
@@ -32,6 +33,10 @@ _BLOCK_BYTES_MAX: Final = 64 * 1024
 """Of a header block with its continuations. Already a shorter one may be too long to be read."""
 _PREFACE_SECONDS_MAX: Final = 5.0
 """For the client's preface and its settings."""
+_SMALL_AT_ONCE_BYTES: Final = 4 * 1024
+"""Of small requests. Then the clock is looked at."""
+_unpack_head: Final = Struct(">BHBBI").unpack_from
+"""Of a frame. The first field is 0 unless it has 64 KiB or more."""
 _OURS: Final = settings.write(
     {
         wire.HEADER_TABLE_SIZE: 0,
@@ -185,26 +190,40 @@ class Http2(Windows):
         if flags & wire.END_STREAM:
             stream.receive_end()
 
-    def begin_call(self, stream: int, block: bytes) -> bool:
-        if (
-            stream != self._numbers.next  # so it is odd
-            or self._block is not None
-        ):
-            return False
-        newest = self._newest
-        if newest is None or newest[0] != block:
-            newest = self._look_up(block)
-            if newest is None:
-                return False
-        _, make, head, timeout = newest
-        self._numbers.next = stream + 2
-        if len(self.streams) >= self._allowance.streams:
-            self._allowance.grow(stream)
-        if not self.streams:
-            self.place.hold()
-            self._watch.begin()
-        self.streams[stream] = make(self, stream, head, timeout, self.stream_window)
-        return True
+    def take_small(self, data: bytes, at: int) -> int:
+        if self._block is not None:
+            return at
+        streams, numbers, size, taken = self.streams, self._numbers, len(data), 0
+        stop = min(size - wire.HEAD_BYTES, at + _SMALL_AT_ONCE_BYTES)
+        while at <= stop:
+            high, length, kind, flags, number = _unpack_head(data, at)
+            begin = at + wire.HEAD_BYTES
+            end = begin + length
+            if high or end > size:
+                break
+            if kind == wire.DATA and flags == wire.END_STREAM:
+                request = streams.get(number)
+                if not isinstance(request, SmallRequest) or length > self._room or not request.take(data, begin, end):
+                    break
+                self._room -= length
+                taken += length
+            elif kind == wire.HEADERS and flags == wire.END_HEADERS and number == numbers.next:
+                newest = self._newest
+                if newest is None or newest[0] != data[begin:end]:
+                    newest = self._look_up(data[begin:end])
+                if newest is None or (len(streams) >= self._allowance.streams and not self._allowance.can_grow()):
+                    break
+                if not streams:
+                    self.place.hold()
+                    self._watch.begin()
+                _, (make, method), head, timeout = newest
+                numbers.next = number + 2
+                streams[number] = make(method, self, number, head, timeout, self.stream_window)
+            else:
+                break
+            at = end
+        self.consumed(taken)
+        return at
 
     def _look_up(self, block: bytes) -> tuple[bytes, MakeSmall, Head, str] | None:
         """What `_newest` becomes if a request with this header block may be small."""
@@ -216,20 +235,6 @@ class Http2(Windows):
             return None
         self._newest = block, make, *known
         return self._newest
-
-    def end_call(self, stream: int, body: bytes) -> bool:
-        request, size = self.streams.get(stream), len(body)
-        if (
-            not isinstance(request, SmallRequest)
-            or request.is_received
-            or self._block is not None
-            or size > self._room
-            or not request.take(body)
-        ):
-            return False
-        self._room -= size
-        self.consumed(size)
-        return True
 
     def as_stream(self, request: SmallRequest) -> Stream:
         """`request` is not small: a stream takes its place, and its receiver is asked for."""

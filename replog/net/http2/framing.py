@@ -66,15 +66,11 @@ class Framing(asyncio.Protocol):
         """Do what a frame asks. Raises `ConnectionFault` and `StreamFault`."""
         raise NotImplementedError
 
-    def begin_call(self, stream: int, block: bytes) -> bool:
-        """A request begins that has nothing unusual: take its headers.
+    def take_small(self, data: bytes, at: int) -> int:
+        """Take some frames of requests that have nothing unusual, from `at` on.
 
-        False: it has, or may have, and nothing was done. Raises `StreamFault`.
+        Returns where the first frame begins that was not taken.
         """
-        raise NotImplementedError
-
-    def end_call(self, stream: int, body: bytes) -> bool:
-        """The same for its body, which came in one frame."""
         raise NotImplementedError
 
     def blame(self, fault: StreamFault) -> None:
@@ -141,9 +137,14 @@ class Framing(asyncio.Protocol):
             self._is_greeted = True
             at = len(PREFACE)
         clock, unpack = self._loop.time, wire.HEAD.unpack_from
-        begin_call, end_call = self.begin_call, self.end_call
         until, count = clock() + _SLICE_SECONDS_MAX, 0
         while size - at >= wire.HEAD_BYTES:
+            begin, at = at, self.take_small(data, at)
+            if at != begin:
+                if at < size and clock() >= until:
+                    self._work_later()
+                    break
+                continue
             high, low, kind, flags, stream = unpack(data, at)
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
@@ -154,14 +155,8 @@ class Framing(asyncio.Protocol):
                 return at
             at = begin + length
             count += 1
-            payload = data[begin:at]
             try:
-                # Nearly all frames are of one of the first two sorts.
-                if not (
-                    (kind == wire.HEADERS and flags == wire.END_HEADERS and begin_call(stream, payload))
-                    or (kind == wire.DATA and flags == wire.END_STREAM and end_call(stream, payload))
-                ):
-                    self.take(kind, flags, stream & wire.STREAM_MASK, payload)
+                self.take(kind, flags, stream & wire.STREAM_MASK, data[begin:at])
             except StreamFault as fault:
                 self.blame(fault)
             if (length > _LARGE_FRAME_BYTES or count % _FRAMES_BETWEEN_LOOKS == 0) and clock() >= until:
@@ -213,10 +208,11 @@ class Framing(asyncio.Protocol):
         self._is_flushing_later = True
         self._loop.call_soon(self._flush_now)
 
-    @property
     def takes_more(self) -> bool:
-        """Whether something small may be sent before the next `flush`, which tells of blocking."""
-        return not self.is_blocked and len(self._out) < _SENT_TOGETHER_MAX
+        """Whether something small may be sent."""
+        if len(self._out) >= _SENT_TOGETHER_MAX:
+            self.flush()  # which tells whether the client reads
+        return not self.is_blocked
 
     def _flush_now(self) -> None:
         self._is_flushing_later = False

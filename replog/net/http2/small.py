@@ -7,7 +7,7 @@ and becomes a `Stream` when it turns out to be more.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from msgspec import Struct
 
@@ -28,21 +28,23 @@ class Envelope:
     Only the number of the stream differs, and the size of the data.
     """
 
-    def __init__(self, head: bytes, trailers: bytes) -> None:
+    def __init__(self, head: bytes, prefix: Callable[[int], bytes], trailers: bytes) -> None:
+        """`prefix`: what stands in front of a message of a given size."""
         self.head = head
+        self.prefix = prefix
         self.trailers = trailers
-        self._by_size: dict[int, tuple[bytes, bytes, bytes]] = {}
+        self.by_size: dict[int, tuple[int, bytes, bytes, bytes, bytes]] = {}
+        """What `parts` has returned."""
 
-    def around(self, data: bytes, stream: int) -> bytes:
-        """The frames of an answer."""
-        first, second, third = self._by_size.get(len(data)) or self._between_numbers(len(data))
-        return stream.to_bytes(4).join((first, second, data + third, self.trailers))
-
-    def _between_numbers(self, size: int) -> tuple[bytes, bytes, bytes]:
-        """What stands in front of the stream's number in each of three frames, but for the data."""
-        if len(self._by_size) >= _SIZES_MAX:
-            self._by_size.clear()
-        parts = self._by_size[size] = (
+    def parts(self, message_bytes: int) -> tuple[int, bytes, bytes, bytes, bytes]:
+        """The size of the data, its prefix, and what precedes the stream's number in each frame."""
+        if len(self.by_size) >= _SIZES_MAX:
+            self.by_size.clear()
+        prefix = self.prefix(message_bytes)
+        size = len(prefix) + message_bytes
+        parts = self.by_size[message_bytes] = (
+            size,
+            prefix,
             _frame_begins(len(self.head), wire.HEADERS, wire.END_HEADERS),
             self.head + _frame_begins(size, wire.DATA, 0),
             _frame_begins(len(self.trailers), wire.HEADERS, wire.END_HEADERS | wire.END_STREAM),
@@ -51,12 +53,13 @@ class Envelope:
 
 
 def _frame_begins(size: int, kind: int, flags: int) -> bytes:
-    return size.to_bytes(3) + bytes((kind, flags))
+    return (size & 0xFFFFFF).to_bytes(3) + bytes((kind, flags))  # a larger answer needs a `Stream`
 
 
 class SmallRequest(Struct, eq=False):
     """Stands among the connection's streams until it is answered, or is not small any more."""
 
+    envelope: ClassVar[Envelope]
     method: Any
     """What answers it, for the subclass."""
     connection: Http2
@@ -82,26 +85,29 @@ class SmallRequest(Struct, eq=False):
     def caller(self) -> Caller:
         return self.connection.place.caller
 
-    def take(self, body: bytes) -> bool:
-        """The body has come in one frame: answer it, now or later. False: it needs a `Stream`."""
+    def take(self, data: bytes, begin: int, end: int) -> bool:
+        """`data[begin:end]` is the whole body: answer it, now or later. False: nothing was done."""
         raise NotImplementedError
 
-    def answer(self, envelope: Envelope, data: bytes) -> None:
+    def reply(self, message: bytes) -> None:
         """As `Stream.answer`."""
         if self.is_sent:
             return
         self.is_sent = True
-        connection, number, size = self.connection, self.number, len(data)
+        connection, number, envelope = self.connection, self.number, self.envelope
+        size, prefix, first, second, third = envelope.by_size.get(len(message)) or envelope.parts(len(message))
         if (
             size > self.window
             or size > connection.send_window
             or size > connection.frame_bytes_max
             or connection.is_blocked
         ):
-            self._as_stream().answer(envelope.head, data, envelope.trailers)
+            self._as_stream().answer(envelope.head, prefix + message, envelope.trailers)
             return
         connection.send_window -= size
-        connection.end_small(number, envelope.around(data, number))
+        connection.end_small(
+            number, number.to_bytes(4).join((first, second, prefix + message + third, envelope.trailers))
+        )
 
     def refuse(self, head: bytes) -> None:
         """As `Stream.refuse`."""
@@ -158,7 +164,7 @@ class _Nobody:
 
 
 _NOBODY = _Nobody()
-MakeSmall = Callable[["Http2", int, Head, str, int], SmallRequest]
-"""Given the stream's number, its head, ``grpc-timeout`` and its window."""
+MakeSmall = tuple[type[SmallRequest], Any]
+"""The class of a request, and its `method`."""
 FindSmall = Callable[[Head], MakeSmall | None]
 """How to make a request with such a head. None: it needs a `Stream`."""

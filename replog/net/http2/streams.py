@@ -229,18 +229,7 @@ class Stream:
         """
         if self.is_sent:
             return False
-        connection, size = self._connection, len(data)
-        if (
-            0 < size <= _SMALL_BYTES
-            and not self._waiting_bytes
-            and size <= self.window
-            and size <= connection.send_window
-            and connection.takes_more
-        ):
-            # As an event for a watch. Many of them leave together.
-            self.window -= size
-            connection.send_window -= size
-            connection.send(wire.HEAD.pack(size >> 8, size & 0xFF, wire.DATA, 0, self.number) + data)
+        if self.write_if_free(data):
             return True
         if data:
             if self._waiting is None:
@@ -252,6 +241,23 @@ class Stream:
                 self.reset(Code.ENHANCE_YOUR_CALM)
                 return False
         return not self._waiting_bytes
+
+    def write_if_free(self, data: bytes) -> bool:
+        """Send something small, as an event for a watch. False: it was not taken."""
+        connection, size = self._connection, len(data)
+        if (
+            not 0 < size <= _SMALL_BYTES
+            or self.is_sent
+            or self._waiting_bytes
+            or size > self.window
+            or size > connection.send_window
+            or not connection.takes_more()
+        ):
+            return False
+        self.window -= size
+        connection.send_window -= size
+        connection.send(wire.HEAD.pack(size >> 8, size & 0xFF, wire.DATA, 0, self.number) + data)
+        return True
 
     def finish(self, trailers: bytes | None) -> None:
         """End the answer, behind whatever waits."""

@@ -6,7 +6,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from replog.kv.commands import encode_put
-from replog.kv.etcd.plain import Headers, command_of, found_one, key_of
+from replog.kv.etcd.convert import key_value
+from replog.kv.etcd.plain import Headers, command_of, commands_of, event, found_one, key_of, watch_id
 from replog.kv.versions import Version
 from replog.rpc.etcd import api_pb2 as pb
 
@@ -80,3 +81,35 @@ def test_a_key_that_was_found_is_what_protobuf_would_write(
         version=version,
         lease=lease,
     )
+
+
+@given(st.binary(min_size=1, max_size=4), st.sampled_from([0, 1, 5, 127, 128]), st.integers(1, 255))
+def test_a_request_that_is_nearly_like_the_one_before_is_read_as_if_alone(key: bytes, size: int, flip: int) -> None:
+    good = pb.PutRequest(key=key, value=bytes(size)).SerializeToString()
+    others = [good[:at] + bytes([good[at] ^ flip]) + good[at + 1 :] for at in range(min(12, len(good)))]
+    requests = [each for other in (good, good[:-1], good + b"\x20\x01", b"", *others) for each in (good, other)]
+
+    assert commands_of(requests) == [command_of(request) or b"" for request in requests]
+
+
+@given(st.integers(1, 20_000) | st.integers(2**21 - 300, 2**21), st.integers(1, 400))
+def test_the_headers_of_a_run_of_revisions_are_those_of_each(first: int, count: int) -> None:
+    answers = Headers(b"\x08\x07").answers(first, count, 3)
+
+    assert [pb.PutResponse.FromString(each).header.revision for each in answers] == [*range(first, first + count)]
+
+
+@given(st.binary(min_size=1, max_size=400), st.binary(max_size=300), st.integers(-(2**63), 2**63 - 1), st.booleans())
+def test_events_are_what_protobuf_would_write(key: bytes, value: bytes, number: int, with_previous: bool) -> None:
+    put = Version(key, encode_put(key, value), 20_000, 5, 2, None, number)
+    deletion = put.deletion(20_001)
+    again = Version(key, put.put, 20_002, 20_002, 1, deletion)
+
+    data = watch_id(number) + b"".join(event(each, with_previous=with_previous) for each in (put, deletion, again))
+
+    events = [
+        pb.Event(kv=key_value(put)),
+        pb.Event(type=pb.Event.DELETE, kv=key_value(deletion), prev_kv=key_value(put) if with_previous else None),
+        pb.Event(kv=key_value(again)),
+    ]
+    assert data == pb.WatchResponse(watch_id=number, events=events).SerializeToString()

@@ -10,6 +10,7 @@ from replog.errors import NotLeader
 from replog.kv.etcd.errors import refused
 from replog.kv.etcd.together import Together
 from replog.kv.store import KeyValueStore
+from replog.rpc.etcd import api_pb2 as pb
 
 PUT = b"\x0a\x01k\x12\x01v"
 READ = b"\x0a\x01k"
@@ -54,6 +55,9 @@ class FakeApi:
         self.node = FakeNode()
         self.store = KeyValueStore()
 
+    def answer(self, _method: Any, call: Any, _request: bytes) -> None:
+        call.reply(b"the usual way")
+
     def has_room(self, size_bytes: int) -> bool:
         return size_bytes < 1_000_000
 
@@ -73,6 +77,7 @@ class FakeApi:
 
 class FakeCall:
     head = SimpleNamespace(fields={})
+    is_over = False
 
     def __init__(self) -> None:
         self.ends: list[Any] = []
@@ -193,3 +198,16 @@ async def test_reads_under_a_lease_are_answered_without_asking_the_node_and_a_lo
 
     assert not any(call.ends for call in more), "the lease has ended before they could be answered"
     assert api.node.asks_by_lease == [True]
+
+
+async def test_among_other_puts_each_plain_one_gets_its_own_revision() -> None:
+    api, together = make()
+    first, leased, last = FakeCall(), FakeCall(), FakeCall()
+    for call, request in ((first, PUT), (leased, PUT + b"\x18\x01"), (last, PUT)):
+        together.put(call, request)  # type: ignore[arg-type]
+    await asyncio.sleep(0)
+
+    api.node.batches[0].set_result([revision(200), revision(205)])
+
+    assert leased.ends == [b"the usual way"]
+    assert [pb.PutResponse.FromString(call.ends[0]).header.revision for call in (first, last)] == [200, 205]

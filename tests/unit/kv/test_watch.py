@@ -293,3 +293,12 @@ def test_parts_are_bounded_and_leave_nothing_out(sizes: list[int]) -> None:
 
     assert [each for part in parts for each in part] == versions
     assert all(len(part) == 1 or sum(201 + len(each.value) for each in part) <= 1000 for part in parts if part)
+
+
+async def test_a_key_that_is_shorter_than_somebody_elses_prefix_is_told_once() -> None:
+    store = KeyValueStore()
+    queue = WatchQueue(WatchHub(store))
+    short, _ = queue.watch(b"a", b"b", 0), queue.watch(b"xyz", b"xy{", 0)
+    write(store, encode_put(b"a", b"1"))
+    await queue.wait()
+    assert [shown(version) for version in queue.take()[short]] == [(2, b"a", b"1", 1)]

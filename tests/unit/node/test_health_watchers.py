@@ -22,6 +22,9 @@ class Watcher:
     async def read(self) -> bytes | None:
         return b""
 
+    def write_if_free(self, messages: object) -> bool:
+        return False
+
     async def write(self, message: bytes) -> None:
         self.told += 1
 

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
 from replog.kv.commands import TO_THE_END
-from replog.kv.etcd.convert import event
 from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.telling import Telling
 from replog.kv.versions import Version
 from replog.kv.watch import Watch, WatchQueue, in_parts
@@ -34,6 +34,8 @@ _SAID_MAX: Final = 1_000
 _AT_ONCE: Final = 500
 """Events that are made at a time. With more, they are made in parts."""
 _PART_BYTES: Final = 128 * 1024
+_SMALL_BYTES: Final = 16 * 1024
+"""So much may be told without the stream's task, which costs more than an event."""
 _CODES: Final = {
     streams.INVALID_ARGUMENT: "InvalidArgument",
     streams.PERMISSION_DENIED: "PermissionDenied",
@@ -46,6 +48,14 @@ _NOBODY: Final = -1
 class WatchService:
     def __init__(self, api: EtcdApi) -> None:
         self._api = api
+        self._headers = Headers(api.header_begins)
+        self._newest = 0, b""
+
+    def _header(self, revision: int) -> bytes:
+        """How an answer with events begins. Many streams ask for the same one."""
+        if revision != self._newest[0]:
+            self._newest = revision, self._headers.answer(revision, self._api.node.term)
+        return self._newest[1]
 
     def methods(self) -> list[Method]:
         return [
@@ -53,14 +63,13 @@ class WatchService:
         ]
 
     async def watch(self, stream: Stream, call: Call) -> None:
-        """Until the client has ended the stream, or is gone."""
-        watching = _Watching(self._api, stream, call)
+        """Until the client is gone. Its watches go on when it has said its last request."""
+        watching = _Watching(self._api, stream, call, self._header)
         try:
             async with asyncio.TaskGroup() as tasks:
-                others = [tasks.create_task(watching.write()), tasks.create_task(watching.tell_progress())]
+                tasks.create_task(watching.write())
+                tasks.create_task(watching.tell_progress())
                 await watching.read()
-                for task in others:
-                    task.cancel()
         except* Refused as refused:
             raise refused.exceptions[0] from None
         except* streams.StreamBroken as broken:
@@ -72,10 +81,11 @@ class WatchService:
 class _Watched:
     """What a client has asked of one watch."""
 
-    __slots__ = ("filters", "has_news", "in_fragments", "number", "tells_progress", "watch", "with_previous")
+    __slots__ = ("filters", "has_news", "in_fragments", "name", "number", "tells_progress", "watch", "with_previous")
 
     def __init__(self, number: int, watch: Watch, request: pb.WatchCreateRequest) -> None:
         self.number = number
+        self.name = watch_id(number)
         self.watch = watch
         self.filters = frozenset(request.filters)
         self.with_previous = request.prev_kv
@@ -92,8 +102,9 @@ class _Watched:
 class _Watching:
     """One stream and its watches."""
 
-    def __init__(self, api: EtcdApi, stream: Stream, call: Call) -> None:
+    def __init__(self, api: EtcdApi, stream: Stream, call: Call, header: Callable[[int], bytes]) -> None:
         self._api = api
+        self._header = header
         self._stream = stream
         self._call = call
         self._queue = WatchQueue(api.hub)
@@ -188,13 +199,13 @@ class _Watching:
             while self._said:
                 await self._send(self._said.popleft())
                 self._has_said.set()
-            if queue:
+            if queue or queue.behind:
                 revision = self._api.hub.delivered
                 for watch, versions in queue.take().items():
                     await self._send_events(watch, versions, revision)
-            elif queue.behind:
-                await self._api.query_time.wait()  # thousands of streams may be behind
                 if queue.behind:
+                    await self._api.query_time.wait()  # thousands of streams may be behind
+                if queue.behind and not self._said:
                     await self._catch_up(next(iter(queue.behind)))
             elif self._wants_progress:
                 self._wants_progress = False
@@ -205,7 +216,37 @@ class _Watching:
                 self._is_time = False
                 await self._tell_quiet_ones()
             else:
-                await queue.wait()
+                queue.on_news = self._take_news
+                try:
+                    await queue.wait()
+                finally:
+                    queue.on_news = queue.wake
+
+    def _take_news(self) -> None:
+        """In place of `write`, while that waits."""
+        queue = self._queue
+        if self._said or queue.behind or queue.queued_bytes > _SMALL_BYTES or not self._tell_at_once():
+            queue.wake()
+        else:
+            queue.take()
+
+    def _tell_at_once(self) -> bool:
+        """Send all that is queued, or nothing."""
+        header = self._header(self._api.hub.delivered)
+        messages = []
+        for watch, versions in self._queue.queued.items():
+            watched, events = self._by_watch[watch], b""
+            for version in versions:
+                if not watched.filters or watched.passes(version):
+                    events += event(version, with_previous=watched.with_previous)
+                    if len(events) > _SMALL_BYTES:
+                        return False
+            if watched.in_fragments and len(versions) > 1:
+                return False
+            if events:
+                watched.has_news = True
+                messages.append(header + watched.name + events)
+        return not messages or self._stream.write_if_free(messages)
 
     async def _catch_up(self, watch: Watch) -> None:
         """Some revisions of a watch that begins in the past, or was too slow."""
@@ -242,17 +283,15 @@ class _Watching:
         if not versions:
             return
         watched.has_news = True
-        header = self._api.header(revision)
+        begins, with_previous = self._header(revision) + watched.name, watched.with_previous
         parts: Iterable[list[Version]] = (versions,)
-        if watched.in_fragments or len(versions) > _AT_ONCE:
-            parts = in_parts(versions, self._api.options.request_bytes_max if watched.in_fragments else _PART_BYTES)
+        if watched.in_fragments or with_previous or len(versions) > _AT_ONCE:
+            bytes_max = self._api.options.request_bytes_max if watched.in_fragments else _PART_BYTES
+            parts = in_parts(versions, bytes_max, with_previous=with_previous)
         for position, part in enumerate(parts):
             if position:
                 await self._api.query_time.wait()
-            response = pb.WatchResponse(header=header, watch_id=watched.number)
-            response.events.extend(event(version, with_previous=watched.with_previous) for version in part)
-            data = response.SerializeToString()
-            del response  # the client may take its time
+            data = b"".join([begins, *[event(version, with_previous=with_previous) for version in part]])
             await self._telling.add(data, in_fragments=watched.in_fragments)
 
     async def _send(self, response: pb.WatchResponse) -> None:
@@ -271,7 +310,8 @@ class _Watching:
             self._queue.wake()
 
     async def _tell_quiet_ones(self) -> None:
+        header = self._progress()  # only now: events may be queued while these answers leave
         for watched in [*self._watched.values()]:
             if watched.tells_progress and not watched.has_news:
-                await self._send(pb.WatchResponse(header=self._progress(), watch_id=watched.number))
+                await self._send(pb.WatchResponse(header=header, watch_id=watched.number))
             watched.has_news = False

@@ -1,0 +1,91 @@
+"""Several watches on one stream, whose client takes its time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+
+from replog.rpc.etcd import api_pb2 as pb
+from replog.security.callers import STRANGER
+from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
+
+
+class SlowClient:
+    """Has only these requests. Each answer blocks until the next is wanted."""
+
+    peer, caller = "127.0.0.1:1", STRANGER
+    fields: Mapping[str, str] = {}
+
+    def __init__(self, requests: Sequence[pb.WatchCreateRequest]) -> None:
+        self._requests = [pb.WatchRequest(create_request=each).SerializeToString() for each in requests]
+        self._answers: asyncio.Queue[bytes] = asyncio.Queue()
+        self._wanted = asyncio.Event()
+
+    async def read(self) -> bytes | None:
+        return self._requests.pop(0) if self._requests else None
+
+    async def write(self, message: bytes) -> None:
+        self._wanted.clear()
+        self._answers.put_nowait(message)
+        await self._wanted.wait()
+
+    def write_if_free(self, messages: Sequence[bytes]) -> bool:
+        return False
+
+    async def next(self) -> pb.WatchResponse:
+        self._wanted.set()
+        return pb.WatchResponse.FromString(await asyncio.wait_for(self._answers.get(), 10))
+
+
+@asynccontextmanager
+async def watching(etcd: EtcdCaller, *requests: pb.WatchCreateRequest) -> AsyncIterator[SlowClient]:
+    client = SlowClient(requests)
+    served = asyncio.ensure_future(etcd.api.streaming["/etcdserverpb.Watch/Watch"](client))
+    try:
+        for _ in requests:
+            assert (await client.next()).created
+        yield client
+    finally:
+        served.cancel()
+        await asyncio.wait([served])
+
+
+async def test_watches_go_on_behind_the_last_request_and_end_with_their_client(etcd: EtcdCaller) -> None:
+    async with watching(etcd, pb.WatchCreateRequest(key=b"a")) as client:
+        await etcd.put(b"a", b"1")
+        assert (await client.next()).events[0].kv.value == b"1"
+    assert not etcd.api.hub.watches
+
+
+async def test_word_of_progress_does_not_pass_an_event() -> None:
+    async with etcd_nodes(progress_seconds=0.01) as (_, caller):
+        etcd = caller(0)
+        requests = [pb.WatchCreateRequest(key=key, progress_notify=True) for key in (b"a", b"b")]
+        async with watching(etcd, *requests) as client:
+            assert (await client.next()).watch_id == 0
+            written = await etcd.put(b"b", b"1")
+            while not (answer := await client.next()).events:
+                assert answer.header.revision < written.header.revision
+
+
+async def test_a_busy_watch_does_not_keep_another_one_from_its_history(etcd: EtcdCaller) -> None:
+    await etcd.put(b"old", b"1")
+    requests = pb.WatchCreateRequest(key=b"busy"), pb.WatchCreateRequest(key=b"old", start_revision=1)
+    async with watching(etcd, *requests) as client:
+        keys = []
+        for _ in range(3):
+            await etcd.put(b"busy", b"1")
+            keys.append((await client.next()).events[0].kv.key)
+    assert b"old" in keys
+
+
+async def test_previous_values_count_for_the_size_of_a_fragment() -> None:
+    async with etcd_nodes(request_bytes_max=2000) as (_, caller):
+        etcd = caller(0)
+        for key in (b"a", b"b", b"c"):
+            await etcd.put(key, bytes(1500))
+        request = pb.WatchCreateRequest(key=b"a", range_end=b"z", prev_kv=True, fragment=True)
+        async with watching(etcd, request) as client:
+            await etcd.delete(b"a", b"z")
+            assert [(await client.next()).fragment for _ in range(3)] == [True, True, False]
