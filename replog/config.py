@@ -254,7 +254,7 @@ class NodeConfig:
     trailing_entries: int = 100_000
     """Entries kept behind a snapshot for slow followers, so that they need no snapshot."""
     cache_bytes: int = 64 * MIB
-    """Memory for the newest entries. Older ones are read from the log."""
+    """Most memory for entries that a follower or a reader still needs. The log has the others."""
     append_bytes_max: int = MIB
     """Most bytes of entries in one AppendEntries. Slow disks and networks get less."""
     append_entries_max: int = 32_768

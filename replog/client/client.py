@@ -107,6 +107,7 @@ class ReplogClient(ObjectAccess):
             self._leader_tracker, self._connections, self._sessions, through_others=through_others
         )
         self._open_proposals: dict[float | None, ProposeCall] = {}
+        self._spare_futures: list[asyncio.Future[bytes]] = []
         self._open_queries: dict[_QueryKey, QueryCall] = {}
         self._plain_query: QueryCall | None = None
         """The one of `_PLAIN`, to be found without making and hashing a key."""
@@ -161,6 +162,7 @@ class ReplogClient(ObjectAccess):
             timeout=self._timeout if timeout is None else timeout,
             on_failure=self._attempts.on_failure,
         )
+        call.spare = self._spare_futures
         _keep_open(self._open_proposals, timeout, call)
         future = call.add(command)
         self._attempts.begin(call)

@@ -1,14 +1,23 @@
-"""Results and errors for futures whose callers may be gone."""
+"""Futures for many callers, who may be gone when their results come."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
 from collections.abc import Iterable
-from itertools import starmap
-from typing import Any, TypeVar
+from itertools import repeat, starmap
+from typing import Any, Final, TypeVar
 
 _T = TypeVar("_T")
+_AHEAD: Final = range(16, 4_097)
+"""Fewer futures are not worth a call, and more would hold the loop."""
+
+
+def make_ahead(spare: list[asyncio.Future[_T]], count: int) -> None:
+    """`count` callers wait for other nodes now. Use the time to make their next futures."""
+    missing = min(count, _AHEAD[-1]) - len(spare)
+    if missing in _AHEAD:
+        spare += starmap(asyncio.get_running_loop().create_future, repeat((), missing))
 
 
 def set_results(futures: Iterable[asyncio.Future[_T]], results: Iterable[_T]) -> None:

@@ -12,7 +12,7 @@ from typing import Final, Literal
 
 from replog.client.call import Call, OnFailure
 from replog.client.connection import REQUESTS_BYTES_TARGET
-from replog.client.futures import set_error, set_result, set_results
+from replog.client.futures import make_ahead, set_error, set_result, set_results
 from replog.client.sessions import NumberedBatch
 from replog.config import MIB
 from replog.errors import CommandFailed, ProposalTooLarge, QueryFailed, ReplogError
@@ -58,16 +58,18 @@ class BatchCall(Call):
         self.whole: asyncio.Future[list[Result]] | None = None
         self._whole_results: list[Result] = []
         """What has come so far for `whole`."""
+        self.spare: list[asyncio.Future[bytes]] = []
+        """See `make_ahead`. The calls of a client may share them."""
         self._create_future = self._loop.create_future  # asking which loop runs is a system call (Python 3.11)
 
     def add(self, item: bytes) -> asyncio.Future[bytes]:
         """Only while `open`."""
-        items, create_future = self.items, self._create_future  # Python 3.11 is slow to call an attribute
+        items, spare = self.items, self.spare
         items.append(item)
         size_bytes = self.size_bytes = self.size_bytes + len(item)
         if size_bytes >= BATCH_BYTES_MAX or len(items) >= BATCH_ITEMS_MAX:
             self.open = False
-        future: asyncio.Future[bytes] = create_future()
+        future: asyncio.Future[bytes] = spare.pop() if spare else self._create_future()
         self.futures.append(future)
         return future
 
@@ -177,6 +179,8 @@ class ProposeCall(BatchCall):
         if self.hand_on:
             request.propose.hand_on = True
         self._numbers.fill(request.propose)
+        if len(self.futures) > 1:
+            self._loop.call_soon(make_ahead, self.spare, len(self.futures))  # when this has left
 
     def resolve(self, reply: pb.Reply) -> bool:
         before = len(self.items)

@@ -216,14 +216,14 @@ class WatchQueue:
     def __init__(self, hub: WatchHub) -> None:
         self.hub = hub
         self.behind: dict[Watch, None] = {}
-        self.queued: dict[Watch, list[Version]] = {}
+        self._queued: dict[Watch, list[Version]] = {}
         self.queued_bytes = 0
         self._news = asyncio.Event()
         self.on_news: Callable[[], None] = self.wake
         """Called when the hub has queued something. A reader may take it there and then."""
 
     def __bool__(self) -> bool:
-        return bool(self.queued)
+        return bool(self._queued)
 
     def watch(self, key: bytes, end: bytes, start: int) -> Watch:
         """Watch a range from the revision `start` on; 0: from now on."""
@@ -249,9 +249,9 @@ class WatchQueue:
     # -- filled by the hub ------------------------------------------------------------------------
 
     def add(self, watch: Watch, version: Version) -> None:
-        queued = self.queued.get(watch)
+        queued = self._queued.get(watch)
         if queued is None:
-            self.queued[watch] = [version]
+            self._queued[watch] = [version]
         else:
             queued.append(version)
         self.queued_bytes += _VERSION_BYTES + version.size_bytes
@@ -260,7 +260,7 @@ class WatchQueue:
 
     def fall_behind_at(self, watch: Watch, revision: int) -> None:
         """It reads what `revision` has later, from the store's history, and what is queued."""
-        queued = self.queued.get(watch)
+        queued = self._queued.get(watch)
         watch.next = queued[0].revision if queued else revision
         self.fall_behind(watch)
 
@@ -271,7 +271,7 @@ class WatchQueue:
         self.behind[watch] = None
 
     def _drop(self, watch: Watch) -> None:
-        dropped = self.queued.pop(watch, ())
+        dropped = self._queued.pop(watch, ())
         self.queued_bytes -= _bytes_of(dropped)
 
     def wake(self) -> None:
@@ -281,14 +281,19 @@ class WatchQueue:
 
     async def wait(self) -> None:
         """Until something is queued or behind, or `wake` was called."""
-        if not self.queued and not self.behind:
+        if not self._queued and not self.behind:
             await self._news.wait()
         self._news.clear()
 
     def take(self) -> dict[Watch, list[Version]]:
         """What is queued, in the order of revisions for each watch."""
-        taken, self.queued, self.queued_bytes = self.queued, {}, 0
+        taken, self._queued, self.queued_bytes = self._queued, {}, 0
         return taken
+
+    def put_back(self, taken: dict[Watch, list[Version]]) -> None:
+        """Undo `take`. Nothing was queued since."""
+        assert not self._queued
+        self._queued, self.queued_bytes = taken, sum(map(_bytes_of, taken.values()))
 
     def catch_up(self, watch: Watch, bytes_max: int = _PART_BYTES) -> list[Version]:
         """The next part of what a watch that is behind has missed, as `written_to` has it.

@@ -260,6 +260,11 @@ class CoreView:
         return self._s.incarnation
 
     @property
+    def replicated_index(self) -> Index:
+        """No follower lacks an entry up to here. Where this node does not lead: its last one."""
+        return min([peer.match_index for peer in self._s.peers.values()], default=self._s.log.last_index)
+
+    @property
     def peers(self) -> Mapping[NodeId, Member]:
         """Every other node that this one may have to send to.
 

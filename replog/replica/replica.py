@@ -341,6 +341,8 @@ class Replica:
             yield from self._restoring.restore(self.snapshots.meta)
         self.process_runs.tick(now_ticks)
         self.core.fresh_tick(self.applied_index)  # it forgets the rounds that it needs no more
+        if not self._wants_commits:
+            self._entries.release(min(self.applied_index, self.core.replicated_index))
         if self.core.is_leader:
             self.incarnations.record()
             self._proposals.tick()

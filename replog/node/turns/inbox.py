@@ -10,6 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from replog.client.futures import make_ahead
 from replog.errors import Busy
 from replog.replica.effects import Waiter
 from replog.replica.inputs import Inputs
@@ -33,6 +34,9 @@ class Inbox:
         """
         self._create_future = asyncio.get_running_loop().create_future
         """Kept, because asking which loop runs is a system call (Python 3.11)."""
+        self._spare: list[asyncio.Future[bytes]] = []
+        self._callers = 0
+        """Whose commands were taken since the owner has last waited."""
         self.turn_bytes_max = turn_bytes_max
         """The owner may lower it where the disk is slow."""
         self._grouped = 0
@@ -62,8 +66,8 @@ class Inbox:
 
     def add(self, command: bytes) -> asyncio.Future[bytes]:
         """Add a command that is proposed alone. The future gets its result."""
-        inputs, create_future = self.inputs, self._create_future  # Python 3.11 is slow to call an attribute
-        future: asyncio.Future[bytes] = create_future()
+        inputs, spare = self.inputs, self._spare
+        future: asyncio.Future[bytes] = spare.pop() if spare else self._create_future()
         inputs.waiters.append(future)
         payloads = inputs.payloads
         payloads.append(command)
@@ -98,6 +102,9 @@ class Inbox:
         """To be awaited until something is there. None: there is something."""
         if self.inputs:
             return None
+        if self._callers:
+            make_ahead(self._spare, self._callers)
+            self._callers = 0
         waiter: asyncio.Future[None] = self._create_future()
         self.waiter = waiter
         return waiter
@@ -120,6 +127,7 @@ class Inbox:
             rest.groups = taken.groups[count:]
             del taken.groups[count:]
         self.inputs = rest
+        self._callers += len(taken.waiters)
         if self._grouped:
             self._grouped = sum([len(payloads) for payloads, _, _ in rest.groups])
         while self._room and not self.is_full:

@@ -18,6 +18,7 @@ from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Ter
 
 _JOINED_BYTES_MAX = 32 * 1024
 """Batches that have no more together leave as one message."""
+_UNNEEDED_BYTES_MAX = 2 * 1024 * 1024
 
 
 class Entries:
@@ -146,6 +147,13 @@ class Entries:
         memory went bad, so did they.
         """
         self._cache.evict(self._storage.last_index, 0)
+
+    def release(self, upto: Index) -> None:
+        """Nobody is known to need the entries up to this one, so only a few of them stay.
+
+        Memory that is used again soon is much quicker than new memory.
+        """
+        self._cache.evict(min(upto, self._storage.last_index), _UNNEEDED_BYTES_MAX)
 
     def evict(self) -> None:
         """Make the cache keep its limit. Only entries on disk leave it, applied or not."""

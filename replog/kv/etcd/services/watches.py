@@ -225,16 +225,18 @@ class _Watching:
     def _take_news(self) -> None:
         """In place of `write`, while that waits."""
         queue = self._queue
-        if self._said or queue.behind or queue.queued_bytes > _SMALL_BYTES or not self._tell_at_once():
-            queue.wake()
-        else:
-            queue.take()
+        if not self._said and not queue.behind and queue.queued_bytes <= _SMALL_BYTES:
+            taken = queue.take()
+            if self._tell_at_once(taken):
+                return
+            queue.put_back(taken)
+        queue.wake()
 
-    def _tell_at_once(self) -> bool:
-        """Send all that is queued, or nothing."""
+    def _tell_at_once(self, taken: dict[Watch, list[Version]]) -> bool:
+        """Send all of it, or nothing."""
         header = self._header(self._api.hub.delivered)
         messages = []
-        for watch, versions in self._queue.queued.items():
+        for watch, versions in taken.items():
             watched, events = self._by_watch[watch], b""
             for version in versions:
                 if not watched.filters or watched.passes(version):
