@@ -48,6 +48,7 @@ class Removal:
 
     def covers(self, version: Version) -> bool:
         """Whether this deletes `version`, which is the newest one that is known of its key."""
-        if not version.version or version.revision >= self.revision:
+        # A put of the same revision came first: no transaction may put a key that it has deleted.
+        if not version.version or version.revision > self.revision:
             return False
         return is_within(version.key, *self.whose) if isinstance(self.whose, tuple) else version.lease == self.whose

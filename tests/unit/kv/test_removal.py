@@ -17,6 +17,7 @@ from replog.kv.commands import (
     Put,
     Range,
     Revoke,
+    Transaction,
     encode_command,
     encode_put,
 )
@@ -168,3 +169,19 @@ def test_memory_is_freed_before_and_behind_a_large_deletion() -> None:
     assert count(store) == 2
     assert len(store.versions.log) < 10 + KEYS
     assert seen(store) == seen(other) == seen(restored(store))
+
+
+def test_a_large_deletion_takes_what_its_own_transaction_has_put() -> None:
+    puts = Transaction([], [Put(b"a000001", b"again"), Put(b"a1", b"new")])
+    both = encode_command(Transaction([], [puts, Transaction([], [Delete(b"a", b"b")])]))
+    commands = [both, encode_put(b"a1", b"back")]
+    at_once = filled(9)
+    at_once.apply_batch(12, 1, 0, commands)
+
+    with tiny_steps():
+        store = filled(9)
+        store.apply_batch(12, 1, 0, commands)
+
+        assert store.versions.live(b"a000001") is None
+        assert seen(store) == seen(restored(store)) == seen(finish(store))
+        assert events(store) == events(at_once)
