@@ -7,12 +7,13 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from heapq import merge
-from itertools import chain, compress, groupby, islice, repeat
+from itertools import chain, groupby, islice, repeat
 from operator import attrgetter, itemgetter
 from typing import Final
 from weakref import ref
 
 from replog.kv.commands import TO_THE_END, Item, encode_put
+from replog.kv.versions.freeing import copy_kept, drop_chains, steps, supersede
 from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.order import KeyOrder
 from replog.kv.versions.removal import Removal
@@ -29,8 +30,6 @@ KEPT_MS: Final = 30_000
 """A watch may be a moment behind, or in the middle of a large deletion, when somebody compacts."""
 _KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
 """When so much more was written, it has to go before its time."""
-_SUPERSEDED: Final = Version(b"", b"", 0, 0, 0, None)
-"""Marks versions that are forgotten, in the place of their `previous`."""
 _revision_of = attrgetter("revision")
 
 
@@ -327,25 +326,12 @@ class Versions:
     def _clean(self) -> Iterator[None]:
         log, upto = self.log, self.kept
         older = bisect_left(log, upto, key=_revision_of)
-        for start, end in _steps(self._looked_at, bisect_right(log, upto, lo=older, key=_revision_of)):
-            self._supersede(log[start:end], upto)
+        for start, end in steps(self._looked_at, bisect_right(log, upto, lo=older, key=_revision_of), _STEP):
+            self._ordered()  # it looks for all keys that were deleted
+            self._former.discard(supersede(log[start:end], self.newest, upto))
             yield
-        kept: list[Version] = uncollected([])
-        kept_marks = array("I")
-        for start, end in _steps(0, older):
-            versions = log[start:end]
-            is_kept = [each.version and each.previous is not _SUPERSEDED for each in versions]
-            kept += compress(versions, is_kept)
-            kept_marks.extend(compress(self._marks[start:end], is_kept))
-            yield
-        self._looked_at = len(kept)
-        copied = older
-        while copied < len(log):
-            kept += log[copied : copied + 8 * _STEP]
-            kept_marks += self._marks[copied : copied + 8 * _STEP]
-            copied += 8 * _STEP
-            if copied < len(log):
-                yield
+        kept, kept_marks = yield from copy_kept(log, self._marks, older, _STEP)
+        self._looked_at = older + len(kept) - len(log)
         for removal in self.removals:  # all of them have begun meanwhile, so their places were copied
             removal.place += len(kept) - len(log)
             removal.end += len(kept) - len(log)
@@ -357,22 +343,6 @@ class Versions:
             del log[-2 * _STEP :]
             yield
         self._cleaning = None
-
-    def _supersede(self, versions: Iterable[Version], upto: int) -> None:
-        self._ordered()  # it looks for all keys that were deleted
-        newest = self.newest
-        forgotten: list[bytes] = []
-        for version in versions:
-            if version.previous is not None and version.previous is not _SUPERSEDED:
-                version.previous.previous = _SUPERSEDED
-                version.previous = None
-            if not version.version and version.revision < upto:
-                last = newest.get(version.key)
-                if last is version:
-                    del newest[version.key]
-                if last is version or last is None or last.version:
-                    forgotten.append(version.key)
-        self._former.discard(forgotten)
 
     # -- snapshots --------------------------------------------------------------------------------
 
@@ -406,12 +376,11 @@ class Versions:
 
     def let_go(self) -> None:
         """Free all of it in small steps, in any thread. Nobody may use these versions any more."""
-        while self.newest:
-            self.newest.popitem()
+        drop_chains(self.newest)
         if not any((frozen := each()) and frozen.has(self.log) for each in self._frozen):
             while self.log:
                 del self.log[-_STEP:]
 
-
-def _steps(start: int, end: int) -> Iterator[tuple[int, int]]:
-    return ((at, min(at + _STEP, end)) for at in range(start, end, _STEP))
+    def __del__(self) -> None:
+        """A dropped store, a failed restore and the end of the program come without `let_go`."""
+        drop_chains(self.newest)

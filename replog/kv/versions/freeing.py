@@ -1,0 +1,78 @@
+"""How the memory of versions is freed: after a compaction, and when a whole state is dropped."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Generator, Iterable, Iterator
+from itertools import compress
+from typing import Final
+
+from msgspec.structs import replace
+
+from replog.kv.versions.uncollected import uncollected
+from replog.kv.versions.version import Version
+
+_SUPERSEDED: Final = Version(b"", b"", 0, 0, 0, None)
+"""Marks versions that are forgotten, in the place of their `previous`."""
+_CHAIN_MAX: Final = 100
+"""Versions that one of them may take with it when it is freed. They fit on any thread's stack."""
+
+
+def supersede(versions: Iterable[Version], newest: dict[bytes, Version], upto: int) -> list[bytes]:
+    """Mark what `versions` have replaced. Returns the keys whose deletions are forgotten now."""
+    forgotten: list[bytes] = []
+    for version in versions:
+        if version.previous is not None and version.previous is not _SUPERSEDED:
+            version.previous.previous = _SUPERSEDED
+            version.previous = None
+        if not version.version and version.revision < upto:
+            last = newest.get(version.key)
+            if last is version:
+                del newest[version.key]
+            if last is version or last is None or last.version:
+                forgotten.append(version.key)
+    return forgotten
+
+
+def copy_kept(
+    log: list[Version], marks: array[int], older: int, step: int
+) -> Generator[None, None, tuple[list[Version], array[int]]]:
+    """Copy a log and its marks in steps. They may grow meanwhile.
+
+    Of the first `older` versions, deletions and those that `supersede` has marked are left out.
+    """
+    kept: list[Version] = uncollected([])
+    kept_marks = array("I")
+    for start, end in steps(0, older, step):
+        versions = log[start:end]
+        is_kept = [each.version and each.previous is not _SUPERSEDED for each in versions]
+        kept += compress(versions, is_kept)
+        kept_marks.extend(compress(marks[start:end], is_kept))
+        yield
+    copied = older
+    while copied < len(log):
+        kept += log[copied : copied + 8 * step]
+        kept_marks += marks[copied : copied + 8 * step]
+        copied += 8 * step
+        if copied < len(log):
+            yield
+    return kept, kept_marks
+
+
+def drop_chains(newest: dict[bytes, Version]) -> None:
+    """Empty `newest`, and cut the chain of each key into short ones.
+
+    Python frees a chain by recursion in C, so a long one would overflow the stack. A watch may
+    have any version in its queue, and needs the one before it. So a copy of that ends each part.
+    """
+    while newest:
+        version, length = newest.popitem()[1], 0
+        while (previous := version.previous) is not None:
+            length += 1
+            if length % _CHAIN_MAX == 0:
+                version.previous = replace(previous, previous=None)
+            version = previous
+
+
+def steps(start: int, end: int, step: int) -> Iterator[tuple[int, int]]:
+    return ((at, min(at + step, end)) for at in range(start, end, step))
