@@ -41,9 +41,13 @@ class Leases:
         self.by_id = {lease.lease: lease for lease in leases}
         self.sum = sum(map(_mark_of, self.by_id.values()))
         """Of marks, for the digest of the state."""
-        self._heap = [(lease.expires, number) for number, lease in self.by_id.items()]
-        """One for each lease. The time may be too early, as renewals do not change it."""
-        heapify(self._heap)
+        self._heap = self._new_heap()
+        """Of all leases, and some that ended. Renewals do not change the times in it."""
+
+    def _new_heap(self) -> list[tuple[Time, int]]:
+        heap = [(lease.expires, number) for number, lease in self.by_id.items()]
+        heapify(heap)
+        return heap
 
     def __contains__(self, lease: int) -> bool:
         return lease in self.by_id
@@ -91,6 +95,8 @@ class Leases:
         found = self.find(lease)
         self.sum -= _mark_of(found)
         del self.by_id[lease]
+        if len(self._heap) > 2 * len(self.by_id):
+            self._heap = self._new_heap()
         return found.keys
 
     def detach(self, key: bytes, end: bytes) -> None:
