@@ -25,8 +25,8 @@ from replog.errors import SnapshotDamaged
 from replog.kv.adoption import Adoption
 from replog.kv.auth import Auth
 from replog.kv.commands import Item
-from replog.kv.leases import Lease
-from replog.kv.versions import Frozen, History, Version
+from replog.kv.leases import Lease, Leases
+from replog.kv.versions import Frozen, History, Version, Versions
 from replog.kv.versions.version import items_of, marks_of
 from replog.types import Index, Time
 
@@ -122,6 +122,20 @@ def _write_block(sink: BinaryIO, content: Head | list[Item]) -> None:
     data = _encoder.encode(content)
     sink.write(_LENGTH.pack(len(data)))
     sink.write(data)
+
+
+def read_state(source: BinaryIO) -> tuple[Head, Versions, Leases]:
+    """All of a snapshot's body. Raises `SnapshotDamaged`."""
+    head = read_head(source)
+    versions, leases = Versions(), Leases(head.leases)
+    versions.restore(read_items(source, head.count), head.compacted, head.kept, head.sum)
+    for version in versions.newest.values():
+        if version.lease:
+            lease = leases.by_id.get(version.lease)
+            if lease is None:
+                raise SnapshotDamaged(f"key {version.key[:64]!r} has lease {version.lease}, which is not there")
+            lease.keys.add(version.key)
+    return head, versions, leases
 
 
 def read_head(source: BinaryIO) -> Head:

@@ -21,7 +21,6 @@ from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
-from replog.errors import SnapshotDamaged
 from replog.kv.adoption import Adoption, adopt
 from replog.kv.auth import Auth
 from replog.kv.commands import (
@@ -57,7 +56,7 @@ from replog.kv.commands import (
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
 from replog.kv.ranges import find_range
-from replog.kv.snapshot import Damage, Head, StoreSnapshot, read_head, read_items
+from replog.kv.snapshot import Damage, Head, StoreSnapshot, read_state
 from replog.kv.transactions import Transactions, check_operation
 from replog.kv.versions import MARK_MASK, VERSION_BYTES, History, Place, Version, Versions, written_to
 from replog.statemachine import CommandError, StateMachine
@@ -194,6 +193,8 @@ class KeyValueStore(StateMachine):
             case Put() | Delete() | Transaction() | Range():
                 check_operation(command)
                 result, self.revision = self._transactions.run(command, self.revision)
+                self.history.written_bytes += self._transactions.copied_bytes
+                self.versions.size_bytes += self._transactions.copied_bytes
                 if payload[0] != OTHER:
                     return self.revision.to_bytes(8, "little")
             case Grant(lease, ttl):
@@ -370,15 +371,7 @@ class KeyValueStore(StateMachine):
 
         Raises `SnapshotDamaged`, and keeps the old state, when `snapshot` did not write this body.
         """
-        head = read_head(source)
-        versions, leases = Versions(), Leases(head.leases)
-        versions.restore(read_items(source, head.count), head.compacted, head.kept, head.sum)
-        for version in versions.newest.values():
-            if version.lease:
-                lease = leases.by_id.get(version.lease)
-                if lease is None:
-                    raise SnapshotDamaged(f"key {version.key[:64]!r} has lease {version.lease}, which is not there")
-                lease.keys.add(version.key)
+        head, versions, leases = read_state(source)
         former = self.versions
         with self.changing:
             self.versions, self.leases = versions, leases

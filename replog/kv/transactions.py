@@ -18,6 +18,7 @@ from replog.kv.commands import (
     KEYS_LOOKED_AT_MAX,
     OPERATIONS_MAX,
     TOO_DEEP,
+    Command,
     Compare,
     Decided,
     Delete,
@@ -124,6 +125,15 @@ def _check_apart(keys: set[bytes], puts: set[bytes], deletes: list[_Interval]) -
 # -- With the state ------------------------------------------------------------------------------
 
 
+def copied_bytes_max(versions: Versions, command: Command) -> int:
+    """How much `command` would copy now by puts that keep a value, whichever branches it takes."""
+    if type(command) is Transaction:
+        branches = command.success, command.failure
+        return max(sum(copied_bytes_max(versions, each) for each in branch) for branch in branches)
+    found = versions.live(command.key) if type(command) is Put and command.value is None else None
+    return found.size_bytes if found is not None else 0
+
+
 class Transactions:
     """Carries operations out on the state of a store."""
 
@@ -134,6 +144,8 @@ class Transactions:
         """In the answer to the command that is looked at."""
         self._looked_at = 0
         """Keys of the ranges that it has so far."""
+        self.copied_bytes = 0
+        """Of the values that the last command has written again, though it does not have them."""
 
     def check_revision(self, revision: int, newest: int) -> None:
         """Raise `RevisionInFuture` or `RevisionCompacted` unless it can be read."""
@@ -156,7 +168,7 @@ class Transactions:
         """
         branches: list[bool] = []
         self._room_bytes = ANSWER_BYTES_MAX
-        self._looked_at = 0
+        self._looked_at = self.copied_bytes = 0
         self._prepare(operation, newest, branches)
         branches.reverse()
         before = len(self._versions.log)
@@ -238,6 +250,8 @@ class Transactions:
         lease = put.lease if put.lease is not None else found.lease if found else 0
         if found is not None and found.lease and found.lease != lease:
             self.detach(found)
+        if put.value is None:
+            self.copied_bytes += len(value)
         self._versions.put(revision, put.key, value, lease)
         if lease:
             self._leases.by_id[lease].keys.add(put.key)

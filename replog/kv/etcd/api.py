@@ -27,6 +27,7 @@ from replog.kv.etcd.pages import JsonPages
 from replog.kv.etcd.services.every import methods_of
 from replog.kv.etcd.together import Together
 from replog.kv.store import KeyValueStore
+from replog.kv.transactions import copied_bytes_max
 from replog.kv.watch import WatchHub
 from replog.log_lines import named_logger
 from replog.net import streams
@@ -203,11 +204,14 @@ class EtcdApi:
             raft_term=self.node.term,
         )
 
-    async def write(self, command: bytes) -> bytes:
-        """As `propose`, for what needs room. Raises `Refused` if there is none."""
+    async def write(self, command: bytes, copied_bytes: int = 0) -> bytes:
+        """As `propose`, for what needs room. Raises `Refused` if there is none.
+
+        `copied_bytes`: what the command writes beside its own bytes.
+        """
         if any(kind == pb.NOSPACE for _, kind in self.store.alarms):
             raise Refused(*errors.NO_SPACE)
-        if not self.has_room(len(command)):
+        if not self.has_room(len(command) + copied_bytes):
             await self.ask(Alarm(self.member_number, pb.NOSPACE, True))
             raise Refused(*errors.NO_SPACE)
         return await self.propose(command)
@@ -219,8 +223,11 @@ class EtcdApi:
 
     async def ask(self, command: Command, *, needs_room: bool = False) -> StoreAnswer:
         """Have a command done, and known here."""
-        send = self.write if needs_room else self.propose
-        answer = decode_answer(await send(encode_command(command)))
+        payload = encode_command(command)
+        if needs_room:
+            answer = decode_answer(await self.write(payload, copied_bytes_max(self.store.versions, command)))
+        else:
+            answer = decode_answer(await self.propose(payload))
         await self.until_known(None if isinstance(command, _WITHOUT_REVISION) else answer.revision)
         return answer
 
