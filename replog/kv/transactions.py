@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Sequence
+from heapq import heappop, heappush
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -98,28 +99,39 @@ def _check_transaction(transaction: Transaction, room: int, operations_max: int)
 def _writes(operations: Sequence[Operation]) -> tuple[set[bytes], list[_Interval]]:
     """The keys that are put, and the ranges that are deleted. Raises `KeyWrittenTwice`.
 
-    Of two branches only one is taken, so both may write the same key.
+    Of two branches only one is taken, so both may write the same key. As in etcd, a nested
+    transaction may delete what an earlier nested one has put. So each write has a turn: deletions
+    come first, then the nested transactions in their order, then puts.
     """
-    puts: set[bytes] = set()
-    deletes = [(each.key, each.end) for each in operations if type(each) is Delete]
-    for operation in operations:
-        if type(operation) is Transaction:
-            branches = [_writes(operation.success), _writes(operation.failure)]
-            both = branches[0][0] | branches[1][0]
-            _check_apart(both, puts, deletes)
-            puts |= both
-            deletes += branches[0][1] + branches[1][1]
-    for operation in operations:
+    puts: list[tuple[bytes, int]] = []
+    deletes: list[tuple[_Interval, int]] = []
+    for turn, operation in enumerate(operations):
         if type(operation) is Put:
-            _check_apart({operation.key}, puts, deletes)
-            puts.add(operation.key)
-    return puts, deletes
+            puts.append((operation.key, len(operations)))
+        elif type(operation) is Delete:
+            deletes.append(((operation.key, operation.end), -1))
+        elif type(operation) is Transaction:
+            success, failure = _writes(operation.success), _writes(operation.failure)
+            puts += [(key, turn) for key in success[0] | failure[0]]
+            deletes += [(interval, turn) for interval in success[1] + failure[1]]
+    _check_apart(puts, deletes)
+    return {key for key, _ in puts}, [interval for interval, _ in deletes]
 
 
-def _check_apart(keys: set[bytes], puts: set[bytes], deletes: list[_Interval]) -> None:
-    for key in sorted(keys):
-        if key in puts or any(is_within(key, *interval) for interval in deletes):
+def _check_apart(puts: list[tuple[bytes, int]], deletes: list[tuple[_Interval, int]]) -> None:
+    """No key is put twice, or in a later turn than it is deleted. One pass in the order of keys."""
+    ahead = sorted(deletes, reverse=True)
+    begun: list[tuple[int, _Interval]] = []
+    last = None
+    for key, turn in sorted(puts):
+        while ahead and ahead[-1][0][0] <= key:
+            interval, its_turn = ahead.pop()
+            heappush(begun, (its_turn, interval))
+        while begun and not is_within(key, *begun[0][1]):
+            heappop(begun)
+        if key == last or (begun and begun[0][0] < turn):
             raise KeyWrittenTwice(key)
+        last = key
 
 
 # -- With the state ------------------------------------------------------------------------------

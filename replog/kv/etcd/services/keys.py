@@ -106,9 +106,12 @@ class Keys:
         return pb.DeleteRangeResponse(header=header, deleted=answer.result.count, prev_kvs=previous)
 
     async def transaction(self, request: pb.TxnRequest, call: Call) -> pb.TxnResponse:
-        api, transaction = self._api, transaction_of(request)
-        check_operation(transaction, api.options.operations_max)
+        api = self._api
+        if request.ByteSize() > api.options.request_bytes_max:
+            raise Refused(*errors.TOO_LARGE)
+        transaction = transaction_of(request)
         api.guard.check(call, transaction)
+        check_operation(transaction, api.options.operations_max)
         kinds = _kinds_in(transaction)
         if kinds <= {Range}:
             await api.read(stale=_may_be_stale(request))
