@@ -12,8 +12,6 @@ from collections.abc import Callable, Iterable, Sequence
 from heapq import heappop, heappush
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from replog.kv.commands import (
     ANSWER_BYTES_MAX,
     KEYS_LOOKED_AT_MAX,
@@ -26,7 +24,6 @@ from replog.kv.commands import (
     Deleted,
     Field,
     InvalidCommand,
-    Item,
     Operation,
     Put,
     Range,
@@ -38,6 +35,7 @@ from replog.kv.commands import (
     is_too_deep,
     is_within,
 )
+from replog.kv.draft import Draft
 from replog.kv.errors import (
     AnswerTooLarge,
     KeyUnknown,
@@ -48,7 +46,7 @@ from replog.kv.errors import (
     TooManyOperations,
 )
 from replog.kv.leases import Leases
-from replog.kv.ranges import ITEM_BYTES, find_range
+from replog.kv.ranges import ITEM_BYTES, chosen_by, find_range
 from replog.kv.versions import LARGE_MIN, Version, Versions
 
 _Interval = tuple[bytes, bytes]
@@ -181,53 +179,63 @@ class Transactions:
         branches: list[bool] = []
         self._room_bytes = ANSWER_BYTES_MAX
         self._looked_at = self.copied_bytes = 0
-        self._prepare(operation, newest, branches)
+        self._prepare(operation, newest, branches, Draft(self._versions, newest + 1))
         branches.reverse()
         before = len(self._versions.log)
         result = self._carry_out(operation, newest + 1, branches)
         return result, newest + (len(self._versions.log) > before)
 
-    def _prepare(self, operation: Operation, newest: int, branches: list[bool]) -> None:
+    def _prepare(self, operation: Operation, newest: int, branches: list[bool], draft: Draft) -> None:
         """See that all of it can be done, and note which branches are taken, in their order."""
         match operation:
             case Range():
                 self.check_revision(operation.revision, newest)
-                self._look_at(operation.key, operation.end)
-                if operation.end and not operation.count_only:
-                    bounded = replace(operation, bytes_max=2 * ANSWER_BYTES_MAX)  # no more has to be looked at
-                    self._measure(find_range(self._versions, bounded, counts=False).items)
+                self._prepare_range(operation, draft)
             case Delete():
-                self._look_at(operation.key, operation.end)
-                if operation.end and operation.previous:
-                    self._measure(self._versions.between(operation.key, operation.end, None))
+                self._look_at(operation.key, operation.end, draft)
+                if operation.previous:
+                    self._measure(draft.between(operation.key, operation.end))
+                draft.writes.append(operation)
             case Put():
                 if operation.lease:
                     self._leases.find(operation.lease)
                 is_partial = operation.value is None or operation.lease is None
                 if is_partial and self._versions.live(operation.key) is None:
                     raise KeyUnknown(operation.key)
+                if operation.previous:
+                    self._measure(self._versions.between(operation.key, b"", None))
+                draft.writes.append(operation)
             case Transaction():
                 holds = all(self._holds(compare) for compare in operation.compare)
                 branches.append(holds)
                 for each in operation.success if holds else operation.failure:
-                    self._prepare(each, newest, branches)
+                    self._prepare(each, newest, branches, draft)
 
-    def _look_at(self, key: bytes, end: bytes) -> None:
-        """Count the keys of a range. Raises `TooManyKeys`.
+    def _prepare_range(self, wanted: Range, draft: Draft) -> None:
+        key, end, revision = wanted.key, wanted.end, wanted.revision
+        self._look_at(key, end, draft, revision)
+        if not wanted.count_only:
+            found = self._versions.between(key, end, revision) if revision else draft.between(key, end)
+            self._measure(chosen_by(wanted, found), keys_only=wanted.keys_only)
+
+    def _look_at(self, key: bytes, end: bytes, draft: Draft | None = None, revision: int = 0) -> None:
+        """Count the keys of a range, and those that `draft` puts into it. Raises `TooManyKeys`.
 
         A short transaction can have many long ranges. All nodes would do nothing else for minutes.
         """
-        if not end:
+        if not end and not revision:
             return
-        before = self._looked_at
-        self._looked_at += self._versions.count(key, end)
-        if before and self._looked_at > KEYS_LOOKED_AT_MAX:
+        count = self._versions.count_past(key, end, revision) if revision else self._versions.count(key, end)
+        if end and draft is not None:
+            count += len(draft.put_between(key, end))
+        if (end or count) and self._looked_at and self._looked_at + count > KEYS_LOOKED_AT_MAX:
             raise TooManyKeys(KEYS_LOOKED_AT_MAX)
+        self._looked_at += count
 
-    def _measure(self, items: Iterable[Item | Version]) -> None:
+    def _measure(self, versions: Iterable[Version], *, keys_only: bool = False) -> None:
         """Take them from the room for the answer. Raises `AnswerTooLarge`."""
-        for item in items:
-            self._room_bytes -= ITEM_BYTES + len(item.key) + len(item.value)
+        for version in versions:
+            self._room_bytes -= ITEM_BYTES + (len(version.key) if keys_only else version.size_bytes)
             if self._room_bytes < 0:
                 raise AnswerTooLarge(ANSWER_BYTES_MAX)
 

@@ -8,6 +8,7 @@ is older than the last compaction.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final, NamedTuple
 
 from replog.kv.commands import TO_THE_END, is_within
@@ -34,9 +35,15 @@ def all_at(versions: Versions, revision: int) -> Iterator[list[Version]]:
     """
     key, end = b"\0", b""
     while end != TO_THE_END:
-        end = versions.border(key, _AT_ONCE)
+        end = _border(versions, key)
         yield [*versions.between(key, end, revision)]
         key = end
+
+
+def _border(versions: Versions, key: bytes) -> bytes:
+    """The end of a range from `key` on with some `_AT_ONCE` keys, live or not."""
+    ranges = [order.between(key, TO_THE_END) for order in versions.orders()]
+    return min((end for keys in ranges for end in islice(keys, _AT_ONCE, _AT_ONCE + 1)), default=TO_THE_END)
 
 
 def written_to(

@@ -12,7 +12,7 @@ from operator import attrgetter, itemgetter
 from typing import Final
 from weakref import ref
 
-from replog.kv.commands import TO_THE_END, Item, encode_put
+from replog.kv.commands import Item, encode_put
 from replog.kv.versions.freeing import copy_kept, drop_chains, steps, supersede
 from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.order import KeyOrder
@@ -202,17 +202,34 @@ class Versions:
             return iter((found,) if found is not None else ())
         if revision is None:
             return map(self.newest.__getitem__, self._ordered().between(key, end))
-        ranges = [order.between(key, end) for order in self._orders() if order.count(key, end)]
-        keys = map(itemgetter(0), groupby(merge(*ranges))) if len(ranges) > 1 else chain(*ranges)
-        return (version for each in keys if (version := self.find(each, revision)) is not None)
+        return (version for each in self._known(key, end) if (version := self.find(each, revision)) is not None)
 
-    def border(self, key: bytes, count: int) -> bytes:
-        """The end of a range from `key` on with some `count` keys, live or not."""
-        orders = self._orders()
-        found = [end for order in orders for end in islice(order.between(key, TO_THE_END), count, count + 1)]
-        return min(found, default=TO_THE_END)
+    def _known(self, key: bytes, end: bytes) -> Iterator[bytes]:
+        """The keys of a range, live or not. Those that were compacted differ between nodes."""
+        ranges = [order.between(key, end) for order in self.orders() if order.count(key, end)]
+        return map(itemgetter(0), groupby(merge(*ranges))) if len(ranges) > 1 else chain(*ranges)
 
-    def _orders(self) -> list[KeyOrder]:
+    def count_past(self, key: bytes, end: bytes, revision: int) -> int:
+        """What a read at `revision` looks at: each key, or all of its puts since then.
+
+        What was compacted does not count, so this is the same on every node.
+        """
+        count, revision = 0, max(revision, self.compacted)
+        for each in self._known(key, end) if end else (key,):
+            found, puts = self.newest.get(each), 0
+            while found is not None and found.revision > revision:
+                found, puts = found.previous, puts + bool(found.version)
+            count += puts or bool(end and self._outlives_compaction(self.newest.get(each)))
+        return count
+
+    def _outlives_compaction(self, newest: Version | None) -> bool:
+        """Whether its key is live, or was deleted after the last compaction."""
+        if newest is None:
+            return False
+        deletion = self._removal_of(newest) if newest.version else newest
+        return deletion is None or deletion.revision > self.compacted
+
+    def orders(self) -> list[KeyOrder]:
         """Each key is in one of them, or in several."""
         return [self._ordered(), self._former, *(removal.keys for removal in self.removals)]
 
