@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from replog.config import MIB, check_flag, check_range, check_whole
+from replog.kv.commands import OPERATIONS_MAX
 
 VERSION: Final = "3.5.16"
 """The version of etcd whose API this is. Clients choose by it what they ask for."""
@@ -33,7 +34,7 @@ class EtcdOptions:
 
     def __post_init__(self) -> None:
         check_whole("request_bytes_max", self.request_bytes_max, 1, 64 * MIB)
-        check_whole("operations_max", self.operations_max, 1, 100_000)
+        check_whole("operations_max", self.operations_max, 1, OPERATIONS_MAX)
         check_range("progress_seconds", self.progress_seconds, 0.01, 24 * 3600)
         check_whole("quota_bytes", self.quota_bytes, 1, 2**50)
         check_range("token_seconds", self.token_seconds, 0.1, 365 * 24 * 3600)
