@@ -127,7 +127,8 @@ class AuthService:
         async with self._hashing:
             hashed = await _hashed(request.password, known[:_SALT_BYTES])
         is_right = hmac.compare_digest(hashed, known)
-        if not is_right or request.name not in api.store.auth.users:
+        current = api.store.auth.users.get(request.name)  # the password may have changed meanwhile
+        if not is_right or current is None or current.password != known:
             raise Refused(*errors.AUTH_FAILED)
         return pb.AuthenticateResponse(header=api.header(), token=api.guard.token_for(request.name))
 
@@ -168,15 +169,19 @@ class AuthService:
 
 
 async def _added(request: pb.AuthUserAddRequest) -> AuthCommand:
-    if request.hashedPassword:
-        raise Refused(streams.INVALID_ARGUMENT, "etcdserver: a hashed password cannot be taken; give the password")
-    if request.options.no_password:
+    if request.options.no_password and not request.hashedPassword:
         return AddUser(request.name, b"")
-    return AddUser(request.name, await _hashed(request.password, secrets.token_bytes(_SALT_BYTES)))
+    return AddUser(request.name, await _password_of(request))
 
 
 async def _changed(request: pb.AuthUserChangePasswordRequest) -> AuthCommand:
-    return ChangePassword(request.name, await _hashed(request.password, secrets.token_bytes(_SALT_BYTES)))
+    return ChangePassword(request.name, await _password_of(request))
+
+
+async def _password_of(request: pb.AuthUserAddRequest | pb.AuthUserChangePasswordRequest) -> bytes:
+    if request.hashedPassword:
+        raise Refused(streams.INVALID_ARGUMENT, "etcdserver: a hashed password cannot be taken; give the password")
+    return await _hashed(request.password, secrets.token_bytes(_SALT_BYTES))
 
 
 def _granted(request: pb.AuthRoleGrantPermissionRequest) -> AuthCommand:
