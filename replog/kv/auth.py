@@ -112,7 +112,8 @@ class Auth(Struct, array_like=True):
             raise AuthRefused("root user does not exist")
         if is_on and ROOT not in self.users[ROOT].roles:
             raise AuthRefused("root user does not have root role")
-        self.is_on, self.secret = is_on, secret
+        if is_on != self.is_on:  # otherwise the tokens stay good, as in etcd
+            self.is_on, self.secret = is_on, secret
 
     def _check_new(self, name: str, what: str, is_there: bool, count: int) -> None:
         if not name:

@@ -17,7 +17,7 @@ class SetAuth(Struct, frozen=True, array_like=True, tag=20):
 
     is_on: bool
     secret: bytes
-    """With which tokens are signed from now on."""
+    """With which tokens are signed from now on, unless it is on already."""
 
 
 class AddUser(Struct, frozen=True, array_like=True, tag=21):
