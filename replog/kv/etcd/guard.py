@@ -10,21 +10,28 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
 
 from replog.kv.auth import ROOT
 from replog.kv.commands import Delete, Operation, Put, Range, Transaction
 from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call
+from replog.kv.leases import Lease
 from replog.net.streams import Refused
 
 if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
 
+_CHECKED_MAX: Final = 10_000
+"""Checks of leases that are remembered. With more, all are forgotten."""
+
 
 class Guard:
     def __init__(self, api: EtcdApi) -> None:
         self._api = api
+        self._checked: dict[tuple[str, int], tuple[int, int]] = {}
+        """When a user could write all keys of a lease: the revisions of rights and of the store."""
 
     def token_for(self, name: str) -> str:
         number = self._api.store.auth.users[name].number
@@ -103,9 +110,26 @@ class Guard:
             self.user_of(call)
 
     def _check_lease(self, user: str, lease: int) -> None:
-        found = self._api.store.leases.by_id.get(lease)
-        for key in found.keys if found is not None else ():
-            self._need(user, key, b"", writes=True)
+        store = self._api.store
+        with store.changing:
+            found = store.leases.by_id.get(lease)
+            if found is None or not found.keys or store.auth.is_root(user):
+                return
+            for key in self._unchecked(user, found):
+                self._need(user, key, b"", writes=True)
+            if len(self._checked) >= _CHECKED_MAX:
+                self._checked.clear()
+            self._checked[user, lease] = store.auth.revision, store.revision
+
+    def _unchecked(self, user: str, lease: Lease) -> Iterable[bytes]:
+        """The keys that were written since the last check, or all if that is less work."""
+        store = self._api.store
+        auth_revision, revision = self._checked.get((user, lease.lease), (0, 0))
+        if auth_revision == store.auth.revision and store.versions.kept <= revision <= store.revision:
+            written = store.versions.since(revision + 1, len(lease.keys))
+            if len(written) < len(lease.keys):
+                return lease.keys.intersection(version.key for version in written)
+        return lease.keys
 
     def _check(self, user: str, operation: Operation) -> None:
         match operation:
