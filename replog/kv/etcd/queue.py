@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from replog.kv.commands import Decided, Found, Grant, Put, draw_lease
 from replog.kv.commands import end_of as end_of_prefix
+from replog.kv.etcd.methods import Call
 from replog.kv.lock import entering, place_of
 from replog.kv.versions import Version
 from replog.kv.watch import WatchQueue
@@ -21,13 +22,22 @@ TTL_SECONDS: int = 60
 """Of a lease that is made for a caller who has none."""
 
 
-async def line_up(api: EtcdApi, name: bytes, lease: int, value: bytes = b"") -> tuple[bytes, int, int]:
-    """Make a key below `name`. Returns it, its revision and its lease."""
-    if not lease:
-        lease = draw_lease()
-        await api.ask(Grant(lease, TTL_SECONDS))
+def check_reader(api: EtcdApi, call: Call, name: bytes) -> None:
+    """Raise `Refused` unless the caller may read the keys below `name`."""
+    prefix = name + b"/"
+    api.guard.check_range(call, prefix, end_of_prefix(prefix))
+
+
+async def line_up(api: EtcdApi, call: Call, name: bytes, lease: int, value: bytes = b"") -> tuple[bytes, int, int]:
+    """Make a key below `name`. Returns it, its revision and its lease. Raises `Refused`."""
+    has_lease, lease = bool(lease), lease or draw_lease()
     key = place_of(name, lease)
-    answer = await api.ask(entering(key, value, lease))
+    transaction = entering(key, value, lease)
+    check_reader(api, call, name)
+    api.guard.check(call, transaction)
+    if not has_lease:
+        await api.ask(Grant(lease, TTL_SECONDS), needs_room=True)
+    answer = await api.ask(transaction, needs_room=True)
     decided = answer.result
     assert isinstance(decided, Decided)
     if decided.succeeded:
@@ -36,7 +46,7 @@ async def line_up(api: EtcdApi, name: bytes, lease: int, value: bytes = b"") -> 
     assert isinstance(found, Found)
     (item,) = found.items
     if item.value != value:
-        await api.ask(Put(key, value, lease))
+        await api.ask(Put(key, value, lease), needs_room=True)
     return key, item.created, lease
 
 

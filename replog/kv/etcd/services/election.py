@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
-from replog.kv.commands import Answer, Compare, Decided, Delete, Field, Operation, Put, Relation, Transaction, end_of
+from replog.kv.commands import Answer, Compare, Decided, Delete, Field, Put, Relation, Transaction, end_of
 from replog.kv.etcd.convert import key_value
 from replog.kv.etcd.methods import Call, Method
-from replog.kv.etcd.queue import below, line_up, until_first
+from replog.kv.etcd.queue import below, check_reader, line_up, until_first
 from replog.kv.watch import WatchQueue
 from replog.net import streams
 from replog.net.streams import Refused, Stream
@@ -76,10 +75,10 @@ class Election:
             ),
         ]
 
-    async def campaign(self, request: pb.CampaignRequest, _call: Call) -> pb.CampaignResponse:
+    async def campaign(self, request: pb.CampaignRequest, call: Call) -> pb.CampaignResponse:
         """Returns once the caller leads. Whoever gives up waiting leaves the queue."""
         api = self._api
-        key, created, lease = await line_up(api, request.name, request.lease, request.value)
+        key, created, lease = await line_up(api, call, request.name, request.lease, request.value)
         try:
             await until_first(api, request.name, created)
         except BaseException:
@@ -88,31 +87,34 @@ class Election:
         leader = pb.LeaderKey(name=request.name, key=key, rev=created, lease=lease)
         return pb.CampaignResponse(header=api.header(), leader=leader)
 
-    async def proclaim(self, request: pb.ProclaimRequest, _call: Call) -> pb.ProclaimResponse:
+    async def proclaim(self, request: pb.ProclaimRequest, call: Call) -> pb.ProclaimResponse:
         leader = _checked(request.leader)
-        answer = await self._if_leader(leader, [Put(leader.key, request.value, leader.lease)])
+        answer = await self._if_leader(call, leader, Put(leader.key, request.value, leader.lease))
         assert isinstance(answer.result, Decided)
         if not answer.result.succeeded:
             raise Refused(*_NOT_LEADER)
         return pb.ProclaimResponse(header=self._api.header(answer.revision))
 
-    async def resign(self, request: pb.ResignRequest, _call: Call) -> pb.ResignResponse:
+    async def resign(self, request: pb.ResignRequest, call: Call) -> pb.ResignResponse:
         leader = _checked(request.leader)
-        answer = await self._if_leader(leader, [Delete(leader.key)])
+        answer = await self._if_leader(call, leader, Delete(leader.key))
         return pb.ResignResponse(header=self._api.header(answer.revision))
 
-    async def _if_leader(self, leader: pb.LeaderKey, operations: Sequence[Operation]) -> Answer:
+    async def _if_leader(self, call: Call, leader: pb.LeaderKey, write: Put | Delete) -> Answer:
         is_same = Compare(leader.key, Relation.EQUAL, Field.CREATED, leader.rev)
-        return await self._api.ask(Transaction([is_same], [*operations]))
+        transaction = Transaction([is_same], [write])
+        self._api.guard.check(call, transaction)
+        return await self._api.ask(transaction, needs_room=isinstance(write, Put))
 
-    async def leader(self, request: pb.LeaderRequest, _call: Call) -> pb.LeaderResponse:
+    async def leader(self, request: pb.LeaderRequest, call: Call) -> pb.LeaderResponse:
         await self._api.read()
+        check_reader(self._api, call, request.name)
         found = below(self._api, request.name)
         if not found:
             raise Refused(*_NO_LEADER)
         return pb.LeaderResponse(header=self._api.header(), kv=key_value(found[0]))
 
-    async def observe(self, stream: Stream, _call: Call) -> None:
+    async def observe(self, stream: Stream, call: Call) -> None:
         """Who leads, and whatever he proclaims, until the client is gone."""
         api = self._api
         try:
@@ -120,6 +122,7 @@ class Election:
         except DecodeError:
             raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
         await api.read()
+        check_reader(api, call, name)
         queue, prefix = WatchQueue(api.hub), name + b"/"
         watch = queue.watch(prefix, end_of(prefix), 0)
         told = 0

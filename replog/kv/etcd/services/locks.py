@@ -41,10 +41,10 @@ class Locks:
             ),
         ]
 
-    async def lock(self, request: pb.LockRequest, _call: Call) -> pb.LockResponse:
+    async def lock(self, request: pb.LockRequest, call: Call) -> pb.LockResponse:
         """Whoever gives up waiting leaves the queue."""
         api = self._api
-        key, created, _ = await line_up(api, request.name, request.lease)
+        key, created, _ = await line_up(api, call, request.name, request.lease)
         try:
             await until_first(api, request.name, created)
         except BaseException:
@@ -54,8 +54,10 @@ class Locks:
             raise Refused(*errors.LEASE_UNKNOWN)
         return pb.LockResponse(header=api.header(), key=key)
 
-    async def unlock(self, request: pb.UnlockRequest, _call: Call) -> pb.UnlockResponse:
+    async def unlock(self, request: pb.UnlockRequest, call: Call) -> pb.UnlockResponse:
         if not request.key:
             raise Refused(*errors.KEY_MISSING)
-        answer = await self._api.ask(Delete(request.key))
+        delete = Delete(request.key)
+        self._api.guard.check(call, delete)
+        answer = await self._api.ask(delete)
         return pb.UnlockResponse(header=self._api.header(answer.revision))

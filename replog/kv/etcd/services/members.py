@@ -104,11 +104,11 @@ class Members:
 
     async def add(self, request: pb.MemberAddRequest, call: Call) -> pb.MemberAddResponse:
         """The new member has no name yet, so it is its address. Start the node with it."""
+        self._api.guard.check_admin(call)
         address = _address_of(request.peerURLs)
         await self._check_unused(address)
         node = address.replace(":", "-").strip("[]")
         await self._change(
-            call,
             MemberChange(kind=MemberChange.ADD_LEARNER, node=node, address=address, stays_learner=request.isLearner),
         )
         members = self._members()
@@ -116,13 +116,15 @@ class Members:
         return pb.MemberAddResponse(header=self._api.header(0), member=added, members=members)
 
     async def remove(self, request: pb.MemberRemoveRequest, call: Call) -> pb.MemberRemoveResponse:
-        await self._change(call, MemberChange(kind=MemberChange.REMOVE, node=self.name_of(request.ID)))
+        self._api.guard.check_admin(call)
+        await self._change(MemberChange(kind=MemberChange.REMOVE, node=self.name_of(request.ID)))
         return pb.MemberRemoveResponse(header=self._api.header(0), members=self._members())
 
     async def update(self, request: pb.MemberUpdateRequest, call: Call) -> pb.MemberUpdateResponse:
+        self._api.guard.check_admin(call)
         node, address = self.name_of(request.ID), _address_of(request.peerURLs)
         await self._check_unused(address, but_for=node)
-        await self._change(call, MemberChange(kind=MemberChange.UPDATE_ADDRESS, node=node, address=address))
+        await self._change(MemberChange(kind=MemberChange.UPDATE_ADDRESS, node=node, address=address))
         members = self._members()
         for member in members:
             if member.name == node:  # this node may be the one that moves, and not have heard of it
@@ -130,11 +132,12 @@ class Members:
         return pb.MemberUpdateResponse(header=self._api.header(0), members=members)
 
     async def promote(self, request: pb.MemberPromoteRequest, call: Call) -> pb.MemberPromoteResponse:
+        self._api.guard.check_admin(call)
         node = self.name_of(request.ID)
         if node in self._api.node.status().membership.voters:
             raise Refused(*errors.NOT_A_LEARNER)
         try:
-            await self._change(call, MemberChange(kind=MemberChange.PROMOTE, node=node))
+            await self._change(MemberChange(kind=MemberChange.PROMOTE, node=node))
         except Unavailable:  # a voter that is behind would hold up every commit
             raise Refused(*errors.LEARNER_BEHIND) from None
         return pb.MemberPromoteResponse(header=self._api.header(0), members=self._members())
@@ -151,9 +154,8 @@ class Members:
             if is_used():
                 raise Refused(*errors.MEMBER_EXISTS)
 
-    async def _change(self, call: Call, change: MemberChange) -> None:
+    async def _change(self, change: MemberChange) -> None:
         """Here, or on the leader. It is known here then, unless this node is the one that moves."""
-        self._api.guard.check_admin(call)
         node = self._api.node
         clock = asyncio.get_running_loop().time
         ends = clock() + _CHANGE_SECONDS_MAX
