@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import compress
 from typing import Final
 
@@ -59,18 +59,22 @@ def copy_kept(
     return kept, kept_marks
 
 
-def drop_chains(newest: dict[bytes, Version]) -> None:
+def drop_chains(
+    newest: dict[bytes, Version], chain_max: int = _CHAIN_MAX, copy: Callable[..., Version] = replace
+) -> None:
     """Empty `newest`, and cut the chain of each key into short ones.
 
     Python frees a chain by recursion in C, so a long one would overflow the stack. A watch may
     have any version in its queue, and needs the one before it. So a copy of that ends each part.
+
+    This uses no globals: Python may have cleared them at the end of the program.
     """
     while newest:
         version, length = newest.popitem()[1], 0
         while (previous := version.previous) is not None:
             length += 1
-            if length % _CHAIN_MAX == 0:
-                version.previous = replace(previous, previous=None)
+            if length % chain_max == 0:
+                version.previous = copy(previous, previous=None)
             version = previous
 
 

@@ -218,14 +218,12 @@ class Versions:
         for each in self._known(key, end) if end else (key,):
             found, puts = self.newest.get(each), 0
             while found is not None and found.revision > revision:
-                found, puts = found.previous, puts + bool(found.version)
-            count += puts or bool(end and self._outlives_compaction(self.newest.get(each)))
+                puts, found = puts + bool(found.version), found.previous
+            count += puts or bool(end and each in self.newest and self._outlives_compaction(self.newest[each]))
         return count
 
-    def _outlives_compaction(self, newest: Version | None) -> bool:
+    def _outlives_compaction(self, newest: Version) -> bool:
         """Whether its key is live, or was deleted after the last compaction."""
-        if newest is None:
-            return False
         deletion = self._removal_of(newest) if newest.version else newest
         return deletion is None or deletion.revision > self.compacted
 
@@ -376,8 +374,7 @@ class Versions:
         """
         newest, log, marks = self.newest, self.log, self._marks
         for item in items:
-            key, revision = item.key, item.revision
-            written = written_by(item)
+            key, revision, written = item.key, item.revision, written_by(item)
             made = Version(key, written, revision, item.created, item.version, newest.get(key), item.lease)
             newest[key] = made
             log.append(made)
@@ -398,6 +395,6 @@ class Versions:
             while self.log:
                 del self.log[-_STEP:]
 
-    def __del__(self) -> None:
-        """A dropped store, a failed restore and the end of the program come without `let_go`."""
-        drop_chains(self.newest)
+    def __del__(self, drop: Callable[[dict[bytes, Version]], None] = drop_chains) -> None:
+        """For a dropped store, a failed restore, and the program's end, when globals are gone."""
+        drop(self.newest)

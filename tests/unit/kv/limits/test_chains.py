@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import io
+from unittest.mock import patch
 
 import pytest
 
 from replog.kv.commands import Delete, Put
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import Version
+from replog.kv.versions import Version, freeing, versions
 from tests.unit.kv.limits.applying import apply
 
 
@@ -37,3 +38,14 @@ def test_versions_that_outlive_their_store_have_short_chains_and_know_what_was_b
     assert [each.previous.item for each in queued if each.previous] == [each.item for each in queued[:-1]]
     frozen.write(after)
     assert after.getvalue() == before.getvalue()
+
+
+def test_chains_are_cut_at_the_end_of_the_program_when_modules_are_cleared() -> None:
+    store = KeyValueStore()
+    apply(store, *[Put(b"k", b"")] * 600)
+    queued = store.versions.live(b"k")
+
+    with patch.dict(vars(freeing), clear=True), patch.dict(vars(versions), clear=True):
+        del store
+
+    assert length_of(queued) < 200
