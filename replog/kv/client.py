@@ -10,7 +10,7 @@ from typing import Final, Self, TypeVar
 from replog.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
 from replog.client.client import ReplogClient
 from replog.client.requests import Consistency
-from replog.errors import TryElsewhere, TryLater
+from replog.errors import ClientClosed, TryElsewhere, TryLater
 from replog.kv import commands
 from replog.kv.commands import (
     PAGE_ITEMS_MAX,
@@ -43,6 +43,8 @@ _R = TypeVar("_R", bound=Result)
 _PAUSE_SECONDS_MIN: Final = 0.01
 _PAUSE_SECONDS_MAX: Final = 0.2
 """Between two looks of a watch at a quiet store."""
+_AGE_SECONDS_MAX: Final = 2.0
+"""A watch leaves a node whose state is older. That one may be cut off from its peers."""
 
 
 class KeyValueClient:
@@ -213,7 +215,7 @@ class KeyValueClient:
 
         Raises `QueryFailed` when what comes next is forgotten (``RevisionCompacted``): `since` was
         too old, or you were half a minute or 8 MiB of writes behind a compaction. Then read the
-        keys, and watch on from the revision of that answer.
+        keys, and watch on from the revision of that answer. Raises `ClientClosed` after `close`.
         """
         check_bytes("key", key)
         check_bytes("end", end)
@@ -225,7 +227,9 @@ class KeyValueClient:
         while True:
             wanted = commands.encode_query(Changes(commands.check_key(key), end, since, skipped, goes_on))
             try:
-                answer = commands.decode_answer(await self.client.query(wanted, consistency="stale"))
+                answer = commands.decode_answer(await self.client.query(wanted, "stale", max_age=_AGE_SECONDS_MAX))
+            except ClientClosed:
+                raise
             except (TryLater, TryElsewhere):
                 await asyncio.sleep(_PAUSE_SECONDS_MAX)
                 continue

@@ -52,7 +52,7 @@ class KeyValueLock:
     """``async with KeyValueLock(client, b"name") as lock: ...``.
 
     The body is cancelled if the lock is lost: nobody could reach the cluster for `ttl` seconds.
-    Then `LeaseLost` is raised.
+    Then `LeaseLost` is raised. It is also raised for one whose key was deleted while it waited.
     """
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:
@@ -63,15 +63,17 @@ class KeyValueLock:
         """Of this holder. It is there as long as the lock is held."""
         self.token = 0
         """Larger than those of all earlier holders. Send it along to whatever the lock protects."""
+        self.is_lost = False
+        """Its lease could not be renewed. Another one may hold the lock in a tenth of `ttl`."""
         self._client = client
         self._lease = 0
         self._ends = 0.0
         self._keeper: asyncio.Task[None] | None = None
         self._holder: asyncio.Task[object] | None = None
-        self._is_lost = False
 
     async def __aenter__(self) -> Self:
         self._holder = asyncio.current_task()
+        self.is_lost = False
         clock = asyncio.get_running_loop().time
         self._ends = clock() + self.ttl * _SHARE_USED
         self._lease = await self._client.grant(self.ttl)
@@ -93,10 +95,10 @@ class KeyValueLock:
         self._raise_if_lost()
 
     def _raise_if_lost(self) -> None:
-        if self._is_lost:
+        if self.is_lost:
             if self._holder is not None:
                 self._holder.uncancel()
-            raise LeaseLost(f"the lock {self.name[:64]!r} was lost: it could not be renewed for {self.ttl} s")
+            raise LeaseLost(f"the lock {self.name[:64]!r}")
 
     async def _until_first(self) -> None:
         first = Range(key=self.name + b"/", end=end_of(self.name + b"/"), order=Order.ASCENDING, field=Field.CREATED)
@@ -105,6 +107,8 @@ class KeyValueLock:
             assert isinstance(answer.result, Found)
             before = [item for item in answer.result.items if item.created < self.token]
             if not before:
+                if not any((item.key, item.created) == (self.key, self.token) for item in answer.result.items):
+                    raise LeaseLost(f"the place in the queue of the lock {self.name[:64]!r}")
                 return
             await self._until_gone(before[-1], answer.revision + 1)
 
@@ -125,7 +129,7 @@ class KeyValueLock:
                     continue
                 self._ends = asked
             if clock() >= self._ends:
-                self._is_lost = True
+                self.is_lost = True
                 if self._holder is not None:
                     self._holder.cancel()
                 return

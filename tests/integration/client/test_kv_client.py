@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
 from replog.client.client import ReplogClient
-from replog.errors import CommandFailed, LeaseLost, QueryFailed
+from replog.errors import ClientClosed, CommandFailed, LeaseLost, QueryFailed
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import TO_THE_END, CasResult, Delete, Put, end_of
 from replog.kv.lock import KeyValueLock
 from replog.kv.store import KeyValueStore
 from replog.rpc.etcd import api_pb2 as pb
+from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster, run
 from tests.integration.cluster_of_nodes import NodeCluster
 from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
@@ -152,5 +153,59 @@ async def test_the_holder_of_a_lock_is_stopped_when_it_is_lost() -> None:
             await asyncio.sleep(10)
 
     async with store_of() as (client, _, _cluster):
-        with pytest.raises(LeaseLost, match="the lock b'l' was lost"):
+        with pytest.raises(LeaseLost, match="the lock b'l' could not be renewed in time"):
             await hold(client)
+
+
+@virtual_time
+async def test_who_has_lost_the_place_in_the_queue_does_not_get_the_lock() -> None:
+    async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
+        second = KeyValueLock(client, b"l")
+        async with KeyValueLock(client, b"l"):
+            waiting = asyncio.create_task(second.__aenter__())
+            await cluster.advance(1.0)
+            await client.delete(second.key)
+
+        with pytest.raises(LeaseLost):
+            await waiting
+
+
+@virtual_time
+async def test_a_lock_that_was_lost_can_be_used_again() -> None:
+    async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
+        lock = KeyValueLock(client, b"l", ttl=1)
+        with suppress(LeaseLost):
+            async with lock:
+                await client.revoke(int(lock.key.rpartition(b"/")[2], 16))
+                await asyncio.Event().wait()
+
+        async with lock:
+            assert await client.get(lock.key)
+
+
+@virtual_time
+async def test_a_watch_leaves_a_node_that_is_cut_off_from_its_peers() -> None:
+    async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
+        await client.put(b"k", b"old")  # so it talks to the leader
+        watching = asyncio.ensure_future(anext(client.watch(b"k")))
+        await cluster.advance(1.0)
+        leader = await cluster.leader()
+
+        cluster.network.part([leader], [node for node in cluster.nodes if node != leader])
+        await cluster.advance(5.0)
+        async with KeyValueClient(cluster.client()) as other:
+            await other.put(b"k", b"new")
+
+        assert (await asyncio.wait_for(watching, 30)).value == b"new"
+        cluster.heal()
+
+
+@virtual_time
+async def test_a_watch_ends_when_its_client_is_closed() -> None:
+    async with VirtualCluster(KeyValueStore) as cluster:
+        async with KeyValueClient(cluster.client()) as client:
+            watching = asyncio.ensure_future(anext(client.watch(b"k", since=1)))
+            await cluster.advance(1.0)
+
+        with pytest.raises(ClientClosed):
+            await asyncio.wait_for(watching, 5)
