@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+from contextlib import suppress
 from typing import Annotated, Final
 
 import typer
@@ -38,6 +39,8 @@ app.add_typer(lease_app)
 Lease = Annotated[int, typer.Argument(help="Number of the lease.", show_default=False)]
 Texts = list[str]
 _NOTHING: Final[Texts] = []
+_GRACE_SHARE: Final = 0.05
+"""Of the time of a lock that is lost: half of what is left until another one may have it."""
 
 
 def _pair(option: str, text: str) -> tuple[bytes, bytes]:
@@ -170,7 +173,8 @@ def lock(
     """Wait for the lock NAME, run the program that follows, and give the lock back.
 
     Options go in front of NAME. The program gets REPLOG_LOCK_TOKEN, which grows with each holder.
-    It is ended if the lock is lost. Its exit code is ours.
+    If the lock is lost, it gets SIGTERM, and SIGKILL a twentieth of --ttl later. SIGTERM and SIGHUP
+    are passed on to it. Its exit code is ours.
     """
     command = context.args[1:] if context.args[:1] == ["--"] else context.args
     if not command:
@@ -178,16 +182,39 @@ def lock(
 
     async def run(client: KeyValueClient) -> int:
         async with KeyValueLock(client, os.fsencode(name), ttl=ttl) as held:
-            environment = {**os.environ, "REPLOG_LOCK_TOKEN": str(held.token)}
-            process = await asyncio.create_subprocess_exec(*command, env=environment)
-            try:
-                return await process.wait()
-            finally:
-                if process.returncode is None:
-                    process.send_signal(signal.SIGTERM)
-                    await process.wait()
+            return await _run_program(command, held)
 
-    raise typer.Exit(ask(find_cluster(endpoints, directory, certificates), run))
+    code = ask(find_cluster(endpoints, directory, certificates), run)
+    raise typer.Exit(code if code >= 0 else 128 - code)  # for a signal, as shells have it
+
+
+async def _run_program(command: Texts, held: KeyValueLock) -> int:
+    """Returns its exit code. It has ended afterwards, also if this is cancelled."""
+    process: asyncio.subprocess.Process | None = None
+    loop = asyncio.get_running_loop()
+
+    def send(number: int) -> None:
+        if process is None:  # it is being started
+            loop.call_soon(send, number)
+        elif process.returncode is None:
+            with suppress(ProcessLookupError):
+                process.send_signal(number)
+
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
+            loop.add_signal_handler(number, send, number)
+    process = await asyncio.create_subprocess_exec(*command, env={**os.environ, "REPLOG_LOCK_TOKEN": str(held.token)})
+    try:
+        return await process.wait()
+    except asyncio.CancelledError:
+        send(signal.SIGTERM)
+        # After ctrl-C it may take its time. A loss of the lock cancels this wait, too.
+        with suppress(TimeoutError):
+            await asyncio.wait_for(process.wait(), held.ttl * _GRACE_SHARE if held.is_lost else None)
+        raise
+    finally:
+        send(signal.SIGKILL)
+        await process.wait()
 
 
 # -- leases --------------------------------------------------------------------------------------

@@ -1,0 +1,55 @@
+"""The program of `replog kv lock` does not run on without the lock."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from asyncio.subprocess import PIPE, Process
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from replog.kv.commands import Revoke
+from replog.kv.etcd.api import EtcdApi
+from tests.integration.etcd.etcd_caller import etcd_nodes
+
+pytestmark = pytest.mark.slow
+
+
+@asynccontextmanager
+async def holding(trap: str, ttl: int) -> AsyncIterator[tuple[Process, EtcdApi]]:
+    async with etcd_nodes() as (cluster, caller):
+        command = ["kv", "lock", "--endpoints", f"127.0.0.1:{cluster.ports[0]}", "--ttl", str(ttl), "l"]
+        command += ["sh", "-c", f"trap {trap}; echo; read line"]
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "replog_program", *command, stdin=PIPE, stdout=PIPE
+        )
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            assert await process.stdout.readline()
+            yield process, caller(0).api
+            await asyncio.wait_for(process.stdout.read(), 10)  # until both have ended
+        finally:
+            process.stdin.close()
+            await process.wait()
+
+
+async def test_the_program_gets_the_signal_that_would_end_replog() -> None:
+    async with holding("'exit 7' TERM", ttl=60) as (process, api):
+        process.send_signal(signal.SIGTERM)
+
+    assert (process.returncode, len(api.store)) == (7, 0)
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_a_program_that_will_not_end_is_killed_when_the_lock_is_lost(is_interrupted: bool) -> None:
+    async with holding("'' TERM", ttl=2) as (process, api):
+        if is_interrupted:
+            process.send_signal(signal.SIGINT)
+        (lease,) = api.store.leases.by_id
+        await api.ask(Revoke(lease))
+
+    assert process.returncode
