@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from grpc_health.v1.health_pb2 import HealthCheckResponse
 
+from replog.kv.etcd.services.leases import LeaseService
+from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal
 
@@ -132,3 +134,25 @@ async def test_a_node_that_has_answered_says_that_it_serves(etcd: EtcdCaller) ->
     health = await etcd.channel.unary_unary("/grpc.health.v1.Health/Check")(b"")
 
     assert HealthCheckResponse.FromString(health).status == HealthCheckResponse.SERVING
+
+
+async def test_renewals_of_a_stream_are_committed_together_and_answered_in_order(etcd: EtcdCaller) -> None:
+    await etcd.grant(60, 7)
+    requests = [*(pb.LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in range(2000)), b"\xff"]
+    unread = iter(requests)
+    answers: list[pb.LeaseKeepAliveResponse] = []
+    commits: set[int] = set()
+
+    class Renewals:
+        async def read(self) -> bytes:
+            return next(unread)
+
+        async def write(self, data: bytes) -> None:
+            answers.append(pb.LeaseKeepAliveResponse.FromString(data))
+            commits.add(etcd.api.node.status().committed_index)
+
+    with pytest.raises(Refused, match="does not parse"):
+        await LeaseService(etcd.api).keep_alive(cast("Any", Renewals()), cast("Any", None))
+
+    assert [(each.ID, each.TTL) for each in answers] == [(lease, 60 * (lease == 7)) for lease in range(2000)]
+    assert 1 < len(commits) < 20

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
-from replog.kv.commands import TTL_SECONDS_MAX, Grant, Leased, Renew, Revoke, draw_lease
+from replog.kv.commands import TTL_SECONDS_MAX, Grant, Leased, Renew, Revoke, decode_answer, draw_lease, encode_command
 from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call, Method
 from replog.net import streams
 from replog.net.streams import Refused, Stream
+from replog.node.turns.callers import error_of
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
 if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
+
+_RENEWALS_MAX: Final = 512
+"""Of one stream, that wait for the next commit. With so many, the stream is not read on."""
 
 
 class LeaseService:
@@ -76,17 +81,38 @@ class LeaseService:
         return pb.LeaseRevokeResponse(header=self._api.header(answer.revision))
 
     async def keep_alive(self, stream: Stream, _call: Call) -> None:
-        """A lease that is lost is no error here: its time to live is 0."""
-        while (data := await stream.read()) is not None:
-            try:
-                lease = pb.LeaseKeepAliveRequest.FromString(data).ID
-            except DecodeError:
-                raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
-            answer = await self._api.ask(Renew(lease))
+        """A lease that is lost is no error here: its time to live is 0.
+
+        The renewals that arrive during one commit share the next one.
+        """
+        asked: asyncio.Queue[int | Exception | None] = asyncio.Queue(_RENEWALS_MAX)
+        reading = asyncio.get_running_loop().create_task(_read_renewals(stream, asked))
+        try:
+            while True:
+                batch = [await asked.get()]
+                batch += [asked.get_nowait() for _ in range(asked.qsize())]
+                if leases := [each for each in batch if isinstance(each, int)]:
+                    await self._renew(stream, leases)
+                if isinstance(last := batch[-1], Exception):
+                    raise last
+                if last is None:
+                    return
+        finally:
+            reading.cancel()
+
+    async def _renew(self, stream: Stream, leases: list[int]) -> None:
+        api = self._api
+        commands = [encode_command(Renew(lease)) for lease in leases]
+        results = await api.node.propose_many(commands, timeout=api.request_seconds_max)
+        answers = []
+        for result in results:
+            if not isinstance(result, bytes):
+                raise error_of(result)
+            answers.append(decode_answer(result))
+        await api.until_known(answers[-1].revision)
+        for lease, answer in zip(leases, answers, strict=True):
             assert isinstance(answer.result, Leased)
-            response = pb.LeaseKeepAliveResponse(
-                header=self._api.header(answer.revision), ID=lease, TTL=answer.result.ttl
-            )
+            response = pb.LeaseKeepAliveResponse(header=api.header(answer.revision), ID=lease, TTL=answer.result.ttl)
             await stream.write(response.SerializeToString())
 
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest, call: Call) -> pb.LeaseTimeToLiveResponse:
@@ -111,3 +137,16 @@ class LeaseService:
         await api.read()
         leases = sorted(api.store.leases.by_id.values(), key=lambda lease: lease.expires)
         return pb.LeaseLeasesResponse(header=api.header(), leases=[pb.LeaseStatus(ID=lease.lease) for lease in leases])
+
+
+async def _read_renewals(stream: Stream, asked: asyncio.Queue[int | Exception | None]) -> None:
+    """Put the number of each lease into `asked`. Then None, or the error that ended the stream."""
+    try:
+        while (data := await stream.read()) is not None:
+            await asked.put(pb.LeaseKeepAliveRequest.FromString(data).ID)
+    except DecodeError:
+        await asked.put(Refused(streams.INVALID_ARGUMENT, "the request does not parse"))
+    except Exception as error:  # noqa: BLE001 - it is raised when all before it are answered
+        await asked.put(error)
+    else:
+        await asked.put(None)
