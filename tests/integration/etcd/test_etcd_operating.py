@@ -366,3 +366,15 @@ async def test_rubbish_on_any_method_is_refused_and_the_node_goes_on(etcd: EtcdC
 
     assert seen["INTERNAL"] + seen["INVALID_ARGUMENT"] > 50
     assert (await etcd.range(b"k")).count == 0, "it goes on"
+
+
+@pytest.mark.parametrize("leads", [True, False])
+async def test_a_member_that_is_removed_through_itself_answers(leads: bool) -> None:
+    async with etcd_nodes(3) as (cluster, caller):
+        etcd = next(caller(at) for at, name in enumerate(cluster.names) if cluster.nodes[name].is_leader == leads)
+        await etcd.put(b"k", b"")
+        request = pb.MemberRemoveRequest(ID=etcd.api.member_number)
+
+        left = await etcd.call("Cluster/MemberRemove", request, pb.MemberRemoveResponse)
+
+        assert len(left.members) == 2

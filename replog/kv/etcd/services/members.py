@@ -118,7 +118,9 @@ class Members:
     async def remove(self, request: pb.MemberRemoveRequest, call: Call) -> pb.MemberRemoveResponse:
         self._api.guard.check_admin(call)
         await self._change(MemberChange(kind=MemberChange.REMOVE, node=self.name_of(request.ID)))
-        return pb.MemberRemoveResponse(header=self._api.header(0), members=self._members())
+        # This node may be the one that goes, and not have heard of it.
+        members = [member for member in self._members() if member.ID != request.ID]
+        return pb.MemberRemoveResponse(header=self._api.header(0), members=members)
 
     async def update(self, request: pb.MemberUpdateRequest, call: Call) -> pb.MemberUpdateResponse:
         self._api.guard.check_admin(call)
@@ -155,7 +157,7 @@ class Members:
                 raise Refused(*errors.MEMBER_EXISTS)
 
     async def _change(self, change: MemberChange) -> None:
-        """Here, or on the leader. It is known here then, unless this node is the one that moves."""
+        """Here, or on the leader. It is known here then, unless this node itself moves or goes."""
         node = self._api.node
         clock = asyncio.get_running_loop().time
         ends = clock() + _CHANGE_SECONDS_MAX
@@ -173,8 +175,8 @@ class Members:
                 if elsewhere.address is None or clock() >= ends:
                     raise
                 address = None if elsewhere.leader == node.config.node_id else elsewhere.address
-        moves = change.kind == MemberChange.UPDATE_ADDRESS and change.node == node.config.node_id
-        if not moves:
+        leaves_address = change.kind in (MemberChange.UPDATE_ADDRESS, MemberChange.REMOVE)
+        if not (leaves_address and change.node == node.config.node_id):
             await self._api.read()
 
 
