@@ -11,6 +11,7 @@ import json
 import re
 from collections.abc import AsyncGenerator, Sequence
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import parse_qs
 
 from google.protobuf import json_format
 from google.protobuf.message import Message
@@ -34,8 +35,8 @@ _ALIASES: Final = {
     "kv/lease/leases": "lease/leases",
 }
 _JSON: Final = "application/json"
-_BASE64: Final = re.compile(r"(?:[\w+/-]{4})*(?:[\w+/-]{2}(?:==)?|[\w+/-]{3}=?)?", re.ASCII)
-"""Of either alphabet, with or without the padding."""
+_BASE64_DIGITS: Final = re.compile(r"[\w+/-]*", re.ASCII)
+"""Of either alphabet."""
 SOON_SECONDS: Final = 0.5
 _HTTP_STATUS: Final = {
     streams.CANCELLED: 408,
@@ -86,7 +87,7 @@ class JsonPages:
         message = method.request()
         try:
             fields = json.loads(request.body or b"{}")
-            _check_bytes(fields, message.DESCRIPTOR)
+            _clean_bytes(fields, message.DESCRIPTOR)
             json_format.ParseDict(fields, message, ignore_unknown_fields=True)
         except (json_format.ParseError, ValueError, RecursionError) as error:
             return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))
@@ -104,9 +105,10 @@ class JsonPages:
 
     async def _health(self, request: Request) -> Response:
         """As etcd: whether a linearizable read succeeds, and no alarm is on."""
-        reason, alarms = "", self._api.alarms
-        if alarms:
-            reason = "ALARM " + pb.AlarmType.Name(min(kind for _, kind in alarms))
+        reason, excluded = "", parse_qs(request.query).get("exclude", [])
+        kinds = [kind for _, kind in self._api.alarms if pb.AlarmType.Name(kind) not in excluded]
+        if kinds:
+            reason = "ALARM " + pb.AlarmType.Name(min(kinds))
         elif not self._api.has_leader:
             reason = "RAFT NO LEADER"
         elif "serializable=true" not in request.query:
@@ -191,19 +193,32 @@ async def _is_done_soon(task: asyncio.Task[Message]) -> bool:
     return bool(done)
 
 
-def _check_bytes(fields: Any, kind: Any) -> None:
-    """Raise ValueError for no object, and for bytes that are no base64: protobuf drops those."""
+def _clean_bytes(fields: Any, kind: Any) -> None:
+    """Take the ends of lines out of base64.
+
+    Raises ValueError for no object, and for bytes that are no base64: protobuf drops those.
+    """
     if not isinstance(fields, dict):
         raise ValueError(f"{kind.name}: an object is expected")  # noqa: TRY004 - the caller has sent it
     for name, value in fields.items():
         field = kind.fields_by_name.get(name) or kind.fields_by_camelcase_name.get(name)
         if field is None or value is None:
             continue
-        for each in value if isinstance(value, list) else (value,):
-            if field.message_type is not None:
-                _check_bytes(each, field.message_type)
-            elif field.type == field.TYPE_BYTES and isinstance(each, str) and not _BASE64.fullmatch(each):
-                raise ValueError(f"invalid value for bytes field {name}: {each[:64]!r} is not base64")
+        if field.message_type is not None:
+            for each in value if isinstance(value, list) else (value,):
+                _clean_bytes(each, field.message_type)
+        elif field.type == field.TYPE_BYTES and isinstance(value, str):  # no request has a list of them
+            fields[name] = value.replace("\r", "").replace("\n", "")
+            if not _is_base64(fields[name]):
+                raise ValueError(f"invalid value for bytes field {name}: {value[:64]!r} is not base64")
+
+
+def _is_base64(text: str) -> bool:
+    """With or without the padding."""
+    digits = _BASE64_DIGITS.match(text)
+    assert digits is not None
+    count = digits.end()
+    return count % 4 != 1 and text[count:] in ("", "=" * (-count % 4))
 
 
 def _fields(message: Message) -> dict[str, Any]:

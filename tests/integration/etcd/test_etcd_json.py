@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import tracemalloc
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -16,7 +17,7 @@ from replog.kv.etcd import pages
 from replog.server.config_file import load
 from replog.server.process import make_node
 from tests.integration.cluster_of_nodes import free_ports, until
-from tests.integration.etcd.etcd_caller import etcd_nodes
+from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
 
 pytestmark = pytest.mark.slow
 
@@ -121,3 +122,42 @@ async def test_a_limit_is_that_of_the_configuration(tmp_path: Path) -> None:
         refused = await asyncio.to_thread(post, address, "/v3/kv/put", body)
 
     assert "etcdserver: mvcc: database space exceeded" in str(refused)
+
+
+async def page(etcd: EtcdCaller, path: str, body: dict[str, Any]) -> tuple[int, Any]:
+    return await asyncio.to_thread(post, etcd.api.node.config.bind_address, path, body)
+
+
+async def test_base64_may_have_lines_but_no_wrong_padding(etcd: EtcdCaller) -> None:
+    for value in ("YWFhYQ", "YWFhYQ==", "YWFh\r\nYQ", "YWFh\nYQ==\n"):
+        assert (await page(etcd, "/v3/kv/put", {"key": "aw", "value": value}))[0] == 200
+        assert (await etcd.range(b"k")).kvs[0].value == b"aaaa"
+    for value in ("Y", "YQ=", "YWE==", "YWFh=", "YQ==YQ==", "Y==="):
+        assert (await page(etcd, "/v3/kv/put", {"key": "aw", "value": value}))[0] == 400
+
+
+async def test_to_refuse_much_that_is_no_base64_takes_little_memory(etcd: EtcdCaller) -> None:
+    tracemalloc.start()
+    try:
+        status, _ = await page(etcd, "/v3/kv/put", {"key": "aw", "value": "A" * 1_000_000 + "!"})
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert status == 400
+    assert peak_bytes < 15_000_000
+
+
+async def test_health_leaves_out_the_alarms_that_are_excluded(etcd: EtcdCaller) -> None:
+    await page(etcd, "/v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"})
+
+    assert (await page(etcd, "/health?exclude=CORRUPT", {}))[0] == 503
+    assert (await page(etcd, "/health?exclude=CORRUPT&exclude=NOSPACE", {}))[0] == 200
+
+
+async def test_the_alarms_of_all_members_are_listed_whoever_is_named(etcd: EtcdCaller) -> None:
+    await page(etcd, "/v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 5})
+
+    _, listed = await page(etcd, "/v3/maintenance/alarm", {"memberID": 6})
+
+    assert listed["alarms"] == [{"memberID": "5", "alarm": "NOSPACE"}]

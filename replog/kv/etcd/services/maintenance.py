@@ -93,10 +93,11 @@ class Maintenance:
         api = self._api
         api.guard.check_token(call)
         await api.read()
+        of_all = request.action == pb.AlarmRequest.GET or not request.memberID
         wanted = {
             (member, kind)
             for member, kind in api.store.alarms
-            if request.alarm in (pb.NONE, kind) and request.memberID in (0, member)
+            if request.alarm in (pb.NONE, kind) and (of_all or request.memberID == member)
         }
         if request.action == pb.AlarmRequest.ACTIVATE:
             if request.alarm == pb.NONE:
