@@ -52,6 +52,9 @@ Key = Annotated[str, typer.Option("--key", help="Its key: a PEM file.")]
 User = Annotated[
     str, typer.Option("--user", envvar="REPLOG_ETCD_USER", help="NAME:PASSWORD at etcd, where it asks for that.")
 ]
+ReplogUser = Annotated[
+    str, typer.Option("--replog-user", envvar="REPLOG_USER", help="NAME:PASSWORD at replog, where it asks for that.")
+]
 
 
 def register(root: typer.Typer) -> None:
@@ -68,6 +71,7 @@ def import_(
     cert: Certificate = "",
     key: Key = "",
     user: User = "",
+    replog_user: ReplogUser = "",
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
@@ -84,7 +88,7 @@ def import_(
     async def copy() -> tuple[Copied, Users | str]:
         async with (
             _etcd(source, "--from", cacert, cert, key, user) as etcd,
-            _replog(where) as nodes,
+            _replog(where, replog_user) as nodes,
             KeyValueClient(ReplogClient(where.addresses, cluster_id=where.cluster_id, tls=where.tls)) as store,
         ):
             into = Putting(nodes, replaces=True) if replace else Adopting(store, nodes)
@@ -102,6 +106,7 @@ def export(
     cert: Certificate = "",
     key: Key = "",
     user: User = "",
+    replog_user: ReplogUser = "",
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
@@ -109,14 +114,14 @@ def export(
 ) -> None:
     """Copy all keys, leases, users and roles of a cluster of replog into a running etcd.
 
-    etcd gives the keys new revisions, in the same order. It has to be empty, unless --replace is
-    given. Both sides are compared in the end; the exit code is 1 if they differ. If it is
-    interrupted, begin again with --replace.
+    etcd gives the keys new revisions. It has to be empty, unless --replace is given. Both sides are
+    compared in the end; the exit code is 1 if they differ. If it is interrupted, begin again with
+    --replace.
     """
     where = find_cluster(endpoints, directory, certificates)
 
     async def copy() -> tuple[Copied, Users | str]:
-        async with _etcd(target, "--to", cacert, cert, key, user) as etcd, _replog(where) as nodes:
+        async with _etcd(target, "--to", cacert, cert, key, user) as etcd, _replog(where, replog_user) as nodes:
             return await _copy(nodes, etcd, Copying(nodes, etcd, Putting(etcd, replaces=replace), _say), follow=follow)
 
     _report(asyncio.run(copy()), as_json=as_json)
@@ -172,9 +177,7 @@ def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: s
         raise ConfigError(option, endpoints, "http://host:port or https://host:port, several by commas")
     if bool(cert) != bool(key):
         raise ConfigError("--cert, --key", cert or key, "both or neither")
-    name, colon, password = user.partition(":")
-    if user and not (name and colon):
-        raise ConfigError("--user", name, "NAME:PASSWORD")
+    login = _login_of("--user", user)
     options = channel_options(_MESSAGE_BYTES_MAX)
     channels: dict[str, Any] = {}
     credentials = grpc.ssl_channel_credentials(*(read_pem(path) if path else None for path in (cacert, key, cert)))
@@ -183,11 +186,20 @@ def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: s
             channels[address] = grpc.aio.secure_channel(address, credentials, options=options)
         else:
             channels[address] = grpc.aio.insecure_channel(address, options=options)
-    return EtcdClient(channels, user=(name, password) if user else None, timeout=_SILENT_SECONDS)
+    return EtcdClient(channels, user=login, timeout=_SILENT_SECONDS)
 
 
-def _replog(where: Where) -> EtcdClient:
+def _replog(where: Where, user: str) -> EtcdClient:
     """A client of etcd's API at our own nodes."""
+    login = _login_of("--replog-user", user)
     tls = where.tls or None
     channels = {address: open_channel(address, _MESSAGE_BYTES_MAX, tls=tls) for address in where.addresses}
-    return EtcdClient(channels, timeout=_SILENT_SECONDS)
+    return EtcdClient(channels, user=login, timeout=_SILENT_SECONDS)
+
+
+def _login_of(option: str, user: str) -> tuple[str, str] | None:
+    """Name and password, if there are any. Raises `ConfigError`."""
+    name, colon, password = user.partition(":")
+    if user and not (name and colon):
+        raise ConfigError(option, name, "NAME:PASSWORD")
+    return (name, password) if user else None

@@ -62,9 +62,23 @@ def adopt(versions: Versions, leases: Leases, known: Adoption, command: Adopt, r
             leases.by_id[item.lease].keys.add(item.key)
     if command.revision > revision and not command.is_complete:
         versions.compacted = command.revision
+    if command.has_all_leases:
+        _match_leases(leases, dict(command.leases), now)
     if not command.source:
         leases.renew_all(now)
     return Adoption(source, command.revision, is_finished=not command.source)
+
+
+def _match_leases(leases: Leases, at_source: dict[int, int], now: Time) -> None:
+    """No watch tells that a lease has ended, or that its number was granted anew."""
+    for number, lease in list(leases.by_id.items()):
+        if number not in at_source:
+            if not lease.keys:
+                leases.end(number)
+        elif at_source[number] != lease.ttl:
+            keys = leases.end(number)
+            leases.grant(number, at_source[number], now)
+            leases.by_id[number].keys = keys
 
 
 def _check(versions: Versions, leases: Leases, command: Adopt, revision: int) -> None:

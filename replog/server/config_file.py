@@ -45,7 +45,7 @@ from replog.server.state_machine import check_machine
 
 PREFIX: Final = "REPLOG_"
 _LOG_LEVELS = ("debug", "info", "warning", "error")
-_NOT_FIELDS = ("REPLOG_ENDPOINTS", "REPLOG_DIR")
+_NOT_FIELDS = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER")
 """Variables of the commands that talk to a cluster."""
 
 

@@ -191,6 +191,8 @@ class Adopt(Struct, frozen=True, array_like=True, tag=12):
     """Numbers and seconds of those that are missing here."""
     is_complete: bool = False
     """Nothing that was written in between is left out, so older revisions can be read."""
+    has_all_leases: bool = False
+    """`leases` are all there are. Those here get their seconds; others without keys end."""
 
 
 class Alarm(Struct, frozen=True, array_like=True, tag=10):

@@ -72,15 +72,17 @@ class Copying:
         while True:
             reading = await self._fill()
             revision = reading.revision
-            if enough is None:
-                break
             try:
-                revision = await self._follow(revision, enough)
-                break
+                if enough is not None:
+                    revision = await self._follow(revision, enough)
             except HistoryLost as error:
                 self._say(f"{error}: all keys are read again", 0, 0)
+                continue
+            leases = await read_leases(self._source)
+            if self._into.can_finish(leases):
+                break
+            self._say("a lease was granted anew, for another time: all keys are read again", 0, 0)
         at_target = await newest_revision(self._target)
-        leases = await read_leases(self._source)
         await self._into.finish(leases)
         self._say("copied: clients may use the target now; both sides are compared", 0, 0)
         if reading.revision != revision:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
@@ -70,6 +70,17 @@ class EtcdClient:
 
         return response.FromString(await self.attempt(send))
 
+    async def send_all(self, method: str, requests: Sequence[Message]) -> None:
+        """As `call`, on one stream. Returns when all are answered, whatever the answers say."""
+        data = [request.SerializeToString() for request in requests]
+
+        async def send(channel: Any) -> None:
+            begin = channel.stream_stream(f"/etcdserverpb.{method}")
+            async for _ in begin(iter(data), metadata=self._metadata, timeout=_ATTEMPT_SECONDS):
+                pass
+
+        await self.attempt(send)
+
     async def attempt(self, send: Callable[[Any], Awaitable[_T]]) -> _T:
         """Do something with a channel, or with the next one. Errors as `call`."""
         loop = asyncio.get_running_loop()
@@ -89,7 +100,8 @@ class EtcdClient:
                     raise EtcdRefused(where, text) from None
                 if loop.time() > deadline:
                     raise EtcdUnreachable(f"{where}: {text}") from None
-            self._channels.append(self._channels.pop(0))
+            if self.where == where:  # or another call has moved on already
+                self._channels.append(self._channels.pop(0))
             await asyncio.sleep(_PAUSE_SECONDS)
 
     async def _log_in(self, channel: Any, name: str, password: str) -> None:

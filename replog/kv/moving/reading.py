@@ -98,6 +98,7 @@ async def changes(client: EtcdClient, since: int) -> AsyncIterator[list[Item]]:
     A deletion has the version 0, and no other number but its revision. Raises `HistoryLost`.
     """
     while True:
+        await newest_revision(client)  # finds an endpoint that answers, and a token that holds
         stream = await client.converse("Watch/Watch")
         create = pb.WatchCreateRequest(key=EVERYTHING, range_end=EVERYTHING, start_revision=since)
         try:
@@ -112,7 +113,7 @@ async def changes(client: EtcdClient, since: int) -> AsyncIterator[list[Item]]:
                     yield [_change_of(event) for event in answer.events]
                     since = answer.events[-1].kv.mod_revision + 1
         except grpc.aio.AioRpcError:
-            await client.call("KV/Range", pb.RangeRequest(key=b"\0"), pb.RangeResponse)  # finds one that answers
+            continue
         finally:
             stream.cancel()
 

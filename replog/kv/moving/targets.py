@@ -8,14 +8,12 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Final, Protocol
 
-import grpc.aio
-
-from replog.errors import CommandFailed
+from replog.errors import CommandFailed, ProposalTooLarge
 from replog.kv.client import KeyValueClient
-from replog.kv.commands import Adopt, Item
+from replog.kv.commands import TTL_SECONDS_MAX, Adopt, Item
 from replog.kv.errors import NotACopy
 from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused, EtcdUnreachable
-from replog.kv.moving.reading import Reading, Tell, read_all
+from replog.kv.moving.reading import Reading, Tell, read_all, read_leases
 from replog.rpc.etcd import api_pb2 as pb
 
 _STEP_BYTES: Final = 512 * 1024
@@ -25,6 +23,7 @@ _OPERATIONS_MAX: Final = 128
 """Of a transaction, at etcd."""
 _ADVICE: Final = "Copy into a new cluster, or have what is there replaced (--replace)"
 _RENEWALS_A_TERM: Final = 3
+_RENEWALS_A_STREAM: Final = 500
 _ITEM_BYTES: Final = 64
 _by_revision = attrgetter("revision")
 
@@ -39,6 +38,9 @@ class Target(Protocol):
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
         """Write what was written since. `leases`: with their seconds; those that `items` name."""
+
+    def can_finish(self, leases: Mapping[int, int]) -> bool:
+        """Whether `finish` can give these leases their seconds. If not, `fill` can."""
 
     async def finish(self, leases: Mapping[int, int]) -> None:
         """This was all. `leases`: all that there are."""
@@ -87,16 +89,27 @@ class Adopting:
         for step in _steps(items):
             await self._adopt(step, step[-1].revision, list(leases.items()), is_complete=True)
 
+    def can_finish(self, leases: Mapping[int, int]) -> bool:  # noqa: ARG002 - whatever they are
+        return True
+
     async def finish(self, leases: Mapping[int, int]) -> None:
-        await self._adopt([], self._revision, list(leases.items()))
+        await self._adopt([], self._revision, list(leases.items()), has_all_leases=True)
         self._source = 0
         await self._adopt([], self._revision, [])
 
     async def _adopt(
-        self, items: list[Item], revision: int, leases: list[tuple[int, int]], *, is_complete: bool = False
+        self,
+        items: list[Item],
+        revision: int,
+        leases: list[tuple[int, int]],
+        *,
+        is_complete: bool = False,
+        has_all_leases: bool = False,
     ) -> None:
         try:
-            await self._store.ask(Adopt(self._source, revision, items, leases, is_complete))
+            await self._store.ask(Adopt(self._source, revision, items, leases, is_complete, has_all_leases))
+        except ProposalTooLarge as error:
+            raise NotACopy(f"revision {revision} changes too much at once: {error}. {_ADVICE}") from None
         except CommandFailed as error:
             if error.kind == NotACopy.__name__:
                 raise NotACopy(f"{error.detail}. {_ADVICE}") from None
@@ -105,7 +118,11 @@ class Adopting:
 
 
 class Putting:
-    """Any store with etcd's API. Its keys get new revisions, in the same order."""
+    """Any store with etcd's API. Its keys get new revisions.
+
+    Keys with leases are created one after another, in the order in which they were at the source.
+    That order says who holds a lock or leads, and who is next.
+    """
 
     keeps_revisions = False
 
@@ -115,6 +132,9 @@ class Putting:
         self._replaces = replaces
         self._leases: dict[int, int] = {}
         self._renewing: asyncio.Task[None] | None = None
+        self._seconds_min = TTL_SECONDS_MAX
+        """Of all leases so far."""
+        self._has_shorter = asyncio.Event()
 
     async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> int:
         there = {item.key: item for item in (await read_all(self._client, _nobody)).items}
@@ -123,31 +143,41 @@ class Putting:
                 f"{self._client.where} has {len(there)} keys already. Is it the right one? --replace deletes them"
             )
         self._replaces = True  # from now on they are ours
+        # Nobody can change the seconds of a lease. So it ends, with its keys, and is granted anew.
+        changed = _changed(await read_leases(self._client), leases)
+        await self._revoke(changed)
+        there = {key: item for key, item in there.items() if item.lease not in changed}
         await self._grant(leases)
+        misplaced = _misplaced(reading.items, there)
         new: list[Item] = []
         for item in reading.items:
-            found = there.pop(item.key, None)
+            found = there.pop(item.key, None) if item.key not in misplaced else None
             if found is None or (found.value, found.lease) != (item.value, item.lease):
                 new.append(item)
-        new.sort(key=_by_revision)
+        new.sort(key=lambda item: item.created if item.lease else item.revision)
         await self._write([Item(key, 0, b"", 0, 0) for key in there] + new, tell)
         return len(there) + len(new)
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
         await self._grant(leases)
-        await self._write(items, _nobody)
+        await self._write(items, _nobody, follows=True)
+
+    def can_finish(self, leases: Mapping[int, int]) -> bool:
+        return not _changed(self._leases, leases)
 
     async def finish(self, leases: Mapping[int, int]) -> None:
-        await self._grant(leases)
-        if self._renewing is not None:
-            self._renewing.cancel()
-        for lease in self._leases.keys() - leases.keys():
-            await self._quietly("LeaseRevoke", pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse, "not found")
+        try:
+            await self._grant(leases)
+            await self._revoke(self._leases.keys() - leases.keys())
+            await self._renew_all()
+        finally:
+            if self._renewing is not None:
+                self._renewing.cancel()
 
-    async def _write(self, items: Sequence[Item], tell: Tell) -> None:
+    async def _write(self, items: Sequence[Item], tell: Tell, *, follows: bool = False) -> None:
         """A transaction may not have a key twice."""
         done = 0
-        for step in _transactions(items):
+        for step in _transactions(items, follows=follows):
             request = pb.TxnRequest(success=map(_operation_of, step))
             try:
                 await self._client.call("KV/Txn", request, pb.TxnResponse)
@@ -163,9 +193,17 @@ class Putting:
         for lease, seconds in leases.items():
             request = pb.LeaseGrantRequest(ID=lease, TTL=seconds)
             await self._quietly("LeaseGrant", request, pb.LeaseGrantResponse, "already exists")
-        self._leases.update(leases)
-        if self._leases and self._renewing is None:
-            self._renewing = asyncio.get_running_loop().create_task(self._renew())
+            self._leases[lease] = seconds
+            if seconds < self._seconds_min:
+                self._seconds_min = seconds
+                self._has_shorter.set()
+            if self._renewing is None:
+                self._renewing = asyncio.get_running_loop().create_task(self._renew())
+
+    async def _revoke(self, leases: set[int]) -> None:
+        for lease in leases:
+            await self._quietly("LeaseRevoke", pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse, "not found")
+            self._leases.pop(lease, None)
 
     async def _quietly(
         self,
@@ -183,13 +221,34 @@ class Putting:
     async def _renew(self) -> None:
         """Their holders renew them at the source. Here we do it until they come."""
         while True:
-            await asyncio.sleep(min(self._leases.values()) / _RENEWALS_A_TERM)
-            with suppress(grpc.aio.AioRpcError, EtcdRefused, EtcdUnreachable):  # the next write says it
-                stream = await self._client.converse("Lease/LeaseKeepAlive")
-                for lease in list(self._leases):
-                    await stream.write(pb.LeaseKeepAliveRequest(ID=lease).SerializeToString())
-                    await stream.read()
-                stream.cancel()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._seconds_min / _RENEWALS_A_TERM):
+                    await self._has_shorter.wait()
+            self._has_shorter.clear()
+            with suppress(EtcdRefused, EtcdUnreachable):  # the next write says it
+                await self._renew_all()
+
+    async def _renew_all(self) -> None:
+        requests = [pb.LeaseKeepAliveRequest(ID=lease) for lease in self._leases]
+        for begin in range(0, len(requests), _RENEWALS_A_STREAM):
+            await self._client.send_all("Lease/LeaseKeepAlive", requests[begin : begin + _RENEWALS_A_STREAM])
+
+
+def _changed(granted: Mapping[int, int], wanted: Mapping[int, int]) -> set[int]:
+    """The leases that were granted for other seconds than are wanted."""
+    return {lease for lease, seconds in granted.items() if wanted.get(lease, seconds) != seconds}
+
+
+def _misplaced(items: Iterable[Item], there: Mapping[bytes, Item]) -> set[bytes]:
+    """Keys with leases to create anew: all from the first one that is absent or out of order."""
+    leased = sorted((item for item in items if item.lease), key=attrgetter("created"))
+    at_source = at_target = 0
+    for position, item in enumerate(leased):
+        found = there.get(item.key)
+        if found is None or found.created < at_target + (item.created > at_source):
+            return {each.key for each in leased[position:]}
+        at_source, at_target = item.created, found.created
+    return set()
 
 
 def _operation_of(item: Item) -> pb.RequestOp:
@@ -212,15 +271,22 @@ def _steps(items: Iterable[Item]) -> Iterator[list[Item]]:
         yield step
 
 
-def _transactions(items: Iterable[Item]) -> Iterator[list[Item]]:
-    """As many as fit, no key twice."""
+def _transactions(items: Iterable[Item], *, follows: bool) -> Iterator[list[Item]]:
+    """As many as fit, no key twice. Keys with leases are created together only if they were.
+
+    `follows`: these are all writes, so only a first version creates its key.
+    """
     step: dict[bytes, Item] = {}
-    size_bytes = 0
+    size_bytes = created = 0
     for item in items:
         grown_bytes = len(item.key) + len(item.value) + _ITEM_BYTES
-        if step and (item.key in step or len(step) == _OPERATIONS_MAX or size_bytes + grown_bytes > _STEP_BYTES):
+        is_full = len(step) == _OPERATIONS_MAX or size_bytes + grown_bytes > _STEP_BYTES
+        joins_queue = item.lease and (item.version == 1 or not follows)
+        if step and (is_full or item.key in step or (joins_queue and created not in (0, item.created))):
             yield [*step.values()]
-            step, size_bytes = {}, 0
+            step, size_bytes, created = {}, 0, 0
+        if joins_queue:
+            created = item.created
         step[item.key] = item
         size_bytes += grown_bytes
     if step:

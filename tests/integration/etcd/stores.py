@@ -30,6 +30,9 @@ class Store(EtcdClient):
         answer = await self.call("KV/Put", pb.PutRequest(key=key, value=value, lease=lease), pb.PutResponse)
         return answer.header.revision
 
+    async def grant(self, lease: int, ttl: int) -> None:
+        await self.call("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=lease, TTL=ttl), pb.LeaseGrantResponse)
+
     async def write_at_random(self, seed: int, count: int) -> None:
         """Puts, transactions, deletions and leases, over a few keys."""
         random = Random(seed)

@@ -4,21 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import grpc.aio
 import pytest
 from google.protobuf.message import Message
 
 from replog import ReplogClient
 from replog.kv.client import KeyValueClient
+from replog.kv.commands import Item
 from replog.kv.errors import NotACopy
 from replog.kv.moving.copying import Copying, Differs
+from replog.kv.moving.etcd_client import EtcdClient
+from replog.kv.moving.reading import changes, read_leases
 from replog.kv.moving.targets import Adopting, Putting
 from replog.kv.moving.users import copy_users
 from replog.rpc.etcd import api_pb2 as pb
+from tests.integration.cluster_of_nodes import until
+from tests.integration.etcd.etcd_caller import etcd_nodes
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
 
 pytestmark = pytest.mark.slow
@@ -181,3 +188,126 @@ async def test_copied_users_log_in_when_they_have_new_passwords(source: Store, t
 
     await copy_users(target, source)
     await source.check_logins()
+
+
+@asynccontextmanager
+async def following(source: Store, target: Store, *, adopts: bool = False) -> AsyncIterator[None]:
+    """The body runs when the keys were copied. After it the copy is finished."""
+    filled, enough = asyncio.Event(), asyncio.Event()
+    await source.put(b"first", b"")
+    async with KeyValueClient(ReplogClient([target.address], tls="")) as store:
+        into = Adopting(store, target) if adopts else Putting(target)
+        copying = Copying(source, target, into, lambda step, *_: filled.set() if step == "written" else None)
+        work = asyncio.create_task(copying.run(enough))
+        await filled.wait()
+        yield
+        enough.set()
+        await work
+
+
+async def queue_of(store: Store) -> list[bytes]:
+    """The keys in the order in which they get a lock."""
+    return [key for _, key in sorted((item.created, item.key) for item in (await store.content())[1])]
+
+
+@pytest.mark.parametrize("there", [[], [b"l/a"], [b"l/a", b"l/b", b"l/c"], [b"l/c", b"l/a"]])
+async def test_the_way_back_keeps_who_leads_and_who_is_next(target: Store, there: list[bytes]) -> None:
+    async with replog_store() as source:
+        for store, keys in (source, [b"l/c", b"l/b", b"l/a", b"l/c"]), (target, there):
+            await store.grant(1, 60)
+            for key in keys:
+                await store.put(key, b"", 1)
+
+        await Copying(source, target, Putting(target, replaces=True), nobody).run()
+
+    assert await queue_of(target) == [b"l/c", b"l/b", b"l/a"]
+
+
+async def test_those_who_begin_to_wait_during_a_copy_keep_their_order(target: Store) -> None:
+    into = Putting(target)
+
+    await into.follow([Item(b"l/b", 2, b"", 2, lease=1), Item(b"l/a", 3, b"", 3, lease=1)], {1: 60})
+    await into.finish({1: 60})
+
+    assert await queue_of(target) == [b"l/b", b"l/a"]
+
+
+async def test_a_short_lease_after_a_long_one_is_renewed_and_all_are_in_the_end() -> None:
+    async with etcd_nodes() as (cluster, caller), Store(f"127.0.0.1:{cluster.ports[0]}") as target:
+        into, leases = Putting(target), caller(0).api.store.leases
+        await into.follow([], {1: 600})
+        await into.follow([], {2: 1})
+        granted = leases.find(1).expires
+
+        await until(lambda: leases.find(1).expires > granted)
+        renewed = leases.find(1).expires
+        await until(lambda: caller(0).api.now() + 600_000 > renewed + 100)
+        await into.finish({1: 600})
+
+        assert leases.find(1).expires > renewed
+
+
+@pytest.mark.parametrize("adopts", [True, False])
+async def test_a_copy_has_the_leases_as_they_are_in_the_end(target: Store, adopts: bool) -> None:
+    async with replog_store() as source:
+        for lease in (1, 2):
+            await source.grant(lease, 60)
+
+        async with following(source, target, adopts=adopts):
+            for lease in (1, 2):
+                await source.call("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse)
+            await source.grant(2, 600)
+            await source.put(b"held", b"", 2)
+
+    assert await read_leases(target) == {2: 600}
+    await target.call("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=2), pb.LeaseRevokeResponse)
+    assert await queue_of(target) == [b"first"]
+
+
+async def test_a_deletion_that_is_too_large_to_take_over_says_what_to_do(target: Store) -> None:
+    async with KeyValueClient(ReplogClient([target.address], tls="")) as store:
+        with pytest.raises(NotACopy, match=r"revision 5 .* new cluster"):
+            await Adopting(store, target).follow([Item(b"%01000d" % each, 5, b"", 0, 0) for each in range(9000)], {})
+
+
+async def test_calls_that_fail_together_go_on_at_the_next_endpoint() -> None:
+    asked: list[str] = []
+
+    async def send(channel: str) -> None:
+        asked.append(channel)
+        await asyncio.sleep(0)
+        if len(asked) <= 2:
+            raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata(), "", "")
+
+    client = EtcdClient({"a": "dead", "b": "alive"})
+    await asyncio.gather(client.attempt(send), client.attempt(send))
+
+    assert asked == ["dead", "dead", "alive", "alive"]
+
+
+async def let_only_root_in(store: Store) -> None:
+    await store.call("Auth/UserAdd", pb.AuthUserAddRequest(name="root", password="p"), pb.AuthResponse)
+    await store.call("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"), pb.AuthResponse)
+    await store.call("Auth/AuthEnable", pb.AuthEnableRequest(), pb.AuthResponse)
+
+
+async def test_following_begins_when_the_token_has_ended(source: Store) -> None:
+    revision = await source.put(b"k", b"")
+    await let_only_root_in(source)
+    async with EtcdClient({source.address: grpc.aio.insecure_channel(source.address)}, user=("root", "p")) as root:
+        same = pb.AuthUserChangePasswordRequest(name="root", password="p")
+        await root.call("Auth/UserChangePassword", same, pb.AuthResponse)  # ends the token
+
+        assert [item.key for item in await anext(changes(root, revision))] == [b"k"]
+
+
+async def test_an_export_logs_in_at_replog(target: Store) -> None:
+    async with replog_store() as source:
+        await source.put(b"k", b"")
+        await let_only_root_in(source)
+        command = ["etcd", "export", "--to", target.address, "--endpoints", source.address, "--replog-user", "root:p"]
+
+        process = await asyncio.create_subprocess_exec(sys.executable, "-m", "replog_program", *command)
+
+        assert await process.wait() == 0
+    assert await queue_of(target) == [b"k"]
