@@ -20,6 +20,7 @@ from typing import Final
 from replog.config import MIB
 from replog.errors import Busy
 from replog.net.shares import Shares
+from replog.net.slices import Slices, TaskTime
 from replog.security.audit import AuditLog
 from replog.security.callers import TRUSTED, Caller
 from replog.security.trust import Credential, Trust
@@ -51,12 +52,16 @@ class Place:
         "credential",
         "drain",
         "peer",
+        "slices",
+        "task_time",
         "transport",
         "unfinished_bytes",
     )
 
     def __init__(self, places: Places, transport: asyncio.Transport, peer: str, caller: Caller) -> None:
         self._places = places
+        self.slices = places.slices
+        self.task_time = places.task_time
         self.transport = transport
         self.peer = peer
         """Address of the other end, for people."""
@@ -98,6 +103,10 @@ class Place:
         share.unfinished_bytes += size
         places.unfinished_bytes += size
 
+    def line_up(self, waiting_bytes: int, go_on: Callable[[], None]) -> None:
+        """`slices` has no time left. Have `go_on` called when it is this connection's turn."""
+        self.slices.line_up(self._share.client, self, waiting_bytes, go_on)
+
     def end(self, grace_seconds: float) -> None:
         """Close the connection: in order if it can, and in `grace_seconds` in any case."""
         if self.drain is None:
@@ -137,6 +146,7 @@ class Place:
 
     def closed(self) -> None:
         """All that it had is free again."""
+        self.slices.leave(self._share.client, self)
         self._let_go()
         self._places.unfinished_bytes -= self.unfinished_bytes
         self._share.unfinished_bytes -= self.unfinished_bytes
@@ -164,6 +174,9 @@ class Places:
         self._swept_at = _SWEPT_MIN
         """With so many of them the closed ones are forgotten."""
         self.shares = Shares()
+        self.slices = Slices()
+        self.task_time = TaskTime()
+        """For making pages, and for messages that take long to read."""
         self.held = 0
         """Places that are not closed to make room."""
         self._strangers: dict[Place, None] = {}

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
-from replog.errors import MalformedMessage
+from replog.errors import Busy, MalformedMessage
 from replog.net.frames import INVALID_ARGUMENT, RESOURCE_EXHAUSTED, Frames, Goodbye
 from replog.net.places import Place
 from replog.security.callers import STRANGER, Caller
@@ -25,6 +25,8 @@ INTERNAL: Final = 13
 UNAVAILABLE: Final = 14
 UNAUTHENTICATED: Final = 16
 """gRPC's status numbers, as far as replog says them."""
+_QUEUED_MAX: Final = 4_096
+"""Payloads that nobody has read. Empty ones take memory, too."""
 _QUEUED_BYTES_MAX: Final = 1024 * 1024
 """Payloads read ahead of who takes them; one more may go over it."""
 
@@ -97,6 +99,9 @@ class FrameStream:
         """
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
+        self._place = place
+        self._counted_bytes = 0
+        """Of the queue, by `place`: what it had when it became full."""
         self._is_paused = False
         self._reader: asyncio.Future[None] | None = None
         self._writer: asyncio.Future[None] | None = None
@@ -115,6 +120,7 @@ class FrameStream:
         self._queued_bytes -= len(payload)
         if self._is_paused and not self._queue:
             self._is_paused = False
+            self._count(0)
             self.frames.resume_reading()
         return payload
 
@@ -162,13 +168,28 @@ class FrameStream:
             return
         self._queue += payloads
         self._queued_bytes += sum(map(len, payloads))
-        if self._queued_bytes > _QUEUED_BYTES_MAX and not self._is_paused:
+        if (self._queued_bytes > _QUEUED_BYTES_MAX or len(self._queue) > _QUEUED_MAX) and not self._is_paused:
             self._is_paused = True
             self.frames.pause_reading()
+            self._count(self._queued_bytes)
         _wake(self._reader)
+
+    def _count(self, size: int) -> None:
+        """Have the place know that `size` bytes are kept here. Without room the connection ends."""
+        if self._place is None:
+            return
+        try:
+            self._place.grow(size - self._counted_bytes)
+        except Busy as busy:
+            self._queue.clear()
+            self._queued_bytes = 0
+            self.close(RESOURCE_EXHAUSTED, str(busy))
+        else:
+            self._counted_bytes = size
 
     def _end(self, error: Exception | None) -> None:
         self._is_over, self._error = True, error
+        self._count(0)
         _wake(self._reader)
         self._wake_writer()
 

@@ -74,7 +74,11 @@ class Conversation:
 
     async def read(self) -> bytes | None:
         messages = self._messages
-        while not len(messages):
+        while True:
+            if messages.may_take_long:
+                await self._stream.place.task_time.wait()
+            if len(messages):
+                break
             if self._refused is not None:
                 raise self._refused
             if self._is_gone:

@@ -16,6 +16,9 @@ PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = PREFIX.size
 UNPACKED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Of a message that came compressed. Unpacking more would hold up others."""
+_KEEPING_BYTES: Final = 128
+"""What it takes to keep a message, even an empty one."""
+_QUICK_BYTES_MAX: Final = 16 * 1024
 
 
 class Messages:
@@ -26,7 +29,7 @@ class Messages:
     def __init__(self, place: Place, encoding: str, bytes_max: int) -> None:
         """`encoding`: the call's ``grpc-encoding``."""
         self.whole_bytes = 0
-        """Of messages that are whole and were not taken yet."""
+        """Of messages that are whole and were not taken yet, with what it takes to keep them."""
         self._whole: deque[tuple[int, bytes]] = deque()
         """Whether each is compressed, and its bytes."""
         self._buffer = bytearray()
@@ -47,6 +50,11 @@ class Messages:
         """The last message has not come whole yet."""
         return bool(self._buffer)
 
+    @property
+    def may_take_long(self) -> bool:
+        """The next message is compressed or large, or many follow it."""
+        return self.whole_bytes > _QUICK_BYTES_MAX or bool(self._whole and self._whole[0][0])
+
     def feed(self, data: bytes) -> None:
         """Raises `Refused`."""
         if self._buffer:
@@ -61,6 +69,7 @@ class Messages:
         while size - at >= PREFIX_BYTES:
             is_compressed, length = PREFIX.unpack_from(data, at)
             if length > self._bytes_max:
+                self._count()  # those in front of it are kept
                 text = f"a message of {length} bytes; the limit is {self._bytes_max} bytes"
                 raise Refused(streams.RESOURCE_EXHAUSTED, text)
             begin = at + PREFIX_BYTES
@@ -69,7 +78,7 @@ class Messages:
                 break
             at = begin + length
             self._whole.append((is_compressed, data[begin:at]))
-            self.whole_bytes += length
+            self.whole_bytes += length + _KEEPING_BYTES
         if at < size:
             self._buffer += memoryview(data)[at:]
         self._count()
@@ -77,7 +86,7 @@ class Messages:
     def take(self) -> bytes:
         """The next message, unpacked. Raises `Refused`."""
         is_compressed, message = self._whole.popleft()
-        self.whole_bytes -= len(message)
+        self.whole_bytes -= len(message) + _KEEPING_BYTES
         self._count()
         return self._unpacked(message) if is_compressed else message
 
@@ -94,6 +103,7 @@ class Messages:
         try:
             self._place.grow(change)
         except Busy as busy:
+            self.clear()  # what is not counted is not kept
             raise Refused(streams.RESOURCE_EXHAUSTED, str(busy)) from None
         self._counted_bytes += change
 

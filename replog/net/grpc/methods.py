@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
+from typing import Final
 
 from replog.net import streams
 from replog.net.grpc.conversation import Conversation, Converse
@@ -14,6 +16,12 @@ from replog.net.http2.pages import PageRequest
 from replog.net.http2.small import MakeSmall
 from replog.net.http2.streams import Receiver, Stream
 from replog.security.callers import Caller
+
+REFUSAL_SECONDS_MAX: Final = 0.1
+"""So long a refusal waits for the end of the request.
+
+``curl`` takes an answer before that for a failure. But who converses does not end its request.
+"""
 
 
 def _let_in(_caller: Caller, _address: str, _path: str) -> str:
@@ -75,18 +83,20 @@ class _Refused:
         self._stream = stream
         self._status = status
         self._text = text
+        self._timer = asyncio.get_running_loop().call_later(REFUSAL_SECONDS_MAX, self.end)
 
     def data(self, data: bytes) -> None:
         self._stream.consumed(len(data))
 
     def end(self) -> None:
+        self._timer.cancel()
         self._stream.refuse(status_block(self._status, self._text, with_head=True))
 
     def late(self) -> None:
         self.end()
 
     def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
-        return
+        self._timer.cancel()
 
     def writable(self) -> None:
         return

@@ -4,6 +4,8 @@ What frames mean is told in `connection`. Here is what keeps a client from holdi
 
 * Frames are taken for a few milliseconds at a time. The rest waits for the next iteration of the
   loop, and nothing is read meanwhile.
+* That time is shared by all connections (`replog.net.slices`). Small calls are apart from that,
+  unless they are a stranger's, or very many connections have a burst of them.
 * Nothing is read from a client that does not read, so answers cannot pile up.
 * A frame that has not come whole is counted by the connection's place.
 """
@@ -19,6 +21,7 @@ from replog.net.farewell import close_gently
 from replog.net.http2 import wire
 from replog.net.http2.wire import PREFACE, Code, ConnectionFault, StreamFault
 from replog.net.places import Place
+from replog.net.slices import SHORT_BYTES_MAX
 
 logger = named_logger("replog.net")
 
@@ -26,9 +29,11 @@ FRAME_BYTES_MAX: Final = 256 * 1024
 _UNREAD_BYTES_MAX: Final = 256 * 1024
 """Written and not read by the client yet: then it counts as blocked."""
 _SLICE_SECONDS_MAX: Final = 0.005
-_FRAMES_BETWEEN_LOOKS: Final = 16
-_LARGE_FRAME_BYTES: Final = 1_024
-"""Behind a frame of this size the clock is looked at in any case."""
+_BURST_BYTES: Final = 4 * 1024
+"""More than this at once is a burst."""
+_BESIDE_CALLS: Final = (wire.PING, wire.WINDOW_UPDATE)
+_BESIDE_CALLS_MAX: Final = 16
+"""Clients send such frames between small calls. So many at once need none of the shared time."""
 _SENT_TOGETHER_MAX: Final = 64
 """Frames that may wait for the end of the iteration. Then it is seen whether the client reads."""
 _CLOSE_SECONDS_MAX: Final = 1.0
@@ -54,6 +59,7 @@ class Framing(asyncio.Protocol):
         """Of `_received`, by `place`."""
         self._needed = len(PREFACE)
         """So many bytes it must have before it is looked at."""
+        self._is_stranger = place.caller.identity is None and not place.caller.is_trusted
         self._is_greeted = False
         self._is_working_later = False
         self._is_reading = True
@@ -138,10 +144,18 @@ class Framing(asyncio.Protocol):
             at = len(PREFACE)
         clock, unpack = self._loop.time, wire.HEAD.unpack_from
         until, count = clock() + _SLICE_SECONDS_MAX, 0
+        shares_all = self._is_stranger or (size > _BURST_BYTES and not self.place.slices.allows_burst(self))
         while size - at >= wire.HEAD_BYTES:
-            begin, at = at, self.take_small(data, at)
+            if shares_all:
+                if self._lines_up(size - at):
+                    break
+                began = clock()
+                begin, at = at, self.take_small(data, at)
+                self.place.slices.spend(clock() - began)
+            else:
+                begin, at = at, self.take_small(data, at)
             if at != begin:
-                if at < size and clock() >= until:
+                if at < size and not shares_all and clock() >= until:
                     self._work_later()
                     break
                 continue
@@ -153,17 +167,30 @@ class Framing(asyncio.Protocol):
             if begin + length > size:
                 self._needed = wire.HEAD_BYTES + length
                 return at
-            at = begin + length
             count += 1
+            is_shared = shares_all or count > _BESIDE_CALLS_MAX or kind not in _BESIDE_CALLS
+            if is_shared and not shares_all and self._lines_up(size - at):
+                break
+            at = begin + length
+            began = clock() if is_shared else 0.0
             try:
                 self.take(kind, flags, stream & wire.STREAM_MASK, data[begin:at])
             except StreamFault as fault:
                 self.blame(fault)
-            if (length > _LARGE_FRAME_BYTES or count % _FRAMES_BETWEEN_LOOKS == 0) and clock() >= until:
-                self._work_later()
-                break
+            finally:
+                if is_shared:
+                    self.place.slices.spend(clock() - began)
         self._needed = wire.HEAD_BYTES
         return at
+
+    def _lines_up(self, waiting_bytes: int) -> bool:
+        """Wait for a turn if the shared time is used up. False: there is some left."""
+        if self.place.slices.is_left:
+            return False
+        self._is_working_later = True
+        self._read_or_not()
+        self.place.line_up(waiting_bytes, self._work_on)
+        return True
 
     def _work_later(self) -> None:
         self._is_working_later = True
@@ -187,7 +214,10 @@ class Framing(asyncio.Protocol):
             transport.pause_reading()
 
     def _count_received(self) -> None:
-        change = len(self._received) - self._counted_bytes
+        size = len(self._received)
+        if self._is_working_later and size <= SHORT_BYTES_MAX:
+            size = 0  # a probe may wait for its turn, though other strangers have taken all room
+        change = size - self._counted_bytes
         if change:
             try:
                 self.place.grow(change)

@@ -10,6 +10,7 @@ bytes are made once.
 
 from __future__ import annotations
 
+import re
 import string
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -32,6 +33,9 @@ _NAME_LETTERS: Final = frozenset(
 )
 _OF_THE_CONNECTION: Final = frozenset({"connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"})
 _TIMEOUT: Final = "grpc-timeout"
+_MANY_TABLE_SIZES: Final = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\x00-\x7f]){9}")
+"""A block needs two at most (RFC 7541, section 4.2). Some clients send more; `hpack` has no limit.
+"""
 
 
 class BadHeaders(Exception):
@@ -122,7 +126,11 @@ class HeaderReader:
 
     def _decode(self, block: bytes) -> list[tuple[str, str]]:
         decoder = self._decoder
-        if len(block) > HEADERS_BYTES_MAX and not decoder.header_table_size:
+        if _MANY_TABLE_SIZES.match(block):
+            raise HPACKError("more than 8 new sizes for the table")
+        if len(block) > HEADERS_BYTES_MAX:
+            if decoder.header_table_size:  # what is not read may belong into the table
+                raise OversizedHeaderListError(f"a header block of {len(block)} bytes")
             raise BadHeaders(f"a header block of {len(block)} bytes", Code.ENHANCE_YOUR_CALM)
         try:
             return [(name.decode("latin-1"), value.decode("latin-1")) for name, value in decoder.decode(block, True)]

@@ -12,6 +12,7 @@ from contextlib import aclosing
 from replog.errors import Busy
 from replog.log_lines import named_logger
 from replog.net.http1 import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Handle, Request, Response
+from replog.net.http1.messages import until_time_for
 from replog.net.http2.headers import write_headers
 from replog.net.http2.streams import Stream
 from replog.net.http2.wire import Code
@@ -61,6 +62,7 @@ class PageRequest:
     async def _answer(self) -> None:
         stream = self._stream
         path, _, query = stream.head.path.partition("?")
+        await until_time_for(path, stream.place)
         request = Request(
             method=stream.head.method,
             path=path,

@@ -134,7 +134,7 @@ async def test_a_collector_that_raises_costs_one_answer() -> None:
 
 
 async def test_a_slow_request_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http1, "REQUEST_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(http1.connection, "REQUEST_SECONDS_MAX", 0.05)
     async with serving() as site:
         assert (await site.ask(b"GET / HT"))[0] == 408
 
@@ -157,7 +157,7 @@ async def test_who_says_nothing_makes_room_for_who_asks(monkeypatch: pytest.Monk
 
 
 async def test_a_reader_that_never_reads_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http1, "ANSWER_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(http1.connection, "ANSWER_SECONDS_MAX", 0.1)
     async with serving() as site:
         things = Counter("replog_things", "x" * 1000, ["name"], registry=site.registry)
         for number in range(200):

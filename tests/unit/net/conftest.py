@@ -8,7 +8,16 @@ from importlib.util import find_spec
 
 import pytest
 
+from replog.net import slices
+
 ON_SOCKETS = ("test_grpc_clients", "test_http1", "test_tls")
+
+
+@pytest.fixture(autouse=True)
+def _time_enough(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests look at what was sent without letting the loop run, however slow the machine."""
+    if request.path.stem in ("test_http2_limits", "test_http2_silence"):
+        monkeypatch.setattr(slices, "DECODING_SECONDS_MAX", float("inf"))
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -163,7 +163,7 @@ async def test_the_head_of_a_stream_may_be_asked_for_alone(client: Client) -> No
 
 
 async def test_who_takes_nothing_of_a_stream_for_long_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http1, "ANSWER_SECONDS_MAX", 0.02)
+    monkeypatch.setattr(http1.connection, "ANSWER_SECONDS_MAX", 0.02)
     client = Client(Site())
     client.wire.is_read = False
 

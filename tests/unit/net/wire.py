@@ -216,3 +216,5 @@ class RawClient:
         """Let the server do what it has to do."""
         for _ in range(turns):
             await asyncio.sleep(0)
+            while not self.place.slices.is_left:
+                await asyncio.sleep(0)

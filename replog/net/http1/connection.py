@@ -10,9 +10,8 @@ protocol. Names that are not known are ignored, as HTTP wants it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import aclosing
-from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Final, cast
 
@@ -21,8 +20,8 @@ import h11
 from replog.errors import Busy
 from replog.log_lines import named_logger
 from replog.net.farewell import close_gently
+from replog.net.http1.messages import Handle, Request, Response, Upgrade, path_of, until_time_for
 from replog.net.places import Place
-from replog.security.callers import STRANGER, Caller
 
 logger = named_logger("replog.net")
 
@@ -36,49 +35,11 @@ ANSWER_SECONDS_MAX: Final = 30.0
 """For making an answer, and again for its way to the client; of a stream, for each part."""
 _CLOSE_SECONDS_MAX: Final = 1.0
 """For our last word to get through."""
+_FED_BYTES_MAX: Final = 4 * 1024
+"""`h11` gets so many at a time. It parses a head of any size in one step, if it has all of it."""
 _TOO_LARGE: Final = f"a body has at most {BODY_BYTES_MAX} bytes"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
-    method: str
-    path: str
-    """Without the query."""
-    query: str = ""
-    headers: Mapping[str, str] = field(default_factory=dict)
-    """Names in lower case; of a repeated one the last."""
-    body: bytes = b""
-    peer: str = ""
-    """Address of the caller, for people."""
-    caller: Caller = STRANGER
-    place: Place | None = None
-    """Of the connection that it came on."""
-
-
-@dataclass(frozen=True, slots=True)
-class Response:
-    status: int
-    body: bytes
-    content_type: str = "text/plain; charset=utf-8"
-    headers: tuple[tuple[str, str], ...] = ()
-    """More of them; names in lower case."""
-    parts: AsyncGenerator[bytes, None] | None = None
-    """Instead of the body: a stream, sent part by part. The next part is asked for when the client
-    has made room, and the generator is closed when the client is gone.
-    """
-
-    @property
-    def fields(self) -> list[tuple[str, str]]:
-        """All headers, for any version of HTTP."""
-        length = [("content-length", str(len(self.body)))] if self.parts is None else []
-        return [("content-type", self.content_type), *length, ("cache-control", "no-store"), *self.headers]
-
-
 _MISTAKE: Final = "a mistake of ours: %s %s"
 _FAILED: Final = Response(500, b"a mistake of this node's; its log has more\n")
-Handle = Callable[[Request], Awaitable[Response]]
-Upgrade = Callable[[Request], "asyncio.Protocol | Response"]
-"""The protocol that takes the connection over, or the refusal."""
 
 
 class Http1(asyncio.Protocol):
@@ -91,6 +52,10 @@ class Http1(asyncio.Protocol):
         self._connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
         """None: not connected yet, or not any more."""
+        self._received = bytearray()
+        """What came, and `h11` has not got yet."""
+        self._is_in_line = False
+        """It waits for time to decode."""
         self._head: h11.Request | None = None
         self._body = bytearray()
         """Counted by the place."""
@@ -127,7 +92,7 @@ class Http1(asyncio.Protocol):
         if self._is_idle:
             self._is_idle = False
             self._end_within(REQUEST_SECONDS_MAX)
-        self._connection.receive_data(data)
+        self._received += data
         if self._is_streaming:
             self._transport.pause_reading()  # the next request waits for the end of the stream
         self._go_on()
@@ -138,7 +103,6 @@ class Http1(asyncio.Protocol):
             # Most likely the client is gone. A quiet stream would find out when it next has a part.
             self._transport.abort()
             return False
-        self._connection.receive_data(b"")
         self._go_on()
         return self._transport is not None  # whoever closed its half may still want the answer
 
@@ -160,23 +124,48 @@ class Http1(asyncio.Protocol):
 
         A client that does not read its answers gets no further ones.
         """
-        try:
-            while self._transport is not None and self._answering is None and not self._is_blocked:
-                event = self._connection.next_event()
-                if event is h11.NEED_DATA:
-                    if self._connection.they_are_waiting_for_100_continue:
-                        self._send(h11.InformationalResponse(status_code=100, headers=[]))
+        clock, slices = asyncio.get_running_loop().time, self._place.slices
+        while self._transport is not None and self._answering is None and not (self._is_blocked or self._is_in_line):
+            if self._is_idle and not self._has_ended:
+                return
+            if not slices.is_left:
+                self._is_in_line = True
+                self._read_or_not()
+                self._place.line_up(len(self._received) + len(self._connection.trailing_data[0]), self._take_turn)
+                return
+            began = clock()
+            try:
+                if not self._take_event():
                     return
-                if isinstance(event, h11.Request):
-                    self._take_head(event)
-                elif isinstance(event, h11.Data):
-                    self._take_body(event.data)
-                elif isinstance(event, h11.EndOfMessage):
-                    self._begin_answer()
-                else:  # ConnectionClosed
-                    self._close()
-        except h11.RemoteProtocolError as error:
-            self._refuse(error.error_status_hint, str(error))
+            except h11.RemoteProtocolError as error:
+                self._refuse(error.error_status_hint, str(error))
+            finally:
+                slices.spend(clock() - began)
+
+    def _take_turn(self) -> None:
+        self._is_in_line = False
+        self._read_or_not()
+        self._go_on()
+
+    def _take_event(self) -> bool:
+        """False: more has to come first."""
+        event = self._connection.next_event()
+        if event is h11.NEED_DATA:
+            if not self._received and not self._has_ended:
+                if self._connection.they_are_waiting_for_100_continue:
+                    self._send(h11.InformationalResponse(status_code=100, headers=[]))
+                return False
+            self._connection.receive_data(bytes(self._received[:_FED_BYTES_MAX]))  # no bytes: the end
+            del self._received[:_FED_BYTES_MAX]
+        elif isinstance(event, h11.Request):
+            self._take_head(event)
+        elif isinstance(event, h11.Data):
+            self._take_body(event.data)
+        elif isinstance(event, h11.EndOfMessage):
+            self._begin_answer()
+        else:  # ConnectionClosed
+            self._close()
+        return True
 
     def _take_head(self, head: h11.Request) -> None:
         self._head = head
@@ -206,7 +195,7 @@ class Http1(asyncio.Protocol):
         target, _, query = self._head.target.decode("ascii", "replace").partition("?")
         request = Request(
             method=self._head.method.decode("ascii"),
-            path=_path(target),
+            path=path_of(target),
             query=query,
             headers={name.decode("ascii"): value.decode("latin-1") for name, value in self._head.headers},
             body=bytes(self._body),
@@ -214,10 +203,10 @@ class Http1(asyncio.Protocol):
             place=self._place,
             caller=self._place.caller,
         )
-        self._forget_body()
         wanted = request.headers.get("upgrade", "")
         upgrade = self._upgrades.get(wanted)
         if upgrade is not None and "upgrade" in request.headers.get("connection", "").lower():
+            self._forget_body()
             self._upgrade(wanted, upgrade, request)
             return
         self._end_within(ANSWER_SECONDS_MAX)
@@ -236,6 +225,8 @@ class Http1(asyncio.Protocol):
             self._answer(answer)
 
     async def _make_answer(self, request: Request) -> None:
+        await until_time_for(request.path, self._place)
+        self._forget_body()
         try:
             response = await self._handle(request)
         except Exception:
@@ -282,14 +273,14 @@ class Http1(asyncio.Protocol):
         self._end_within(None)
 
     def _read_or_not(self) -> None:
-        """Nothing is read while a request is answered, or while its answer is not taken.
+        """Nothing is read while a request waits or is answered, or while its answer is not taken.
 
         A stream is read from, as it may last for ever.
         """
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        if (self._answering is not None and not self._is_streaming) or self._is_blocked:
+        if (self._answering is not None and not self._is_streaming) or self._is_blocked or self._is_in_line:
             transport.pause_reading()
         else:
             transport.resume_reading()
@@ -315,7 +306,7 @@ class Http1(asyncio.Protocol):
             self._close()
             return
         connection.start_next_cycle()
-        self._is_idle = not connection.trailing_data[0]
+        self._is_idle = not (self._received or connection.trailing_data[0])
         if self._is_blocked:
             self._end_within(ANSWER_SECONDS_MAX)
         elif self._is_idle:
@@ -363,7 +354,7 @@ class Http1(asyncio.Protocol):
         assert transport is not None
         headers = [("connection", "Upgrade"), ("upgrade", name)]
         self._send(h11.InformationalResponse(status_code=101, headers=headers, reason=b"Switching Protocols"))
-        rest, _ = self._connection.trailing_data
+        rest = self._connection.trailing_data[0] + self._received
         self._end_within(None)
         self._transport = None
         self._place.drain = None
@@ -391,10 +382,3 @@ class Http1(asyncio.Protocol):
             self._refuse(408, f"no whole request within {REQUEST_SECONDS_MAX:g} s")
         else:
             self._transport.abort()
-
-
-def _path(target: str) -> str:
-    """Of a request's target, which may also be a whole URL (RFC 9112, section 3.2.2)."""
-    if target[:7].lower() != "http://" and target[:8].lower() != "https://":
-        return target
-    return "/" + target.partition("://")[2].partition("/")[2]

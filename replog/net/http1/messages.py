@@ -1,0 +1,66 @@
+"""Requests and responses, for any version of HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from replog.net.places import Place
+from replog.security.callers import STRANGER, Caller
+
+_PROBES: Final = ("/livez", "/readyz")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    method: str
+    path: str
+    """Without the query."""
+    query: str = ""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    """Names in lower case; of a repeated one the last."""
+    body: bytes = b""
+    peer: str = ""
+    """Address of the caller, for people."""
+    caller: Caller = STRANGER
+    place: Place | None = None
+    """Of the connection that it came on."""
+
+
+@dataclass(frozen=True, slots=True)
+class Response:
+    status: int
+    body: bytes
+    content_type: str = "text/plain; charset=utf-8"
+    headers: tuple[tuple[str, str], ...] = ()
+    """More of them; names in lower case."""
+    parts: AsyncGenerator[bytes, None] | None = None
+    """Instead of the body: a stream, sent part by part. The next part is asked for when the client
+    has made room, and the generator is closed when the client is gone.
+    """
+
+    @property
+    def fields(self) -> list[tuple[str, str]]:
+        """All headers, for any version of HTTP."""
+        length = [("content-length", str(len(self.body)))] if self.parts is None else []
+        return [("content-type", self.content_type), *length, ("cache-control", "no-store"), *self.headers]
+
+
+Handle = Callable[[Request], Awaitable[Response]]
+Upgrade = Callable[[Request], "asyncio.Protocol | Response"]
+"""The protocol that takes the connection over, or the refusal."""
+
+
+def path_of(target: str) -> str:
+    """Of a request's target, which may also be a whole URL (RFC 9112, section 3.2.2)."""
+    if target[:7].lower() != "http://" and target[:8].lower() != "https://":
+        return target
+    return "/" + target.partition("://")[2].partition("/")[2]
+
+
+async def until_time_for(path: str, place: Place) -> None:
+    """Wait until the loop has time to make the page at `path`. A probe does not wait."""
+    if path not in _PROBES:
+        await place.task_time.wait()

@@ -1,0 +1,115 @@
+"""The time that all connections together have in one iteration of the loop.
+
+A slice for each connection is not enough: hundreds of slices are longer than an election timeout.
+`Slices` is for protocols, which decode in callbacks. `TaskTime` is for tasks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+DECODING_SECONDS_MAX: Final = 0.01
+"""So long all connections may decode in one iteration. A step that has begun is finished."""
+SHORT_BYTES_MAX: Final = 512
+"""A probe has no more bytes, nor has the request with which a peer begins."""
+BURSTS_MAX: Final = 32
+"""Connections that may take many small calls in one iteration, each in a slice of its own."""
+TASKS_SECONDS_MAX: Final = 0.005
+"""So long the tasks that share a `TaskTime` may hold the loop at a time."""
+_LOOKING_MAX: Final = 64
+"""Of tasks that wait for time, so many look for it in each iteration. The others follow."""
+
+
+class Slices:
+    """A connection decodes while `is_left`, says `spend` for it, and else waits in a line.
+
+    The lines take turns. Each client has two, and one of them is for what is short. So a probe or a
+    peer does not wait behind the long requests of anybody.
+    """
+
+    def __init__(self) -> None:
+        self.is_left = True
+        """Invariant: False while somebody waits, but for the one whose turn it is."""
+        self._spent_seconds = 0.0
+        self._lines: dict[tuple[str, bool], dict[object, Callable[[], None]]] = {}
+        self._bursts: set[object] = set()
+        self._is_begun = False
+
+    def spend(self, seconds: float) -> None:
+        self._spent_seconds += seconds
+        if self._spent_seconds >= DECODING_SECONDS_MAX:
+            self.is_left = False
+        self._begin()
+
+    def allows_burst(self, connection: object) -> bool:
+        """Whether `connection` is among the first of this iteration that have much to take."""
+        if len(self._bursts) < BURSTS_MAX:
+            self._bursts.add(connection)
+            self._begin()
+        return connection in self._bursts
+
+    def line_up(self, client: str, connection: object, waiting_bytes: int, go_on: Callable[[], None]) -> None:
+        """No time is left. Have `go_on` called when it is the turn of `connection`."""
+        assert not self.is_left
+        self._lines.setdefault((client, waiting_bytes <= SHORT_BYTES_MAX), {})[connection] = go_on
+
+    def leave(self, client: str, connection: object) -> None:
+        """`connection` is closed. No line keeps it in memory."""
+        for is_short in (False, True):
+            self._lines.get((client, is_short), {}).pop(connection, None)
+
+    def _begin(self) -> None:
+        if not self._is_begun:
+            self._is_begun = True
+            asyncio.get_running_loop().call_soon(self._begin_anew)
+
+    def _begin_anew(self) -> None:
+        self.is_left, self._spent_seconds, self._is_begun = True, 0.0, False
+        self._bursts.clear()
+        lines = self._lines
+        while lines and self.is_left:
+            self._begin()  # also if somebody raises, the others get their turn
+            key = next(iter(lines))
+            line = lines.pop(key)
+            if line:
+                lines[key] = line
+                line.pop(next(iter(line)))()
+
+
+class TaskTime:
+    """The time that some tasks have together in one iteration of the loop."""
+
+    def __init__(self) -> None:
+        self._ends = 0.0
+        self._looking = asyncio.Semaphore(_LOOKING_MAX)
+        self._line: deque[object] = deque()
+        """Those who look. Without an order, the task that runs first would take every slice."""
+
+    async def wait(self) -> None:
+        """Return when there is time: now, or in a later iteration."""
+        if self._is_time():
+            return
+        async with self._looking:
+            self._line.append(ticket := object())
+            try:
+                while self._line[0] is not ticket or not self._is_time():  # noqa: ASYNC110 - once an iteration
+                    await asyncio.sleep(0)
+            finally:
+                self._line.remove(ticket)
+
+    def _is_time(self) -> bool:
+        loop = asyncio.get_running_loop()
+        if not self._ends:
+            self._ends = loop.time() + TASKS_SECONDS_MAX
+            loop.call_soon(self._begin_anew)
+        return loop.time() < self._ends
+
+    @property
+    def is_left(self) -> bool:
+        return asyncio.get_running_loop().time() < self._ends
+
+    def _begin_anew(self) -> None:
+        self._ends = 0.0
