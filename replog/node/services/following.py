@@ -30,7 +30,7 @@ class Followers:
         node: ServedForClients,
         age_seconds_max: float,
         is_full: Callable[[], bool],
-        until_room: Callable[[], Awaitable[None]],
+        until_room: Callable[[], Awaitable[object]],
     ) -> None:
         """`is_full`: whether the client has to read answers before it gets more; then `until_room`
         waits for that. Who waits for a change of a state that is older than `age_seconds_max` is

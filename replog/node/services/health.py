@@ -62,12 +62,12 @@ class HealthService:
     async def watch(self, stream: Stream) -> None:
         """The status now, and whenever it changes."""
         try:
-            service = health_pb2.HealthCheckRequest.FromString(await stream.read() or b"").service
+            # The name is not kept: it may have megabytes.
+            known = health_pb2.HealthCheckRequest.FromString(await stream.read() or b"").service in _SERVICES
         except DecodeError:
             raise Refused(streams.INVALID_ARGUMENT, "the request does not parse as HealthCheckRequest") from None
         while True:
             status = self._status
-            known = service in _SERVICES
             await stream.write(_Status(status=status if known else _Status.SERVICE_UNKNOWN).SerializeToString())
             while status == self._status:
                 watcher = asyncio.get_running_loop().create_future()

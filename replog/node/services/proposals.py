@@ -37,6 +37,8 @@ _ERRORS_AT_ONCE_MAX: Final = 512
 """Of the results of one request, so many are written in one iteration of the loop if not all are
 bytes.
 """
+_KEEPING_BYTES: Final = 64
+"""What it takes to keep a command, even an empty one."""
 _BYTES_ALONE: Final = {bytes}
 
 
@@ -55,7 +57,8 @@ class Proposals:
     def begin(self, request_id: int, propose: pb.Propose) -> None:
         """Hand the commands to the node; nothing here waits. Raises `MalformedMessage`."""
         commands = list(propose.commands)
-        size = sum(map(len, commands))
+        commands_bytes = sum(map(len, commands))
+        size = commands_bytes + _KEEPING_BYTES * len(commands)
         self._replies.open(size)
         numbers = _numbers_of(propose)
         try:
@@ -64,7 +67,7 @@ class Proposals:
             self._replies.fail(request_id, busy, size)
             return
         oversized: dict[int, ReplogError] = {}
-        if size > self._entry_bytes_max:
+        if commands_bytes > self._entry_bytes_max:
             oversized = self._oversized(commands)
             if oversized and (propose.together or numbers.session):  # else the numbers would not follow each other
                 self._replies.fail(request_id, oversized[min(oversized)], size)

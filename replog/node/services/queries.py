@@ -14,6 +14,7 @@ from typing import Final
 
 from replog.config import KIB, MIB
 from replog.errors import DeadlineExceeded
+from replog.net.slices import TaskTime
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
@@ -22,49 +23,19 @@ from replog.rpc import client_pb2 as pb
 
 AT_ONCE_MAX: Final = 128
 """Queries in one call of the state machine. They are fewer where recent answers were large."""
-SECONDS_MAX: Final = 0.005
-"""So long the queries of all sessions may hold the loop at a time."""
 _ERROR_BYTES: Final = 8 * KIB
 """An answer that is an error counts as so large, because it takes as long to write."""
-_LOOKING_MAX: Final = 64
-"""Of those who wait for time, so many look for it in each iteration. The others come after them."""
 
 
-class QueryTime:
+class QueryTime(TaskTime):
     """The time that the queries of all sessions have in one iteration of the loop."""
-
-    def __init__(self) -> None:
-        self._ends = 0.0
-        self._looking = asyncio.Semaphore(_LOOKING_MAX)
-
-    async def wait(self) -> None:
-        """Return when there is time: now, or in a later iteration."""
-        if self._is_time():
-            return
-        async with self._looking:
-            while not self._is_time():  # noqa: ASYNC110 - each iteration of the loop has its own
-                await asyncio.sleep(0)
-
-    def _is_time(self) -> bool:
-        loop = asyncio.get_running_loop()
-        if not self._ends:
-            self._ends = loop.time() + SECONDS_MAX
-            loop.call_soon(self._begin_anew)
-        return loop.time() < self._ends
-
-    @property
-    def is_left(self) -> bool:
-        return asyncio.get_running_loop().time() < self._ends
-
-    def _begin_anew(self) -> None:
-        self._ends = 0.0
 
 
 class Queries:
     """The queries of one session."""
 
-    def __init__(self, node: ServedForClients, time: QueryTime, until_room: Callable[[], Awaitable[None]]) -> None:
-        """`until_room` waits while the client does not read its answers."""
+    def __init__(self, node: ServedForClients, time: QueryTime, until_room: Callable[[], Awaitable[bool]]) -> None:
+        """`until_room` waits while the client does not read its answers, and says if it did."""
         self._node = node
         self._time = time
         self._until_room = until_room
@@ -82,7 +53,6 @@ class Queries:
         answers: list[bytes | Exception] = []
         position = answers_bytes = 0
         while True:
-            await self._until_room()
             await self._time.wait()
             if clock() >= deadline:
                 raise DeadlineExceeded(f"{position} of {len(requests)} queries were answered while the client waited")
@@ -91,9 +61,11 @@ class Queries:
             else:
                 await self._node.until_restored()
                 self._node.staleness_seconds()  # raises where this node answers nothing about its state
+            if await self._until_room():
+                continue  # there must be time and room at the same moment
             count = min(AT_ONCE_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
             portion, portion_bytes = self._answered(requests[position : position + count])
-            self._answer_bytes = portion_bytes // len(portion) + 1
+            self._answer_bytes = portion_bytes // (len(portion) or 1) + 1
             position += len(portion)
             answers += portion
             answers_bytes += portion_bytes

@@ -9,9 +9,9 @@ A session that has reached a limit is not read from, which holds the client back
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Sized
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -23,11 +23,13 @@ from replog.errors import (
     QueryFailed,
 )
 from replog.log_lines import named_logger
-from replog.net.streams import DEADLINE_EXCEEDED, FrameStream, Refused, Stream
+from replog.net.slices import TaskTime
+from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream
 from replog.node.services import replies
 from replog.node.services.budget import Budget
 from replog.node.services.following import WAITING_BYTES_MAX, Followers
 from replog.node.services.interfaces import ServedForClients
+from replog.node.services.pieces import PIECE_BYTES_TARGET, pieces_of
 from replog.node.services.proposals import Proposals
 from replog.node.services.queries import Queries, QueryTime
 from replog.node.services.replies import REPLIES_BYTES_TARGET
@@ -38,6 +40,7 @@ from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understoo
 from replog.transport.limits import WireLimits
 
 logger = named_logger("replog.client_service")
+_Read = TypeVar("_Read", pb.Query, pb.Follow)
 
 SESSION_REQUESTS_MAX: Final = 1_024
 """Requests of one session under way."""
@@ -45,6 +48,16 @@ REQUEST_ITEMS_MAX: Final = 131_072
 """Commands or queries of one request."""
 SESSION_BYTES_MAX: Final = 32 * MIB
 """Bytes of the requests and answers of one session under way; one request may go over it alone."""
+MESSAGES_BYTES_MAX: Final = 512 * MIB
+"""Of large messages of all sessions whose requests have not all begun."""
+READS_BYTES_MAX: Final = 512 * MIB
+"""Of the requests of all sessions that wait for changes, and of their large queries."""
+_TASK_BYTES: Final = 8 * KIB
+"""What it takes to keep such a request."""
+_ITEM_BYTES: Final = 32
+"""... and each query or name in it."""
+_BEGUN_AT_ONCE: Final = 64
+"""Requests. Then the session looks whether the loop has time for more."""
 _ALONE_BYTES_MAX: Final = 4 * KIB
 """A message of more bytes is not looked at for a lone command."""
 HELLO_SECONDS_MAX: Final = 5.0
@@ -62,6 +75,9 @@ class Shared:
         self.proposals = proposals
         self.answers = answers
         self.query_time = QueryTime()
+        self.reading_time = TaskTime()
+        self.messages = Budget("bytes of requests that have not begun", MESSAGES_BYTES_MAX)
+        self.reads = Budget("bytes of reads that wait", READS_BYTES_MAX)
         self.node_id = node.config.node_id
         self.cluster_id = cluster.cluster_id
         self.entry_bytes_max = cluster.entry_bytes_max
@@ -94,6 +110,8 @@ class Session:
         )
         self._queries_bytes = 0
         """Of queries under way. They are kept until a majority has confirmed them."""
+        self._is_greeted = False
+        self._begun = 0
         self._reading: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
 
@@ -135,23 +153,48 @@ class Session:
     # -- reading ----------------------------------------------------------------------------------
 
     async def _read_all(self) -> None:
-        requests, share = await self._greet(), 0
+        try:
+            async with asyncio.timeout(HELLO_SECONDS_MAX):
+                data = await self._stream.read()
+        except TimeoutError:
+            raise Refused(DEADLINE_EXCEEDED, f"no hello within {HELLO_SECONDS_MAX} s") from None
         if isinstance(self._stream, FrameStream):
             self._stream.take_at_once = self._take_at_once
-        while True:
-            for request in requests:
-                while (
-                    self._replies.requests_open >= SESSION_REQUESTS_MAX
-                    or self._replies.bytes_open >= SESSION_BYTES_MAX
-                    or self._queries_bytes >= SESSION_BYTES_MAX
-                ):
-                    await self._replies.until_written()
-                self._begin(request, share)
+        while data is not None:
+            await (self._begin_all(data) if len(data) <= PIECE_BYTES_TARGET else self._begin_in_pieces(data))
+            del data  # an idle session keeps no message
             data = await self._stream.read()
-            if data is None:
-                return
-            requests = _parse(data).requests
-            share = len(data) // (len(requests) or 1)
+
+    async def _begin_in_pieces(self, data: bytes) -> None:
+        shared = self._shared
+        try:
+            shared.messages.grow(self._client, 0, len(data))
+        except Busy as busy:
+            shared.answers.requests_refused += 1
+            raise Refused(RESOURCE_EXHAUSTED, str(busy)) from None
+        try:
+            for piece in pieces_of(data):
+                await shared.reading_time.wait()
+                await self._begin_all(piece)
+        finally:
+            shared.messages.add(self._client, -len(data))
+
+    async def _begin_all(self, data: bytes) -> None:
+        requests = _parse(data).requests
+        share = len(data) // (len(requests) or 1)
+        if not self._is_greeted:
+            self._greet(requests.pop(0) if requests else pb.Request())
+        for request in requests:
+            self._begun += 1
+            if not self._begun % _BEGUN_AT_ONCE:
+                await self._shared.reading_time.wait()
+            while (
+                self._replies.requests_open >= SESSION_REQUESTS_MAX
+                or self._replies.bytes_open >= SESSION_BYTES_MAX
+                or self._queries_bytes >= SESSION_BYTES_MAX
+            ):
+                await self._replies.until_written()
+            self._begin(request, share)
 
     def _take_at_once(self, data: bytes) -> bool:
         """Begin a lone command, without waking the reader. False: it is for the reader.
@@ -169,26 +212,20 @@ class Session:
             return False  # the reader finds it again, and ends the session
         return True
 
-    async def _until_bytes_free(self) -> None:
-        """Wait until there is room for answers. Raises `Busy` when others take it all."""
+    async def _until_bytes_free(self) -> bool:
+        """Wait for room for answers; False: it was there. Raises `Busy` when others take it all."""
+        has_waited = False
         while self._replies.bytes_open >= SESSION_BYTES_MAX:
+            has_waited = True
             await self._replies.until_written()
         self._shared.answers.check(self._client)
+        return has_waited
 
-    async def _greet(self) -> Sequence[pb.Request]:
-        """Answer the hello; returns the requests that came with it."""
-        shared = self._shared
-        try:
-            async with asyncio.timeout(HELLO_SECONDS_MAX):
-                data = await self._stream.read()
-        except TimeoutError:
-            raise Refused(DEADLINE_EXCEEDED, f"no hello within {HELLO_SECONDS_MAX} s") from None
-        if data is None:
-            return []
-        requests = _parse(data).requests
-        if not requests or requests[0].WhichOneof("content") != "hello":
+    def _greet(self, first: pb.Request) -> None:
+        """Answer the hello."""
+        if first.WhichOneof("content") != "hello":
             raise MalformedMessage("the first request of a session is a hello")
-        hello = requests[0].hello
+        shared, hello = self._shared, first.hello
         if not is_understood(hello.version, hello.oldest_version):
             raise MalformedMessage(f"hello.version: found {hello.version}, this node speaks {describe_versions()}")
         if hello.cluster_id and hello.cluster_id != shared.cluster_id:
@@ -209,8 +246,8 @@ class Session:
             time=self._node.cluster_time(),
         )
         self._replies.open(0)
-        self._replies.reply(requests[0].id, partial(replies.fill_welcome, welcome), 0)
-        return requests[1:]
+        self._replies.reply(first.id, partial(replies.fill_welcome, welcome), 0)
+        self._is_greeted = True
 
     def _begin(self, request: pb.Request, size: int = 0) -> None:
         """Start one request of about `size` bytes; nothing here waits."""
@@ -228,35 +265,38 @@ class Session:
                     raise MalformedMessage(f"propose.commands: found {count}, allowed are {REQUEST_ITEMS_MAX}")
                 self._proposals.begin(request.id, request.propose)
             case "query":
-                count = len(request.query.requests)
-                if count > REQUEST_ITEMS_MAX:
-                    raise MalformedMessage(f"query.requests: found {count}, allowed are {REQUEST_ITEMS_MAX}")
+                count = _count(request.query.requests, "query.requests")
                 if request.query.wait_ms and count == 1 and len(request.query.requests[0]) <= WAITING_BYTES_MAX:
-                    if self._begin_to_wait(request.id):
-                        self._spawn(request.id, self._query_until_true(request.id, request.query))
+                    if self._admits(request.id, _TASK_BYTES, waits=True):
+                        self._spawn(request.id, self._query_until_true(request.id, _apart(request.query)), _TASK_BYTES)
                     return
-                self._replies.open(0)
-                self._queries_bytes += size
-                self._spawn(request.id, self._query(request.id, request.query, size))
+                kept = size + count * _ITEM_BYTES if size > _TASK_BYTES else 0
+                if not kept or self._admits(request.id, kept, waits=False):
+                    self._replies.open(0)
+                    self._queries_bytes += kept or size
+                    self._spawn(request.id, self._query(request.id, request.query, kept or size), kept)
             case "barrier":
                 self._replies.open(0)
-                self._spawn(request.id, self._barrier(request.id, request.barrier))
-            case "follow" if self._begin_to_wait(request.id):
-                self._spawn(request.id, self._follow(request.id, request.follow))
+                self._spawn(request.id, self._barrier(request.id, request.barrier.timeout_ms))
             case "follow":
-                pass
+                count = _count(request.follow.objects, "follow.objects")
+                kept = _TASK_BYTES + request.follow.ByteSize() + count * _ITEM_BYTES
+                if self._admits(request.id, kept, waits=True):
+                    self._spawn(request.id, self._follow(request.id, _apart(request.follow)), kept)
             case "hello":
                 raise MalformedMessage("a second hello in a session")
             case _:
                 raise MalformedMessage(f"request {request.id} has no content that is known here")
 
-    def _begin_to_wait(self, request_id: int) -> bool:
-        """A request that waits for changes is no work, so it is not open before there is one.
+    def _admits(self, request_id: int, kept_bytes: int, *, waits: bool) -> bool:
+        """Whether there is room for a read. If not, it is refused here.
 
-        It is counted here, as one message may have a million of them. False: it was refused.
+        One that `waits` for changes is no work, so it is not open before there is one.
         """
         try:
-            self._followers.begin()
+            self._shared.reads.check(self._client, kept_bytes)
+            if waits:
+                self._followers.begin()
         except Busy as busy:
             self._replies.open(0)
             self._replies.fail(request_id, busy, 0)
@@ -267,8 +307,8 @@ class Session:
         self._followers.end()
         self._replies.open(0)
 
-    async def _barrier(self, request_id: int, barrier: pb.Barrier) -> None:
-        index = await self._node.read_barrier(timeout=_read_seconds(barrier.timeout_ms))
+    async def _barrier(self, request_id: int, timeout_ms: int) -> None:
+        index = await self._node.read_barrier(timeout=_read_seconds(timeout_ms))
         self._replies.reply(request_id, partial(replies.fill_barrier, index), 0)
 
     async def _query_until_true(self, request_id: int, query: pb.Query) -> None:
@@ -311,12 +351,16 @@ class Session:
         self._replies.count_answers(size)
         self._replies.reply(request_id, partial(replies.fill_page, page), size, answer_bytes=size)
 
-    def _spawn(self, request_id: int, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, request_id: int, work: Coroutine[Any, Any, None], kept_bytes: int = 0) -> None:
+        if kept_bytes:
+            self._shared.reads.add(self._client, kept_bytes)
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(partial(self._worked, request_id))
+        task.add_done_callback(partial(self._worked, request_id, kept_bytes))
 
-    def _worked(self, request_id: int, task: asyncio.Task[None]) -> None:
+    def _worked(self, request_id: int, kept_bytes: int, task: asyncio.Task[None]) -> None:
+        if kept_bytes:
+            self._shared.reads.add(self._client, -kept_bytes)
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._replies.fail(request_id, error, 0)
@@ -327,6 +371,18 @@ def _parse(data: bytes) -> pb.Requests:
         return pb.Requests.FromString(data)
     except DecodeError:
         raise MalformedMessage(f"requests of {len(data)} bytes do not parse as protobuf") from None
+
+
+def _count(items: Sized, name: str) -> int:
+    if len(items) > REQUEST_ITEMS_MAX:
+        raise MalformedMessage(f"{name}: found {len(items)}, allowed are {REQUEST_ITEMS_MAX}")
+    return len(items)
+
+
+def _apart(read: _Read) -> _Read:
+    """A copy of `read`, which itself keeps the whole message in memory that it came in."""
+    read.DiscardUnknownFields()
+    return read.FromString(read.SerializeToString())
 
 
 def _read_seconds(timeout_ms: int) -> float:

@@ -1,0 +1,138 @@
+"""What sessions keep in memory is counted, and for all of them together."""
+
+from __future__ import annotations
+
+import asyncio
+import tracemalloc
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+
+import pytest
+from grpc_health.v1 import health_pb2
+
+from replog.net.streams import Refused, Stream
+from replog.node.services import log, session
+from replog.node.services.health import HealthService
+from replog.rpc import client_pb2 as pb
+from replog.security.callers import TRUSTED
+from tests.integration.served_node import ServedNode
+from tests.integration.services.test_services_bad_input import HELLO, requests
+
+
+class Caller:
+    """A stream that says `messages`, and then nothing."""
+
+    def __init__(self, *messages: bytes, reads: bool = True) -> None:
+        self.peer, self.caller = "a:1", TRUSTED
+        self.fields: Mapping[str, str] = {}
+        self.messages, self.reads = list(messages), reads
+        self.written: list[bytes] = []
+
+    async def read(self) -> bytes:
+        if not self.messages:
+            await asyncio.Event().wait()
+        return self.messages.pop(0)
+
+    async def write(self, message: bytes) -> None:
+        if not self.reads:
+            await asyncio.Event().wait()
+        self.written.append(message)
+
+    def write_if_free(self, messages: Sequence[bytes]) -> bool:
+        return False
+
+    @property
+    def replies(self) -> list[pb.Reply]:
+        """Without the welcome."""
+        return pb.Replies.FromString(b"".join(self.written)).replies[1:]
+
+
+@asynccontextmanager
+async def talking(
+    serve: Callable[[Stream], Awaitable[None]], *callers: Caller
+) -> AsyncIterator[list[asyncio.Task[None]]]:
+    tasks = [asyncio.ensure_future(serve(caller)) for caller in callers]
+    for _ in range(200):
+        await asyncio.sleep(0)
+    try:
+        yield tasks
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def service() -> log.ClientService:
+    return log.ClientService(ServedNode("a"))
+
+
+async def test_a_health_watch_does_not_keep_the_name_of_its_service() -> None:
+    caller = Caller(health_pb2.HealthCheckRequest(service="a" * 1_000_000).SerializeToString())
+    tracemalloc.start()
+    async with talking(HealthService().watch, caller):
+        kept, _ = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+
+    assert kept < 500_000
+
+
+async def test_a_query_without_requests_has_no_answers() -> None:
+    caller = Caller(requests(HELLO, pb.Request(query=pb.Query(consistency=pb.STALE))))
+
+    async with talking(service().converse, caller):
+        assert [reply.WhichOneof("content") for reply in caller.replies] == ["results"]
+
+
+async def test_queries_that_have_waited_for_time_look_for_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    node, asked = ServedNode("a"), []
+
+    def slow(request: bytes) -> bytes:
+        asked.append(request)
+        return bytes(1_000)
+
+    monkeypatch.setattr(node.state_machine, "query", slow)
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: len(asked) * 0.01)
+    monkeypatch.setattr(session, "SESSION_BYTES_MAX", 3_000)
+    query = pb.Request(query=pb.Query(requests=[b"x"], consistency=pb.STALE))
+
+    async with talking(log.ClientService(node).converse, Caller(requests(HELLO, *[query] * 30), reads=False)):
+        assert len(asked) == 3
+
+
+async def test_follows_of_all_sessions_are_counted_until_they_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session, "READS_BYTES_MAX", 170_000)
+    serve, follow = service().converse, pb.Request(follow=pb.Follow(since=1, wait_ms=30_000))
+
+    for _ in range(2):
+        callers = [Caller(requests(HELLO, *[follow] * 5)) for _ in range(3)]
+        async with talking(serve, *callers):
+            assert [reply.failure.code for each in callers for reply in each.replies] == [pb.Failure.BUSY] * 5
+
+
+async def test_large_messages_of_all_sessions_are_counted_until_they_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session, "MESSAGES_BYTES_MAX", 200_000)
+    monkeypatch.setattr(session, "SESSION_REQUESTS_MAX", 5)
+    serve, large = service().converse, requests(HELLO) + requests(pb.Request(barrier=pb.Barrier())) * 20_000
+
+    for _ in range(2):
+        async with talking(serve, Caller(large, reads=False), Caller(large, reads=False)) as (first, second):
+            assert not first.done()
+            assert isinstance(second.exception(), Refused)
+
+
+async def test_a_large_message_loses_no_request_between_fields_that_are_not_known() -> None:
+    unknown = b"\x78\x80\x01" + b"\x79" + bytes(8) + b"\x7d" + bytes(4) + b"\x7a\x80\x08" + bytes(1_024)
+    barriers = [requests(pb.Request(id=number, barrier=pb.Barrier())) for number in range(100)]
+    caller = Caller(unknown.join([requests(HELLO), *barriers]))
+
+    async with talking(service().converse, caller):
+        assert sorted(reply.id for reply in caller.replies) == list(range(100))
+
+
+async def test_empty_commands_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = ServedNode("a")
+    monkeypatch.setattr(node, "propose_for", lambda *_: None)
+    served = log.ClientService(node)
+
+    async with talking(served.converse, Caller(requests(HELLO, pb.Request(propose=pb.Propose(commands=[b""] * 100))))):
+        assert served.proposals.used > 800
