@@ -26,7 +26,7 @@ from replog.errors import ConfigError
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, shown
 from replog.security.finding import DIRECTORY_DEFAULT
-from replog.security.identity import Role, identity_in
+from replog.security.identity import Role, identity_in, serial_of
 from replog.security.pem import read_certificates
 from replog.security.trust import is_mark, key_mark
 from replog.server.local_certificates import certify
@@ -35,6 +35,7 @@ _AUTHORITY: Final = "authority"
 _CERTIFICATE: Final = "tls.crt"
 _SERIAL_DIGITS_MIN: Final = 16
 """What is shorter may be a name: "ada" is hexadecimal, too. Our serial numbers have about 40."""
+_KEY_DIGITS: Final = 64
 
 app = typer.Typer(
     name="cert",
@@ -202,20 +203,15 @@ def revoke(
     """Shut out whoever has stolen a key: no certificate that was ever made for it counts any more.
 
     Its files are deleted here, so that you can make new ones. Nodes that have the new revoked.txt
-    close the thief's connections within a second.
+    close the thief's connections in about a second.
     """
     authority = _authority(directory)
     places = (_inside(directory, who), str(Path(directory, who, "certificates")), who)  # the second: by `up`
     where = next((path for path in places if Path(path, _CERTIFICATE).exists()), None)
     if where is not None:
-        files = CertificateFiles.in_directory(where)
-        certificate = read_certificates(files.certificate)[0]
-        identity = identity_in(certificate)
-        authority.revoke(key_mark(certificate), f"{identity.kind} {identity.name}" if identity is not None else who)
-        for path in (files.key, files.certificate):
-            Path(path).unlink(missing_ok=True)
+        _revoke_key_in(authority, where)
     elif is_mark(who) and len(who) >= _SERIAL_DIGITS_MIN:
-        authority.revoke(who.upper(), "")
+        _revoke_mark(authority, who.upper(), directory)
     else:
         raise ConfigError(
             "name",
@@ -223,10 +219,37 @@ def revoke(
             f"a name in {_inside(directory, '')}; for a certificate that is elsewhere, its directory, or its serial "
             "number in hexadecimal",
         )
-    for other in _all(directory):
+    for other in _all(directory, AUTHORITY_FILE):  # a node whose certificate was deleted may still run
         authority.hand_out_revoked(other)
     path = str(Path(authority.directory, REVOKED_FILE))
     _say(as_json, path, f"{who} is shut out wherever {path} is: copy it beside the certificates of each node")
+
+
+def _revoke_key_in(authority: Authority, where: str) -> None:
+    files = CertificateFiles.in_directory(where)
+    certificate = read_certificates(files.certificate)[0]
+    identity = identity_in(certificate)
+    authority.revoke(key_mark(certificate), f"{identity.kind} {identity.name}" if identity is not None else where)
+    for path in (files.key, files.certificate):
+        Path(path).unlink(missing_ok=True)
+
+
+def _revoke_mark(authority: Authority, mark: str, directory: str) -> None:
+    """With a serial number goes its key, as a renewal gives the same key another number."""
+    authority.revoke(mark, "")
+    key = authority.key_of(mark)
+    for where in _all(directory, AUTHORITY_FILE):
+        try:
+            certificate = read_certificates(str(Path(where, _CERTIFICATE)))[0]
+        except ConfigError:
+            continue  # no damaged file holds up a revocation
+        if {serial_of(certificate), key_mark(certificate)} & {mark, key}:
+            key = key or key_mark(certificate)
+            _revoke_key_in(authority, where)
+    if key is not None:
+        authority.revoke(key, f"the key of {mark}")
+    elif len(mark) < _KEY_DIGITS:
+        print(f"! {mark}: its key is not known here, so other certificates for that key still count", file=sys.stderr)
 
 
 @app.command(short_help="Replace the authority, in three steps.")
@@ -329,10 +352,10 @@ def _new_directory(directory: str, name: str, out: str | None) -> str:
     return out or _inside(directory, name)
 
 
-def _all(directory: str) -> Iterable[str]:
-    """Every directory with a certificate that `cert` or `up` has made in `directory`."""
+def _all(directory: str, file: str = _CERTIFICATE) -> Iterable[str]:
+    """Every directory with such a `file` that `cert` or `up` has made in `directory`."""
     root = Path(directory)
-    patterns = ("certificates/*/tls.crt", "*/certificates/tls.crt")
+    patterns = (f"certificates/*/{file}", f"*/certificates/{file}")
     found = [str(path.parent) for pattern in patterns for path in sorted(root.glob(pattern))]
     if not found:
         raise ConfigError("--dir", directory, "a directory with certificates; `replog cert ca` begins one")

@@ -5,6 +5,7 @@
     DIR/ca.key         signs: keep it where certificates are made, and on no node
     DIR/ca.crt         its certificate, which everybody gets
     DIR/revoked.txt    whom nobody believes any more: for everybody, too (`replog.security.trust`)
+    DIR/issued.txt     the serial number and the key of each certificate that it has signed
 
 While one authority replaces another (`Authority.rotate`) the first two may hold two. The first key
 signs.
@@ -27,9 +28,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles, check_range
 from replog.errors import ConfigError
-from replog.security.identity import CERTIFIED_NAME, Role, client_uri, identity_in, node_uri
+from replog.filesystem import private
+from replog.security.description import signer_of
+from replog.security.identity import CERTIFIED_NAME, Role, client_uri, identity_in, node_uri, serial_of
 from replog.security.pem import Key, fits, read_certificates, read_keys, write_certificates, write_keys
-from replog.security.trust import add_revoked, read_revoked
+from replog.security.trust import add_revoked, key_mark, read_revoked
 
 AUTHORITY_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 825
@@ -106,15 +109,17 @@ class Authority:
         passes for a node. Raises `ConfigError` when there is a certificate already.
         """
         names = [_host_name(host) for host in dict.fromkeys(hosts)]
-        if x509.DNSName(CERTIFIED_NAME) in names:
-            raise ConfigError("host", CERTIFIED_NAME, "another name: nodes are known by this one")
+        # TLS ignores case. And it takes the user for the host if there are only addresses.
+        for field, name in (("user", user), *(("host", str(each.value)) for each in names)):
+            if names and name.lower() == CERTIFIED_NAME:
+                raise ConfigError(field, name, "another name: nodes are known by this one")
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if names else [])]
         return self._certify_new(directory, user, [*names, _uri(client_uri(user, role))], purposes, days)
 
     def renew_if_due(self, directory: str) -> bool:
         """Renew it if it ends soon, or the authority has changed since. Returns whether it did."""
         files = CertificateFiles.in_directory(directory)
-        own, _ = _own(files)
+        own, _ = self._renewable(files)
         left = own.not_valid_after_utc - datetime.now(UTC)
         is_good = left > min(RENEWED_BEFORE, _length(own) / 3)
         self.hand_out_revoked(directory)
@@ -139,11 +144,22 @@ class Authority:
         Raises `ConfigError`.
         """
         files = CertificateFiles.in_directory(directory)
-        old, key = _own(files)
+        old, key = self._renewable(files)
         names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         purposes = old.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
         days = (_length(old) - _CLOCK_DIFFERENCE) / timedelta(days=1)
         return self._sign(files, key, old.subject, names, purposes, days)
+
+    def _renewable(self, files: CertificateFiles) -> tuple[x509.Certificate, Key]:
+        """A certificate that may be signed again, and its key. Raises `ConfigError`."""
+        certificate, key = _own(files)
+        advice = "delete it and its key, and make a new one"
+        # Former authorities do not count: they may have been replaced because they were stolen.
+        if signer_of([certificate], self._certificates) is None:
+            raise ConfigError("certificate", files.certificate, f"one that this authority has signed; {advice}")
+        if {serial_of(certificate), key_mark(certificate)} & read_revoked(self._revoked).keys():
+            raise ConfigError("certificate", files.certificate, f"one that was not revoked; {advice}")
+        return certificate, key
 
     @property
     def valid_until(self) -> datetime:
@@ -190,9 +206,12 @@ class Authority:
             .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
             .add_extension(_issuer_id(issuer), critical=False)
         )
+        certificate = builder.sign(signing, _hash(signing))
+        with open(self._issued, "a", encoding="ascii", opener=private) as issued:
+            issued.write(f"{serial_of(certificate)} {key_mark(certificate)}\n")
         add_revoked(files.revoked, read_revoked(self._revoked))
         write_certificates(files.authority, self._certificates)
-        write_certificates(files.certificate, [builder.sign(signing, _hash(signing))])
+        write_certificates(files.certificate, [certificate])
         return files
 
     # -- whom nobody believes any more ------------------------------------------------------------
@@ -203,6 +222,16 @@ class Authority:
         Those who have a certificate learn of it by `hand_out_revoked`, and when theirs is renewed.
         """
         add_revoked(self._revoked, {mark: f"{mark}  {who}"})
+
+    def key_of(self, serial: str) -> str | None:
+        """The mark of the key that was signed under this serial number; None: it is not known."""
+        text = self._issued.read_text(encoding="ascii", errors="replace") if self._issued.exists() else ""
+        found = re.search(rf"^{re.escape(serial)} ([0-9A-F]{{64}})$", text, re.MULTILINE)
+        return found[1] if found is not None else None
+
+    @property
+    def _issued(self) -> Path:
+        return Path(self.directory) / "issued.txt"
 
     def hand_out_revoked(self, directory: str) -> None:
         """Tell who has the certificate in `directory` whom not to believe."""

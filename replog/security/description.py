@@ -40,7 +40,7 @@ def describe(files: CertificateFiles, now: datetime | None = None) -> Descriptio
     """Raises `ConfigError` when a file cannot be read."""
     own, authorities = read_certificates(files.certificate), read_certificates(files.authority)
     certificate, identity = own[0], identity_in(own[0])
-    signer = _signer(own, authorities)
+    signer = signer_of(own, authorities)
     ends = [each.not_valid_after_utc for each in (*own, *([signer] if signer is not None else []))]
     now = now or datetime.now(UTC)
     problems: list[str] = []
@@ -77,7 +77,7 @@ def valid_until(files: CertificateFiles) -> datetime:
     Raises `ConfigError` when a file cannot be read.
     """
     own, authorities = read_certificates(files.certificate), read_certificates(files.authority)
-    signer = _signer(own, authorities)
+    signer = signer_of(own, authorities)
     return min(each.not_valid_after_utc for each in (*own, *([signer] if signer is not None else [])))
 
 
@@ -86,7 +86,7 @@ def is_signed(files: CertificateFiles) -> bool:
 
     Raises `ConfigError` when a file cannot be read.
     """
-    return _signer(read_certificates(files.certificate), read_certificates(files.authority)) is not None
+    return signer_of(read_certificates(files.certificate), read_certificates(files.authority)) is not None
 
 
 def shown(moment: datetime) -> str:
@@ -106,7 +106,7 @@ def remaining(left: timedelta) -> str:
     return f"in {text}" if left > timedelta() else f"{text} ago"
 
 
-def _signer(own: list[x509.Certificate], authorities: list[x509.Certificate]) -> x509.Certificate | None:
+def signer_of(own: list[x509.Certificate], authorities: list[x509.Certificate]) -> x509.Certificate | None:
     """The authority at the end of the chain that begins with `own`."""
     for authority in authorities:
         try:

@@ -33,6 +33,8 @@ def shown(cert: Replog, *arguments: str) -> dict[str, Any]:
 def test_a_program_that_serves_others_is_known_by_its_host_and_never_passes_for_a_node(cert: Replog) -> None:
     assert cert("client", "db", "--host", "db.example", "--host", "10.0.0.1").code == 0
     assert cert("client", "thief", "--host", "replog").code == 2
+    assert cert("client", "thief", "--host", "REPLOG").code == 2
+    assert cert("client", "Replog", "--host", "10.0.0.1").code == 2
 
     assert shown(cert)["db"]["hosts"] == ["db.example", "10.0.0.1"]
 
@@ -143,11 +145,25 @@ def test_a_stolen_key_is_shut_out_and_its_owner_gets_a_new_one(cert: Replog, tmp
     revoked = (kept / "n1" / "revoked.txt").read_text()
     assert "client anna" in revoked
     assert "node n2" in revoked
-    assert shown(cert)["n1"]["problems"] == ["it was revoked"]
+    assert "n1" not in shown(cert)
     shutil.copy(kept / "n1" / "revoked.txt", stolen)
     assert "it was revoked" in cert("show", "stolen").out
     assert cert("client", "anna").code == 0
     assert shown(cert)["anna"]["problems"] == []
+
+
+def test_a_serial_number_shuts_out_the_key_also_after_a_renewal(cert: Replog) -> None:
+    """A node shows its newest certificate to everybody, so the thief has that one, too."""
+    cert("node", "n1", "--out", "elsewhere")
+    serial = shown(cert, "elsewhere")["elsewhere"]["serial"]
+    cert("rotate")
+    cert("renew", "elsewhere")
+
+    assert cert("revoke", serial).code == 0
+
+    shutil.copy("data/certificates/authority/revoked.txt", "elsewhere")
+    assert "it was revoked" in cert("show", "elsewhere").out
+    assert "its key is not known" in cert("revoke", "AB" * 20).err
 
 
 def test_a_node_of_this_machine_whose_key_was_stolen_gets_a_new_one_by_itself(cert: Replog, tmp_path: Path) -> None:

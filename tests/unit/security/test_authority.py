@@ -132,3 +132,20 @@ def test_files_that_do_not_fit_are_named(authority: Authority, tmp_path: Path) -
         authority.renew(str(tmp_path / "anna"))
     with pytest.raises(ConfigError, match="`replog cert ca` makes one"):
         Authority.open(str(tmp_path / "anna"))
+
+
+def test_what_another_authority_has_signed_is_not_renewed(authority: Authority, tmp_path: Path) -> None:
+    real = authority.certify_client(str(tmp_path / "anna"), "anna", Role.READER)
+    forged = Authority.create(str(tmp_path / "evil")).certify_client(str(tmp_path / "eve"), "root", Role.ADMIN)
+    with open(forged.certificate, "a") as chain:
+        chain.write(Path(real.certificate).read_text())
+
+    with pytest.raises(ConfigError, match="that this authority has signed"):
+        authority.renew_if_due(str(tmp_path / "eve"))
+
+
+def test_what_was_revoked_is_not_renewed(authority: Authority, tmp_path: Path) -> None:
+    authority.revoke(serial_of(authority.certify_node(str(tmp_path / "n1"), "n1")), "")
+
+    with pytest.raises(ConfigError, match="not revoked"):
+        authority.renew(str(tmp_path / "n1"))
