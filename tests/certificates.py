@@ -9,6 +9,8 @@ from pathlib import Path
 from replog.config import CertificateFiles
 from replog.security import authority
 from replog.security.identity import Role
+from replog.security.pem import read_certificates
+from replog.security.trust import add_revoked, key_mark
 
 EXPIRED: float = -0.01
 """Days that a certificate has left which ended a quarter of an hour ago."""
@@ -43,3 +45,8 @@ class Authority:
     def _emptied(self, name: str) -> str:
         shutil.rmtree(self._directory / name, ignore_errors=True)
         return str(self._directory / name)
+
+
+def revoke(stolen: CertificateFiles, *, known_to: CertificateFiles) -> None:
+    mark = key_mark(read_certificates(stolen.certificate)[0])
+    add_revoked(known_to.revoked, {mark: mark})

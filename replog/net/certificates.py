@@ -1,7 +1,8 @@
 """Certificates from files, read again when the files change.
 
 So a certificate is replaced without a restart: write the new files, and the next connection uses
-them. What does not fit together leaves the old ones in use, and is said once.
+them. What does not fit together leaves the old ones in use, and is said once. Revocations count
+all the same.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import os
 import ssl
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
@@ -21,7 +23,7 @@ from replog.log_lines import named_logger
 from replog.security.description import WARNING_DAYS, is_signed, remaining, shown, valid_until
 from replog.security.identity import identity_in
 from replog.security.pem import fits, read_certificates, read_keys
-from replog.security.trust import Trust
+from replog.security.trust import Trust, read_revoked
 from replog.types import NodeId
 
 logger = named_logger("replog.net")
@@ -108,9 +110,19 @@ class Certificates:
             if str(error) != self._complained:
                 self._complained = str(error)
                 logger.warning("the changed certificate files do not fit, the old ones stay in use: %s", error)
+            with suppress(ConfigError):
+                self._read_revoked()
             return
         self._seen, self._complained, self._warned_at = stamps, "", -math.inf
         logger.info("new certificates are in use: %s", self._files.certificate)
+
+    def _read_revoked(self) -> None:
+        """Shut out more keys, whatever the other files are like. Raises `ConfigError`."""
+        if self._node is not None:
+            _check_writers(self._files.revoked)
+        revoked = self.trust.revoked.union(read_revoked(self._files.revoked))
+        if revoked != self.trust.revoked:
+            self.trust = Trust(self.trust.authorities, revoked)
 
     def _stamps(self) -> tuple[tuple[int, int, int] | None, ...]:
         files = self._files
@@ -144,8 +156,7 @@ class Certificates:
 def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
     """Raises `ConfigError` if no node would believe them, or another user could change them."""
     for path in (files.certificate, files.key, files.authority, files.revoked):
-        if os.path.exists(path) and (reason := writers_by_mode(os.stat(path))):
-            raise ConfigError("certificates", path, f"a file of the node's own user alone; {reason}: chmod go-w")
+        _check_writers(path)
     identity = identity_in(read_certificates(files.certificate)[0])
     found = f"{identity.kind} {identity.name}" if identity is not None else "nobody"
     if found != f"node {node}":
@@ -160,6 +171,20 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
         )
     if os.path.exists(files.key) and is_public(files.key):
         logger.warning("%s: every user of this machine can read this key: chmod 600", files.key)
+
+
+def _check_writers(path: str) -> None:
+    """Raises `ConfigError` if another user could change the file, or put one in its place."""
+    with suppress(OSError):  # whoever reads it says what is missing
+        for directory in (os.path.dirname(os.path.abspath(path)), os.path.dirname(os.path.realpath(path))):
+            reason = writers_by_mode(os.stat(directory))
+            # Kubernetes mounts a secret with mode 1777, and read-only.
+            if reason and not os.statvfs(directory).f_flag & os.ST_RDONLY:
+                raise ConfigError(
+                    "certificates", directory, f"a directory of the node's own user alone; {reason}: chmod go-w"
+                )
+        if reason := writers_by_mode(os.stat(path)):
+            raise ConfigError("certificates", path, f"a file of the node's own user alone; {reason}: chmod go-w")
 
 
 def _misfit(files: CertificateFiles, error: Exception) -> ConfigError:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import itertools
+import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.net.certificates import Certificates
-from tests.certificates import Authority
+from tests.certificates import Authority, revoke
 
 
 @pytest.fixture
@@ -44,6 +47,8 @@ def of_another(name: str) -> Callable[[str], None]:
         ("ca.crt", of_another("ca.crt"), "the authority that has signed .*tls.crt"),
         ("tls.key", lambda path: Path(path).chmod(0o666), "every user may write in it .*0666.*chmod go-w"),
         ("ca.crt", lambda path: Path(path).chmod(0o646), "every user may write in it .*0646.*chmod go-w"),
+        (".", lambda path: Path(path).chmod(0o777), "every user may write in it .*0777.*chmod go-w"),
+        (".", lambda path: Path(path).chmod(0o1777), "every user may write in it .*1777.*chmod go-w"),
     ],
 )
 def test_a_node_does_not_start_and_the_file_is_named(
@@ -67,3 +72,20 @@ def test_a_key_that_every_user_can_read_is_warned_of(files: CertificateFiles, ca
 
     assert f"{files.key}: every user of this machine can read this key" in caplog.text
     assert "chmod 600" in caplog.text
+
+
+def test_a_secret_as_kubernetes_mounts_it_is_taken(files: CertificateFiles, monkeypatch: pytest.MonkeyPatch) -> None:
+    Path(files.key).parent.chmod(0o1777)
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
+
+    assert Certificates(files, node="n1").seconds_left > 0
+
+
+def test_a_revocation_counts_while_other_files_do_not_fit(files: CertificateFiles) -> None:
+    certificates = Certificates(files, itertools.count().__next__, node="n1")
+    Path(files.key).unlink()
+    revoke(files, known_to=files)
+
+    certificates.look()
+
+    assert certificates.trust.revoked
