@@ -9,8 +9,8 @@
 The lines go to the logger ``replog.audit``, level INFO. An application routes them like any other;
 `replog serve` writes them to a file (`replog.server.audit_file`).
 
-There is a limit for each kind, so a flood of refusals hides no admin call. How many lines were left
-out is said in a line of its own.
+Sessions and refusals have a limit each. How many lines were left out is said in a line of its own.
+Admin calls have none, or harmless ones could hide the one that matters.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ LOGGER_NAME: Final = "replog.audit"
 logger = logging.getLogger(LOGGER_NAME)  # noqa: TID251 - each message is JSON, which escapes
 
 Kind = Literal["session", "refusal", "admin"]
+GIVEN_UP: Final = "given up; it may be done or not"
+"""The result of a call that was cancelled."""
 _CHARACTERS_MAX: Final = 300
 """Of a field."""
 
@@ -61,7 +63,7 @@ class AuditLog:
 
     def _write(self, kind: Kind, address: str, caller: Caller, action: str, result: str) -> None:
         self.say_left_out()
-        if self._quota.take(kind):
+        if kind == "admin" or self._quota.take(kind):
             self._log(kind, address, caller, action, result)
 
     def _log(self, kind: str, address: str, caller: Caller, action: str, result: str) -> None:

@@ -38,7 +38,7 @@ from replog.node.services.budget import Budget
 from replog.node.services.queries import QueryTime
 from replog.node.services.roles import in_session
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.audit import AuditLog
+from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.identity import Role
 
 if TYPE_CHECKING:
@@ -299,6 +299,10 @@ class EtcdApi:
             response = await self._run(method, request, call, seconds)
         except Refused as refused:
             self._tell(method, call, refused.text)
+            self.tell_refused(method.path, call, refused)
+            raise
+        except asyncio.CancelledError:
+            self._tell(method, call, GIVEN_UP)
             raise
         self._tell(method, call, "done")
         return response
@@ -307,6 +311,11 @@ class EtcdApi:
         """What operators do leaves a trace."""
         if method.role is Role.ADMIN:
             self._audit.called(call.address, call.caller, method.path, result)
+
+    def tell_refused(self, path: str, call: Call, refused: Refused) -> None:
+        """Leave a trace if the caller was refused for who it is."""
+        if (refused.status, refused.text) in errors.NOT_ALLOWED:
+            self._audit.refused(call.address, call.caller, path, refused.text)
 
     async def _run(self, method: Method, request: Message, call: Call, seconds: float | None) -> Message:
         assert method.answer is not None
@@ -353,6 +362,8 @@ class EtcdApi:
                     raise Refused(*errors.NO_LEADER)
             if work.cancelled() and self._is_closing:
                 raise Refused(*errors.STOPPED)
+            if isinstance(refused := work.exception(), Refused):
+                self.tell_refused(method.path, call, refused)
             work.result()
         except ReplogError as error:
             raise self.refused(error) from None

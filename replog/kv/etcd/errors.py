@@ -58,6 +58,8 @@ PERMISSION_MISSING: Final = _INVALID, "etcdserver: permission not given"
 PERMISSION_WRONG: Final = _INVALID, "etcdserver: invalid auth management"
 USER_EMPTY: Final = _INVALID, "etcdserver: user name is empty"
 PERMISSION_DENIED: Final = streams.PERMISSION_DENIED, "etcdserver: permission denied"
+NOT_ALLOWED: Final = frozenset((AUTH_FAILED, BAD_TOKEN, USER_EMPTY, PERMISSION_DENIED))
+"""Refusals because of who calls."""
 _INVALID_AUTH: Final = {"user name is empty", "role name is empty", "invalid auth management"}
 
 _REFUSALS: Final = {

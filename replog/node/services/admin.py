@@ -25,7 +25,7 @@ from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange,
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import failure_of
-from replog.security.audit import AuditLog
+from replog.security.audit import GIVEN_UP, AuditLog
 
 logger = named_logger("replog.admin_service")
 
@@ -68,6 +68,11 @@ class AdminService:
     ) -> Answer:
         """Bytes in, bytes out; an error of ours is an answer, rubbish a status."""
 
+        def tell(call: UnaryCall, result: str) -> None:
+            if reply_type is pb.AdminReply:  # the other calls only read
+                stream = call.stream
+                self._audit.called(stream.peer, stream.caller, stream.head.path, result)
+
         async def work(call: UnaryCall, request: _Request) -> None:
             seconds = seconds_of(call.stream.timeout)
             try:
@@ -76,11 +81,14 @@ class AdminService:
             except ReplogError as error:
                 reply = reply_type(failure=failure_of(error))
             except TimeoutError:
-                self._tell(call, "the call's own deadline has passed")
+                tell(call, "the call's own deadline has passed")
                 call.fail(streams.DEADLINE_EXCEEDED, "the call's own deadline has passed")
                 return
+            except BaseException:
+                tell(call, GIVEN_UP)
+                raise
             if isinstance(reply, pb.AdminReply):
-                self._tell(call, reply.failure.message or reply.message)
+                tell(call, reply.failure.message or reply.message)
             call.reply(reply.SerializeToString())
 
         def serve(call: UnaryCall, data: bytes) -> None:
@@ -99,10 +107,6 @@ class AdminService:
             call.on_cancelled = partial(_cancel, task)
 
         return serve
-
-    def _tell(self, call: UnaryCall, result: str) -> None:
-        stream = call.stream
-        self._audit.called(stream.peer, stream.caller, stream.head.path, result)
 
     def _worked(self, call: UnaryCall, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)

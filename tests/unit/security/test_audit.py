@@ -57,3 +57,13 @@ def test_the_file_is_rotated_and_one_that_cannot_be_written_is_told(
 
     assert sorted(path.name for path in tmp_path.iterdir()) == ["audit.log", *(f"audit.log.{n}" for n in (1, 2, 3, 4))]
     assert "a line of the audit log was not written" in caplog.text
+
+
+def test_an_admin_hides_no_call_behind_many_others(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "replog.audit")
+    audit = AuditLog("n1", lambda: 0.0)
+
+    for _ in range(2 * LINES_MAX):
+        audit.called("10.0.0.2:1", STRANGER, "Auth/UserAdd", "done")
+
+    assert len(caplog.records) == 2 * LINES_MAX

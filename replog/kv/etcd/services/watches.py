@@ -176,6 +176,7 @@ class _Watching:
         try:
             self._api.guard.check_range(self._call, key, end)
         except Refused as refused:
+            self._api.tell_refused("Watch/Watch", self._call, refused)
             # Go's client looks for the whole text, and asks for a new token then.
             return f"rpc error: code = {_CODES[refused.status]} desc = {refused.text}"
         return ""
