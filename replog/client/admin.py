@@ -22,7 +22,7 @@ from replog.errors import (
     Unavailable,
 )
 from replog.net.certificates import Certificates
-from replog.net.dial import why_distrusted
+from replog.net.dial import Distrust, NoDoor, connect, why_distrusted
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import error_of
@@ -66,6 +66,8 @@ class AdminClient:
         self._certificates: Certificates | None = None
         self._context: ssl.SSLContext | None = None
         """Of the certificate that the channel uses: there is another one when the files change."""
+        self._not_among: frozenset[str] = frozenset()
+        """What was revoked when the node's certificate was last found good."""
         self._calls = 0
         """Under way."""
         self._closed = False
@@ -184,17 +186,37 @@ class AdminClient:
             self._channel = open_channel(self.address, _MESSAGE_BYTES_MAX, CLIENT_OPTIONS, tls=self._tls)
         return self._channel
 
+    async def _check_node(self, certificates: Certificates) -> float:
+        """Raise `PeerRefused` if the node was revoked. Returns the seconds left for the call.
+
+        gRPC shows nobody the node's certificate, so this takes a connection of its own.
+        """
+        loop, revoked = asyncio.get_running_loop(), certificates.trust.revoked
+        deadline = loop.time() + self.timeout
+        try:
+            async with asyncio.timeout_at(deadline):
+                (await connect(self.address, certificates)).abort()
+        except Distrust as error:
+            raise PeerRefused(str(error)) from None
+        except NoDoor as error:
+            raise Unreachable(str(error)) from None
+        except TimeoutError:
+            raise Unreachable(f"{self.address}: no answer within {self.timeout:g} s") from None
+        self._not_among = revoked
+        return deadline - loop.time()
+
     async def _ask(self, method: str, request: Message, reply: Message, *, harmless: bool) -> None:
         """Fill `reply`. `harmless`: the call changes nothing, so no outcome is ever unknown."""
         # gRPC takes long to load. Every node and client has this module, and few of them ask.
         import grpc.aio
 
-        channel = await self._open()
+        channel, seconds = await self._open(), self.timeout
+        if self._certificates is not None and self._certificates.trust.revoked != self._not_among:
+            seconds = await self._check_node(self._certificates)
+            channel = await self._open()  # it may have been closed meanwhile
         self._calls += 1
         try:
-            data = await channel.unary_unary(methods.admin_method(method))(
-                request.SerializeToString(), timeout=self.timeout
-            )
+            data = await channel.unary_unary(methods.admin_method(method))(request.SerializeToString(), timeout=seconds)
             reply.ParseFromString(data)
         except DecodeError:
             raise Unavailable(f"{self.address} answered {method} with what is no reply of replog") from None

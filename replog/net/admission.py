@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from replog.net.certificates import Certificates
 from replog.net.places import Place, Places
 from replog.security.audit import AuditLog
 from replog.security.callers import Caller
-from replog.security.trust import read_shown
+from replog.security.trust import Trust, read_shown
+from replog.types import NodeId
 
-_GRACE_SECONDS: Final = 5.0
-"""For requests that are under way when the certificate ends."""
+GRACE_SECONDS: Final = 5.0
+"""For requests that are under way when the certificate ends. A stolen key gets none."""
 
 
 class Admission:
@@ -34,15 +35,18 @@ class Admission:
         self._next_end = math.inf
         """No certificate of an open connection ends before."""
 
-    def admit(self, place: Place, certificate: bytes) -> None:
-        """Say who is at `place`. `certificate` (DER) was believed in the handshake."""
+    def admit(self, place: Place, certificate: bytes, before: Trust) -> None:
+        """Say who is at `place`. `certificate` (DER) was believed in the handshake.
+
+        `before`: who was believed when that began. The other end decides how long ago that is.
+        """
         try:
             identity, credential = read_shown(certificate)
         except ValueError as error:
             self._audit.refused(place.peer, place.caller, "connect", f"the certificate cannot be read: {error}")
             return
         trust = self._certificates.trust
-        flaw = trust.flaw(credential, trust, self._clock())
+        flaw = trust.flaw(credential, before, self._clock())
         if flaw:
             self._audit.refused(place.peer, Caller(identity), "connect", flaw)
             place.belongs_to(Caller(flaw=flaw))
@@ -55,10 +59,13 @@ class Admission:
         self._next_end = min(self._next_end, trust.ends(credential))
         self._audit.session(place.peer, place.caller)
 
-    def look(self) -> None:
-        """Close connections whose certificate counts no more. Call this often; it is cheap."""
+    def look(self, removed: Collection[NodeId] = ()) -> None:
+        """Close connections whose certificate counts no more. Call this often; it is cheap.
+
+        Nodes that were `removed` lose those on which they are clients.
+        """
         now, trust = self._clock(), self._certificates.trust
-        if trust is self._trust and now < self._next_end:
+        if trust is self._trust and now < self._next_end and not removed:
             return
         self._trust, self._next_end = trust, math.inf
         for place in self._places:
@@ -66,9 +73,19 @@ class Admission:
                 continue
             credential, before = place.credential
             flaw = trust.flaw(credential, before, now)
+            if not flaw and _is_client_among(place, removed):
+                flaw = "no member of the cluster any more"
             if flaw:
                 self._audit.refused(place.peer, place.caller, "stay connected", flaw)
                 place.credential = None
-                place.end(_GRACE_SECONDS)
+                if trust.revokes(credential):
+                    place.transport.abort()
+                else:
+                    place.end(GRACE_SECONDS)
             else:
                 self._next_end = min(self._next_end, trust.ends(credential))
+
+
+def _is_client_among(place: Place, nodes: Collection[NodeId]) -> bool:
+    identity = place.caller.identity
+    return identity is not None and identity.kind == "node" and identity.name in nodes and not place.carries_raft

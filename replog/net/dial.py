@@ -7,6 +7,7 @@ import os
 import random
 import socket
 import ssl
+import time
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -53,11 +54,11 @@ async def dial(
     certificates: Certificates | None = None,
     *,
     node: NodeId | None = None,
-) -> Credential | None:
+) -> tuple[Credential, Trust] | None:
     """Connect `frames` to the node at `address` (``host:port``) with `protocol_name` spoken on it.
 
-    `node`: who has to be there, by its certificate; None: any node. Returns what was shown of that;
-    None: it was not asked for, as there is no TLS, or nobody is expected.
+    `node`: who has to be there, by its certificate; None: any node. Returns what was shown of that,
+    and by which authorities it was believed; None: there is no TLS.
 
     Raises `NoDoor`. The caller sets the deadline; one that is cancelled leaves nothing open.
     """
@@ -85,15 +86,14 @@ async def connect(address: str, certificates: Certificates | None = None) -> asy
 
 async def _connected_to(
     address: str, certificates: Certificates | None, node: NodeId | None
-) -> tuple[asyncio.Transport, Credential | None]:
+) -> tuple[asyncio.Transport, tuple[Credential, Trust] | None]:
     transport = await _connected(address)
     if certificates is None:
         return transport, None
     try:
-        secured = await _secured(transport, certificates, address)
-        if node is None and not certificates.trust.revoked:
-            return secured, None
-        return secured, _checked(secured, certificates.trust, address, node)
+        context, before = certificates.for_client(), certificates.trust
+        secured = await _secured(transport, context, address)
+        return secured, (_checked(secured, certificates.trust, before, address, node), before)
     except BaseException:
         transport.abort()
         raise
@@ -139,7 +139,7 @@ async def _connected(address: str) -> asyncio.Transport:
     raise NoDoor(f"{address}: {failure}")
 
 
-async def _secured(below: asyncio.Transport, certificates: Certificates, address: str) -> TlsTransport:
+async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: str) -> TlsTransport:
     secured: asyncio.Future[TlsTransport] = asyncio.get_running_loop().create_future()
 
     def failed(error: Exception) -> None:
@@ -151,7 +151,7 @@ async def _secured(below: asyncio.Transport, certificates: Certificates, address
             secured.set_result(transport)
 
     layer = TlsProtocol(
-        certificates.for_client(),
+        context,
         _handshakes.setdefault(asyncio.get_running_loop(), Handshakes()),
         ready,
         failed,
@@ -163,14 +163,23 @@ async def _secured(below: asyncio.Transport, certificates: Certificates, address
     return await secured
 
 
-def _checked(transport: TlsTransport, trust: Trust, address: str, node: NodeId | None) -> Credential:
-    """What the other end has shown, if it is for `node`. Raises `Distrust`."""
-    identity, credential = read_shown(transport.get_extra_info("ssl_object").getpeercert(binary_form=True))
+def _checked(transport: TlsTransport, trust: Trust, before: Trust, address: str, node: NodeId | None) -> Credential:
+    """What the other end has shown, if it is for `node`. Raises `Distrust`.
+
+    `before`: who was believed when the handshake began.
+    """
+    try:
+        identity, credential = read_shown(transport.get_extra_info("ssl_object").getpeercert(binary_form=True))
+    except ValueError as error:
+        raise Distrust(f"{address}: its certificate cannot be read: {error}") from None
     if trust.revokes(credential):
         raise Distrust(f"{address}: its certificate was revoked")
-    if node is not None and (identity is None or (identity.kind, identity.name) != ("node", node)):
+    if flaw := trust.flaw(credential, before, time.time()):
+        raise Distrust(f"{address}: {flaw}")
+    if identity is None or identity.kind != "node" or node not in (None, identity.name):
+        expected = "a node" if node is None else f"node {node}"
         found = f"that of the {identity.kind} {identity.name}" if identity is not None else "another one"
-        raise Distrust(f"{address}: the certificate of node {node} is expected, and it shows {found}")
+        raise Distrust(f"{address}: the certificate of {expected} is expected, and it shows {found}")
     return credential
 
 

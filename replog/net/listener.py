@@ -13,7 +13,7 @@ import asyncio
 import errno
 import socket
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any, Final, cast
 
@@ -27,6 +27,8 @@ from replog.net.places import Place, Places
 from replog.net.tls import Handshakes, TlsProtocol, TlsTransport
 from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER, TRUSTED
+from replog.security.trust import Trust
+from replog.types import NodeId
 
 logger = named_logger("replog.net")
 
@@ -112,10 +114,13 @@ class Listener:
             with taken.dup() as same:
                 same.listen(_BACKLOG)
 
-    def look(self) -> None:
-        """Close connections whose certificate counts no more. Call this now and then."""
+    def look(self, removed: Collection[NodeId] = ()) -> None:
+        """Close connections whose certificate counts no more. Call this now and then.
+
+        `removed`: nodes that have left the cluster since the last call.
+        """
         if self._admission is not None:
-            self._admission.look()
+            self._admission.look(removed)
 
     async def stop(self, grace_seconds: float = 0.5) -> None:
         """Take no more connections, and let the open ones end when they have answered.
@@ -156,18 +161,19 @@ class Listener:
             if first[0] != _TLS_HANDSHAKE:
                 self.places.keep_stranger(place)
                 return Http1(self._handle, self._upgrades, place)
-            ready, failed = partial(self._secured, place), partial(self._not_secured, place)
-            return TlsProtocol(certificates.for_server(), self._handshakes, ready, failed)
+            context = certificates.for_server()
+            ready, failed = partial(self._secured, place, certificates.trust), partial(self._not_secured, place)
+            return TlsProtocol(context, self._handshakes, ready, failed)
         if self._http2 is not None and PREFACE.startswith(first[: len(PREFACE)]):
             return self._http2(place) if len(first) >= len(PREFACE) else None
         return Http1(self._handle, self._upgrades, place)
 
-    def _secured(self, place: Place, transport: TlsTransport) -> None:
+    def _secured(self, place: Place, before: Trust, transport: TlsTransport) -> None:
         """The handshake is done, and may have agreed on a protocol."""
         tls = transport.get_extra_info("ssl_object")
         certificate = tls.getpeercert(binary_form=True)
         if certificate and self._admission is not None:
-            self._admission.admit(place, certificate)
+            self._admission.admit(place, certificate, before)
         if place.caller.identity is None:
             self.places.keep_stranger(place)
         agreed = tls.selected_alpn_protocol()

@@ -49,6 +49,7 @@ class Place:
         "_places",
         "_share",
         "caller",
+        "carries_raft",
         "credential",
         "drain",
         "peer",
@@ -69,6 +70,8 @@ class Place:
         """Who that is."""
         self.credential: tuple[Credential, Trust] | None = None
         """What the caller was believed for, and by which authorities."""
+        self.carries_raft = False
+        """Then it may outlast a removal: a leader goes on until its own removal is committed."""
         self.drain: Callable[[], None] | None = None
         """Ends the connection in order; None: it can only be cut."""
         self.unfinished_bytes = 0

@@ -125,7 +125,7 @@ class Host:
             certificates=certificates,
             audit=audit,
         )
-        roles = Roles(
+        roles = self._roles = Roles(
             audit,
             lambda member: member in replica.core.membership.members,
             services.needs if services is not None else None,
@@ -259,9 +259,10 @@ class Host:
             say_left_out()
             if self._certificates is not None:
                 self._certificates.look()
-                self._listener.look()
+                removed = self._roles.removed()
+                self._listener.look(removed)
                 if self._peer_listener is not None:
-                    self._peer_listener.look()
+                    self._peer_listener.look(removed)
             self._look_at_health()
             self.identity.epoch = self._replica.core.membership.epoch
             await asyncio.sleep(_HEALTH_SECONDS)

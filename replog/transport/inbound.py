@@ -88,6 +88,8 @@ class InboundConnections:
         if len(self._open) >= CONNECTIONS_INBOUND_MAX:
             text = f"{len(self._open)} connections from peers are open, the limit is {CONNECTIONS_INBOUND_MAX}\n"
             return Response(503, text.encode())
+        if request.place is not None:
+            request.place.carries_raft = True
         inbound = _Inbound(self, request)
         self._open.add(inbound)
         return inbound.frames

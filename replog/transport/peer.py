@@ -33,7 +33,7 @@ from replog.net.streams import UNAVAILABLE
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
-from replog.security.trust import Credential
+from replog.security.trust import Credential, Trust
 from replog.transport.counters import Counters
 from replog.transport.encode import encode_envelope
 from replog.transport.handshake import Identity, describe
@@ -234,7 +234,7 @@ class Peer:
             frames.close()
             self._end()
 
-    async def _handshake(self, frames: Frames, attempt: _Attempt) -> Credential | None:
+    async def _handshake(self, frames: Frames, attempt: _Attempt) -> tuple[Credential, Trust] | None:
         """Connect, say who we are, and judge who answers. Returns what it has shown."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX) as self._handshake_deadline:
@@ -266,13 +266,13 @@ class Peer:
         self._reads_short = notice.accepted.version >= SHORT_VERSION
         return credential
 
-    async def _until_ended(self, attempt: _Attempt, credential: Credential | None) -> None:
+    async def _until_ended(self, attempt: _Attempt, credential: tuple[Credential, Trust] | None) -> None:
         """Raises `ConnectionEnded`, also when the peer's certificate counts no more."""
         certificates = self._certificates
         if credential is not None and certificates is not None:
-            before = certificates.trust
+            shown, before = credential
             while not (await asyncio.wait([attempt.ended], timeout=_TRUST_SECONDS))[0]:
-                flaw = certificates.trust.flaw(credential, before, time.time())
+                flaw = certificates.trust.flaw(shown, before, time.time())
                 if flaw:
                     raise ConnectionEnded(f"ended the connection to {self._where}: {flaw}")
         reason = await attempt.ended

@@ -69,6 +69,7 @@ class JsonPages:
         self.needs: dict[str, Role] = {
             prefix + name: self._methods[page].role for name, page in pages.items() for prefix in _PREFIXES
         }
+        self.needs |= {"/version": Role.READER, "/health": Role.READER}
 
     async def answer(self, request: Request) -> Response | None:
         """None: the request is not for this API."""

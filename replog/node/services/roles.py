@@ -60,6 +60,7 @@ NEEDS: Final[Mapping[str, Need]] = {
 }
 """A call or request that is not named here needs an admin."""
 NO_CERTIFICATE: Final = "this needs a certificate; without one only /livez and /readyz answer"
+_FROM_WEB_PAGE: Final = "web pages may not send this: the request has the header Origin"
 
 
 def _nobody(_node: NodeId) -> bool:
@@ -79,6 +80,14 @@ class Roles:
         self._needs: Mapping[str, Need] = {**NEEDS, **(needs or {})}
         self.audit = audit if audit is not None else AuditLog()
         self._is_member = is_member
+        self._served: set[NodeId] = set()
+        """Nodes that were let in as members, and may have streams open."""
+
+    def removed(self) -> set[NodeId]:
+        """Nodes that were let in as members and are none any more. Each is returned once."""
+        gone = {node for node in self._served if not self._is_member(node)}
+        self._served -= gone
+        return gone
 
     def refusal(self, caller: Caller, address: str, method: str, *, is_here: bool = False) -> str:
         """Why `caller` may not use `method`, for itself and for the audit log; empty if it may."""
@@ -97,6 +106,11 @@ class Roles:
 
     def page_refusal(self, request: Request) -> str:
         """As `refusal`, for a page."""
+        # Any web page can have a browser send a POST, with its certificate and from its machine.
+        # The browser then names an origin. No page of ours sends a POST, so no origin is allowed.
+        if "origin" in request.headers and request.method not in ("GET", "HEAD"):
+            self.audit.refused(request.peer, request.caller, request.path, _FROM_WEB_PAGE)
+            return _FROM_WEB_PAGE
         page = request.path if request.path in self._needs else STATUS_PAGE
         return self.refusal(request.caller, request.peer, page, is_here=is_here(request))
 
@@ -120,7 +134,10 @@ class Roles:
         if need == "to be a node":
             return "" if identity.kind == "node" else "this needs the certificate of a node"
         if identity.role is None:
-            return "" if self._is_member(identity.name) else "this needs the certificate of a member, or of a client"
+            if not self._is_member(identity.name):
+                return "this needs the certificate of a member, or of a client"
+            self._served.add(identity.name)
+            return ""
         needed = need if isinstance(need, Role) else Role.READER
         if identity.role.allows(needed):
             return ""
