@@ -42,6 +42,7 @@ class Progress:
         "active_at_tick",
         "caught_up_reported",
         "clock",
+        "commit_held",
         "commit_sent",
         "in_flight",
         "in_flight_bytes",
@@ -82,6 +83,8 @@ class Progress:
         """`State.ticks` when the last message of this follower came."""
         self.commit_sent: Index = 0
         """The commit index that the last append carried."""
+        self.commit_held: Index = 0
+        """The commit index that a tick has left for the next append to carry."""
         self.wants_commit = False
         """`AppendEntriesReply.wants_commit` of its last answer."""
         self.is_spared = False

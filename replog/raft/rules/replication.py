@@ -8,7 +8,7 @@ follower. It sends each follower what its state of progress allows (`replog.raft
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from replog.raft.events import ProgressChanged
 from replog.raft.log import OWN_ENTRY_BYTES
@@ -19,6 +19,9 @@ from replog.raft.ready import EntriesToWrite
 from replog.raft.rules import read_index
 from replog.raft.state import State
 from replog.types import INDEX_MAX, EntryKind, Index, Membership
+
+LARGE_BATCH_ENTRIES: Final = 256
+"""To apply more than these takes longer than a round trip."""
 
 
 def append_own_entry(state: State, kind: EntryKind, membership: Membership | None) -> Index:
@@ -77,6 +80,9 @@ def announce_commit(state: State) -> None:
     """Send the commit index to every follower that no append has brought it to.
 
     Followers that will get entries soon are left out: those appends carry it.
+
+    Behind a large batch the next one is likely to come soon, and would wait while the follower
+    applies. So the news waits for one more tick, unless somebody there waits for it.
     """
     committed = state.log.committed_index
     for peer in state.peers.values():
@@ -85,7 +91,11 @@ def announce_commit(state: State) -> None:
             and committed > peer.commit_sent
             and peer.next_index > min(state.log.last_index, peer.last_wanted)
         ):
-            send_append(state, peer, 0)
+            is_large = committed - peer.commit_sent > LARGE_BATCH_ENTRIES
+            if is_large and not peer.wants_commit and peer.commit_held <= peer.commit_sent:
+                peer.commit_held = committed
+            else:
+                send_append(state, peer, 0)
 
 
 def send_append(state: State, peer: Progress, end: Index) -> bool:

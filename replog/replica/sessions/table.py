@@ -63,7 +63,7 @@ class Limits(NamedTuple):
     all_result_bytes: int = 64 * 1024 * 1024
     gaps: int = 1_024
     """Ranges of missing numbers of one session. The lowest are then taken as applied."""
-    untold_results: int = 8_192
+    untold_results: int = 32_768
     """With so many new results, a leader tells the log which of them may be forgotten."""
     untold_sessions: int = 4_096
     """The same for so many sessions."""
