@@ -96,11 +96,14 @@ def _write_zeros(descriptor: int, size: int) -> None:
         raise
 
 
-def drop_cache(descriptor: int) -> None:
-    """Let the next read come from the disk. Only a hint. macOS has no call for it."""
+def drop_cache(descriptor: int, length: int = 0) -> None:
+    """Let the next read come from the disk. Only a hint. macOS has no call for it.
+
+    `length`: bytes from the beginning; 0: all.
+    """
     advise: Callable[[int, int, int, int], None] | None = getattr(os, "posix_fadvise", None)
     if advise is not None:
-        advise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)  # type: ignore[attr-defined,unused-ignore]
+        advise(descriptor, 0, length, os.POSIX_FADV_DONTNEED)  # type: ignore[attr-defined,unused-ignore]
 
 
 def file_number(descriptor: int) -> int:

@@ -68,8 +68,8 @@ class AnswerTooLarge(StoreRefusal):
 class TooManyOperations(StoreRefusal):
     """A transaction has too many parts. Make several of it."""
 
-    def __init__(self, limit: int) -> None:
-        super().__init__(f"more than {limit} operations or comparisons in a transaction")
+    def __init__(self, limit: int, parts: str = "operations or comparisons") -> None:
+        super().__init__(f"more than {limit} {parts} in a transaction")
 
 
 class TooManyKeys(StoreRefusal):

@@ -49,6 +49,8 @@ from replog.kv.leases import Leases
 from replog.kv.ranges import ITEM_BYTES, chosen_by, find_range
 from replog.kv.versions import LARGE_MIN, Version, Versions
 
+PAST_RANGES_MAX: Final = 16
+"""Each may pass keys that are compacted and not yet freed, which no node may count: they differ."""
 _Interval = tuple[bytes, bytes]
 _HOLDS: Final[dict[Relation, Callable[[Any, Any], bool]]] = {
     Relation.EQUAL: operator.eq,
@@ -67,16 +69,33 @@ _NUMBERS: Final[dict[Field, Callable[[Version], int]]] = {
 # -- Checks that need no state -------------------------------------------------------------------
 
 
-def check_operation(operation: Operation, operations_max: int = OPERATIONS_MAX) -> None:
+def check_operation(operation: Operation) -> None:
     """Raise `InvalidCommand` or a `StoreRefusal` if no state allows this."""
     if isinstance(operation, Transaction):
-        if is_too_deep(operation):
-            raise InvalidCommand(TOO_DEEP)
-        _check_transaction(operation, operations_max, operations_max)
+        check_size(operation)
         _writes(operation.success)
         _writes(operation.failure)
     else:
         check_key(operation.key)
+
+
+def check_size(transaction: Transaction, operations_max: int = OPERATIONS_MAX) -> None:
+    """The quick part of `check_operation`. `operations_max` counts as in etcd: along each path."""
+    count, past_ranges, nested = 0, 0, [transaction]
+    for each in nested:
+        count += len(each.compare) + len(each.success) + len(each.failure)
+        if count > OPERATIONS_MAX:
+            raise TooManyOperations(OPERATIONS_MAX)
+        for operation in (*each.success, *each.failure):
+            if type(operation) is Transaction:
+                nested.append(operation)
+            elif type(operation) is Range and operation.revision and operation.end:
+                past_ranges += 1
+    if past_ranges > PAST_RANGES_MAX:
+        raise TooManyOperations(PAST_RANGES_MAX, "ranges of several keys at a revision")
+    if is_too_deep(transaction):
+        raise InvalidCommand(TOO_DEEP)
+    _check_transaction(transaction, operations_max, operations_max)
 
 
 def _check_transaction(transaction: Transaction, room: int, operations_max: int) -> None:
@@ -243,8 +262,9 @@ class Transactions:
         self._look_at(compare.key, compare.end)
         found = list(self._versions.between(compare.key, compare.end, None))
         holds = _HOLDS[compare.relation]
-        if compare.field == Field.VALUE:
-            return bool(found) and all(holds(version.value, compare.expected) for version in found)
+        if isinstance(compare.expected, bytes):
+            size = len(compare.expected) + 1  # no later byte matters, and a value may have millions
+            return bool(found) and all(holds(version.value_begins(size), compare.expected) for version in found)
         number = _NUMBERS[compare.field]
         if not found:
             return holds(0, compare.expected)

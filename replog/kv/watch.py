@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from replog.errors import Busy
 from replog.kv.commands import TO_THE_END, end_of, is_within
 from replog.kv.store import KeyValueStore
 from replog.kv.versions import Place, Removal, Version, written_to
@@ -26,6 +27,8 @@ _AT_ONCE: Final = 2048
 """Versions that are looked at before others have the event loop."""
 QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Of one queue."""
+KEYS_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Of what all watches ask for."""
 _PART_BYTES: Final = 64 * 1024
 """Of history at once, for one watch. Thousands of readers may ask for it and never take it."""
 _PART_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -73,6 +76,8 @@ class WatchHub:
         self._ranges: dict[Watch, None] = {}
         self.watches = 0
         """How many there are, those that are behind included."""
+        self.keys_bytes = 0
+        """Of the ranges of all of them."""
         self.joined: Callable[[], None] = _nothing
         """Called when a watch begins, and `left` when it ends."""
         self.left: Callable[[], None] = _nothing
@@ -226,10 +231,13 @@ class WatchQueue:
         return bool(self._queued)
 
     def watch(self, key: bytes, end: bytes, start: int) -> Watch:
-        """Watch a range from the revision `start` on; 0: from now on."""
+        """Watch a range from the revision `start` on; 0: from now on. Raises `Busy`."""
+        if self.hub.keys_bytes + len(key) + len(end) > KEYS_BYTES_MAX:
+            raise Busy("bytes of watched keys", self.hub.keys_bytes + len(key) + len(end), KEYS_BYTES_MAX)
         delivered = self.hub.delivered
         watch = Watch(self, key, end, start or self.hub.store.revision + 1)
         self.hub.watches += 1
+        self.hub.keys_bytes += len(key) + len(end)
         self.hub.joined()
         if watch.next <= delivered:
             self.fall_behind(watch)
@@ -241,6 +249,7 @@ class WatchQueue:
     def forget(self, watch: Watch) -> None:
         """End a watch. What is queued for it is dropped."""
         self.hub.watches -= 1
+        self.hub.keys_bytes -= len(watch.key) + len(watch.end)
         self.hub.left()
         self.hub.leave(watch)
         self.behind.pop(watch, None)

@@ -90,7 +90,7 @@ class TaskTime:
 
     async def wait(self) -> None:
         """Return when there is time: now, or in a later iteration."""
-        if self._is_time():
+        if not self._line and self._is_time():
             return
         async with self._looking:
             self._line.append(ticket := object())

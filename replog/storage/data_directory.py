@@ -267,6 +267,8 @@ class DiskStorage:
         if len(batches) == 1 and batches[0].size_bytes in _FEW_BLOCKS_BYTES:
             log.zero_ahead()
         log.sync()
+        if batches[-1].size_bytes >= _FEW_BLOCKS_BYTES.start and not write.will_be_read:
+            log.release_memory()
         for frames in batches:
             if _MEMBERSHIP in frames.kinds:
                 self._note_epoch(frames)

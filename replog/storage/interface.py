@@ -75,6 +75,8 @@ class Write(Struct, frozen=True, kw_only=True):
     discard_from: Index | None = None
     """Entries from here on are discarded."""
     frames: Sequence[EntryFrames] = ()
+    will_be_read: bool = False
+    """A hint: somebody is far behind, and will need these entries from the log."""
     epoch: int = 0
     """A cluster epoch that was met, to be remembered if it is the highest."""
     met: tuple[Met, ...] = ()

@@ -13,10 +13,12 @@ from array import array
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from replog.errors import WalAppendDiscarded
-from replog.filesystem import Bytes, File, FileSystem, join
+from replog.filesystem import Bytes, File, FileSystem, OsFile, join
+from replog.system_calls import drop_cache
 from replog.wal.append_fast import AppendPosition
 from replog.wal.fair_lock import FairLock
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec
@@ -40,6 +42,7 @@ _NEVER: Final = 2**63
 _WRITE_BYTES_MAX: Final = 1 << 30
 """No write is much larger: the system takes at most 2 GiB at once."""
 _ZEROS_AHEAD_BYTES: Final = 128 * 1024
+_RELEASED_BYTES: Final = 1024 * 1024
 
 
 class LogWriter(LogState):
@@ -50,6 +53,7 @@ class LogWriter(LogState):
         "_on_rollover",
         "_prepare_at",
         "_preparer",
+        "_released_upto",
         "_roll_at",
         "_rolled",
         "_waits",
@@ -105,7 +109,7 @@ class LogWriter(LogState):
         Its `next_sequence` and `end_offset` are old from here on: the append position has them.
         """
         self._active = segment
-        self._zeroed_upto = 0
+        self._zeroed_upto = self._released_upto = 0
         self._append_position.enter(file, segment.codec, segment.end_offset, segment.next_sequence)
         self._roll_at = max(self.options.segment_bytes_max, HEADER_BYTES + 1)
         self._prepare_at = self._roll_at // 2 if self._preparer is not None else _NEVER
@@ -194,6 +198,20 @@ class LogWriter(LogState):
                 self._zeroed_upto = upto
                 with self._all_or_fail("writing zeros ahead"):
                     self._append_position.file.pwrite(bytes(upto - offset), offset)  # fewer do no harm
+
+    def release_memory(self) -> None:
+        """Nobody will read soon what was written: the system may have its memory back.
+
+        Else a busy log fills all memory, and each write needs pages that are in no cache. Call it
+        behind a sync. It does something once for each MiB.
+        """
+        with self._append_lock:
+            file, offset = self._append_position.file, self._append_position.end_offset
+            upto = offset - offset % _RELEASED_BYTES
+            if upto > self._released_upto and isinstance(file, OsFile):
+                self._released_upto = upto
+                with suppress(OSError):  # only a hint
+                    drop_cache(file.descriptor, upto)
 
     def _store(self, buffer: Bytes, ends: Sequence[int]) -> int:
         """Write framed entries, rolling over between them where the limit says so.

@@ -12,8 +12,8 @@ from replog.errors import CallerError
 from replog.kv.commands.auth import AuthCommand
 
 KEY_BYTES_MAX: Final = 2**16 - 1
-OPERATIONS_MAX: Final = 100_000
-"""Of a transaction, nested ones included. Each node may allow fewer through etcd's API."""
+OPERATIONS_MAX: Final = 5_000
+"""Of a transaction with all its comparisons and branches. A node may allow fewer in etcd's API."""
 KEYS_LOOKED_AT_MAX: Final = 100_000
 """By the ranges of a transaction together. One range alone may have more."""
 PAGE_ITEMS_MAX: Final = 10_000

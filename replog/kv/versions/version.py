@@ -39,6 +39,11 @@ class Version(Struct, gc=False):
         """A copy, so ask for it once."""
         return self.put[value_at(self.key) :]
 
+    def value_begins(self, size: int) -> bytes:
+        """The first `size` bytes of `value`."""
+        begin = value_at(self.key)
+        return self.put[begin : begin + size]
+
     @property
     def size_bytes(self) -> int:
         """Of its key and its value."""

@@ -52,7 +52,11 @@ class Entries:
         for batch in frames:
             self.appended(batch)
         return Write(
-            hard_state=ready.hard_state, install=ready.snapshot, discard_from=ready.discard_from, frames=frames
+            hard_state=ready.hard_state,
+            install=ready.snapshot,
+            discard_from=ready.discard_from,
+            frames=frames,
+            will_be_read=2 * self._cache.size_bytes > self._cache.bytes_max,
         )
 
     def appended(self, frames: EntryFrames) -> None:

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from replog.errors import Busy
 from replog.kv import watch
 from replog.kv.commands import (
     TO_THE_END,
@@ -302,3 +303,12 @@ async def test_a_key_that_is_shorter_than_somebody_elses_prefix_is_told_once() -
     write(store, encode_put(b"a", b"1"))
     await queue.wait()
     assert [shown(version) for version in queue.take()[short]] == [(2, b"a", b"1", 1)]
+
+
+def test_watched_keys_take_only_so_much_memory() -> None:
+    queue, key = WatchQueue(WatchHub(KeyValueStore())), bytes(watch.KEYS_BYTES_MAX // 256)
+    first, *_ = [queue.watch(key, b"", 0) for _ in range(256)]
+    with pytest.raises(Busy, match="watched keys"):
+        queue.watch(b"k", b"", 0)
+    queue.forget(first)
+    queue.watch(key, b"", 0)

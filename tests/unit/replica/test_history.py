@@ -129,3 +129,31 @@ def test_ranges_forget_the_oldest_and_say_so(monkeypatch: pytest.MonkeyPatch) ->
     assert len(found.pairs()) <= 10
     assert all((index in found) == (index % 2 == 0) for index in range(found.complete_from + 1, 199))
     assert 0 < found.complete_from < 198
+
+
+def test_entries_stay_in_memory_while_a_follower_lacks_them_and_not_longer() -> None:
+    cluster = LocalCluster()
+    cluster.elect()
+    history = cluster["n1"].replica.history
+    cluster.isolate("n3")
+    for _ in range(8):
+        propose(cluster, Numbers(), bytes(256 * 1024))
+    cluster.tick(2)
+    assert history.recent(0) is not None
+
+    cluster.heal()
+    cluster.tick(12)
+
+    assert history.recent(0) is None
+    assert len(follow(cluster["n1"])) == 8
+
+
+@pytest.mark.parametrize(("count", "ticks"), [(1, 1), (300, 2)])
+def test_followers_learn_of_a_large_commit_one_tick_later_than_of_a_small_one(count: int, ticks: int) -> None:
+    cluster = LocalCluster()
+    cluster.elect()
+    propose(cluster, Numbers(), *[b"a"] * count)
+    for _ in range(ticks):
+        assert not cluster["n2"].machine.commands
+        cluster.tick()
+    assert len(cluster["n2"].machine.commands) == count

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replog.kv.commands import (
+    OPERATIONS_MAX,
     PAGE_BYTES_MAX,
     Compact,
     Decided,
@@ -17,6 +18,7 @@ from replog.kv.commands import (
     decode_revision,
     encode_put,
 )
+from replog.kv.errors import TooManyOperations
 from replog.kv.etcd import errors
 from replog.kv.etcd.convert import (
     decided,
@@ -30,7 +32,7 @@ from replog.kv.etcd.convert import (
 )
 from replog.kv.etcd.methods import Call, Method
 from replog.kv.ranges import ITEM_BYTES
-from replog.kv.transactions import check_operation
+from replog.kv.transactions import check_operation, check_size
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
@@ -109,9 +111,11 @@ class Keys:
         api = self._api
         if request.ByteSize() > api.options.request_bytes_max:
             raise Refused(*errors.TOO_LARGE)
+        _check_count(request)
         transaction = transaction_of(request)
+        check_size(transaction, api.options.operations_max)
         api.guard.check(call, transaction)
-        check_operation(transaction, api.options.operations_max)
+        check_operation(transaction)
         kinds = _kinds_in(transaction)
         if kinds <= {Range}:
             await api.read(stale=_may_be_stale(request))
@@ -135,6 +139,16 @@ def _may_be_stale(request: pb.TxnRequest) -> bool:
         _may_be_stale(each.request_txn) if each.HasField("request_txn") else each.request_range.serializable
         for each in operations
     )
+
+
+def _check_count(request: pb.TxnRequest) -> None:
+    """Before it is converted, which takes a second for the largest request."""
+    count, nested = 0, [request]
+    for each in nested:
+        count += len(each.compare) + len(each.success) + len(each.failure)
+        if count > OPERATIONS_MAX:
+            raise TooManyOperations(OPERATIONS_MAX)
+        nested += [one.request_txn for one in (*each.success, *each.failure) if one.HasField("request_txn")]
 
 
 def _kinds_in(transaction: Transaction) -> set[type]:

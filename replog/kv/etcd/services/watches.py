@@ -18,7 +18,7 @@ from replog.kv.etcd.methods import Call, Method
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.telling import Telling
 from replog.kv.versions import Version
-from replog.kv.watch import Watch, WatchQueue, in_parts
+from replog.kv.watch import KEYS_BYTES_MAX, Watch, WatchQueue, in_parts
 from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
@@ -156,6 +156,8 @@ class _Watching:
             reason = "mvcc: duplicate watch ID provided on the WatchStream"
         elif self._api.hub.watches >= WATCHES_MAX:
             reason = f"etcdserver: this node has at most {WATCHES_MAX} watches"
+        elif self._api.hub.keys_bytes + len(key) + len(end) > KEYS_BYTES_MAX:
+            reason = f"etcdserver: the watched keys of this node have at most {KEYS_BYTES_MAX} bytes"
         if reason:
             self._said.append(
                 pb.WatchResponse(header=header, watch_id=_NOBODY, created=True, canceled=True, cancel_reason=reason)

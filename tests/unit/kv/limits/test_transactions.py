@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from replog.kv import transactions
 from replog.kv.commands import (
+    OPERATIONS_MAX,
     Compact,
     Decided,
     Delete,
@@ -26,6 +27,7 @@ from replog.kv.commands import (
     decode_answer,
     encode_command,
 )
+from replog.kv.errors import TooManyOperations
 from replog.kv.ranges import ITEM_BYTES
 from replog.kv.store import KeyValueStore
 from tests.unit.kv import operations
@@ -130,3 +132,16 @@ def test_twice_as_many_nested_writes_take_twice_as_long_to_check() -> None:
         return sum(entry.callcount for entry in profile.getstats())
 
     assert calls(40) < 2.5 * calls(20)
+
+
+def test_operations_count_in_all_nested_transactions_together() -> None:
+    hundred = together(*[Range(key=b"k")] * 99)
+    transactions.check_operation(together(*[hundred] * (OPERATIONS_MAX // 100)))
+    with pytest.raises(TooManyOperations, match="5000 operations"):
+        transactions.check_operation(together(*[hundred] * (OPERATIONS_MAX // 100), Range(key=b"k")))
+
+
+def test_only_a_few_ranges_may_look_into_the_past() -> None:
+    transactions.check_operation(together(counting(2, 16), counting(0, 50), counting(2, 50, end=b"")))
+    with pytest.raises(TooManyOperations, match="16 ranges"):
+        transactions.check_operation(together(counting(2, 9), counting(2, 8)))
