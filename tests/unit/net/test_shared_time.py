@@ -10,6 +10,7 @@ import pytest
 from replog.net.grpc import UnaryCall
 from replog.net.http1 import Request, Response
 from replog.net.http2.wire import Code
+from replog.net.slices import TaskTime
 from replog.net.streams import FrameStream, Stream
 from replog.security.callers import STRANGER
 from tests.unit.net.http2 import frames_of_http2 as h2
@@ -179,3 +180,21 @@ async def test_a_refused_call_gets_its_status_though_its_request_does_not_end(si
     await client.settle()
 
     assert any(found.type == HEADERS for found in client.frames())
+
+
+async def test_a_task_that_comes_later_does_not_pass_one_that_waits_for_time() -> None:
+    time, order = TaskTime(), []
+
+    async def work(name: str) -> None:
+        await time.wait()
+        order.append(name)
+        while time.is_left:
+            pass
+
+    async def come_later() -> None:
+        await work("first")
+        await asyncio.sleep(0)
+        await work("later")
+
+    await asyncio.gather(come_later(), work("waiting"))
+    assert order == ["first", "waiting", "later"]

@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replog.errors import HistoryCompacted
+from replog.raft.messages import Heartbeat
 from replog.replica.log.history import PAGE_BYTES_MAX, PAGE_COMMANDS_MAX
 from replog.replica.sessions import ranges
 from replog.replica.sessions.ranges import Ranges
@@ -134,17 +135,17 @@ def test_ranges_forget_the_oldest_and_say_so(monkeypatch: pytest.MonkeyPatch) ->
 def test_entries_stay_in_memory_while_a_follower_lacks_them_and_not_longer() -> None:
     cluster = LocalCluster()
     cluster.elect()
-    history = cluster["n1"].replica.history
-    cluster.isolate("n3")
+    history, since = cluster["n1"].replica.history, cluster["n1"].replica.applied_index
+    cluster.passes = lambda message: message.target != "n3"
     for _ in range(8):
         propose(cluster, Numbers(), bytes(256 * 1024))
     cluster.tick(2)
-    assert history.recent(0) is not None
+    assert history.recent(since) is not None
 
-    cluster.heal()
+    cluster.passes = lambda _: True
     cluster.tick(12)
 
-    assert history.recent(0) is None
+    assert history.recent(since) is None
     assert len(follow(cluster["n1"])) == 8
 
 
@@ -152,6 +153,8 @@ def test_entries_stay_in_memory_while_a_follower_lacks_them_and_not_longer() -> 
 def test_followers_learn_of_a_large_commit_one_tick_later_than_of_a_small_one(count: int, ticks: int) -> None:
     cluster = LocalCluster()
     cluster.elect()
+    cluster.tick(5)  # a new leader has entries of its own to write
+    cluster.passes = lambda message: not isinstance(message, Heartbeat)  # here each tick has one
     propose(cluster, Numbers(), *[b"a"] * count)
     for _ in range(ticks):
         assert not cluster["n2"].machine.commands

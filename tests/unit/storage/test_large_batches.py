@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
+
 import pytest
 
 from replog.config import ClusterConfig, NodeConfig
@@ -71,3 +74,17 @@ def test_zeros_go_ahead_of_medium_batches_once_and_only_into_reserved_blocks(
     assert [storage.read_frames(index, index, 0).buffer for index in range(1, 101)] == [one.buffer for one in frames]
     assert not storage.repairs
     storage.close()
+
+
+@pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="this system takes no such hint")
+@pytest.mark.parametrize(("will_be_read", "expected"), [(False, [1 << 20, 2 << 20]), (True, [])])
+def test_the_system_gets_the_memory_of_each_mib_back_unless_it_will_be_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, will_be_read: bool, expected: list[int]
+) -> None:
+    storage = DiskStorage.open_for(CLUSTER, NodeConfig(node_id="n1", data_dir=str(tmp_path / "n1"), preallocate=False))
+    released: list[int] = []
+    monkeypatch.setattr(os, "posix_fadvise", lambda _file, _offset, length, _advice: released.append(length))
+    for frames in batches(*[600_000] * 4):
+        storage.persist(Write(frames=[frames], will_be_read=will_be_read))
+    storage.close()
+    assert released == expected

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from replog.errors import MalformedMessage, OutcomeUnknown, SessionExpired
 from replog.replica.sessions.format import Change, Operation
-from replog.replica.sessions.table import CLIENT_SESSION_MIN, SESSION_MS_MAX, Sessions
+from replog.replica.sessions.table import CLIENT_SESSION_MIN, SESSION_MS_MAX, Limits, Sessions
 from replog.types import Entry, Numbers, Origin, Refusal, Term, Time
 from tests.unit.replica.harness import LocalCluster, Register
 
@@ -128,6 +128,8 @@ def test_nothing_is_applied_for_a_session_that_is_not_known() -> None:
 @pytest.mark.parametrize("own", [False, True])
 def test_the_log_is_told_which_results_may_be_forgotten(own: bool) -> None:
     cluster = LocalCluster(digest_entries=4096)
+    for each in cluster.nodes.values():
+        each.replica.application.sessions.limits = Limits(untold_results=8_192)
     cluster.elect()
     batch = [b"%d" % number for number in range(3_000)]
 
