@@ -193,3 +193,8 @@ async def test_a_put_that_keeps_the_value_needs_room_for_it() -> None:
         await caller(0).put(b"k", bytes(100_000))
         with pytest.raises(Refusal, match="space exceeded"):
             await caller(0).put(b"k", b"", ignore_value=True)
+
+
+async def test_anybody_may_hear_that_a_lease_has_ended_even_when_he_asks_for_its_keys(etcd: EtcdCaller) -> None:
+    await turn_on(etcd)
+    assert (await etcd.time_to_live(77, keys=True)).TTL == -1

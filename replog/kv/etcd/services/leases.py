@@ -118,11 +118,11 @@ class LeaseService:
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest, call: Call) -> pb.LeaseTimeToLiveResponse:
         api = self._api
         await api.read()
-        if request.keys:
-            api.guard.check_lease_reader(call, request.ID)
         lease = api.store.leases.by_id.get(request.ID)
         if lease is None:
             return pb.LeaseTimeToLiveResponse(header=api.header(), ID=request.ID, TTL=-1)
+        if request.keys:
+            api.guard.check_lease_reader(call, request.ID)
         left_ms = max(0, lease.expires - api.now())
         return pb.LeaseTimeToLiveResponse(
             header=api.header(),
