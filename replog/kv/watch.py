@@ -179,6 +179,10 @@ class WatchHub:
 
     # -- who watches ------------------------------------------------------------------------------
 
+    def has_room_for(self, key: bytes, end: bytes) -> bool:
+        """Whether this range may be watched, too."""
+        return self.keys_bytes + len(key) + len(end) <= KEYS_BYTES_MAX
+
     def join(self, watch: Watch) -> None:
         """From now on `watch` gets what comes behind `delivered`."""
         watch.goes_on = True
@@ -232,7 +236,7 @@ class WatchQueue:
 
     def watch(self, key: bytes, end: bytes, start: int) -> Watch:
         """Watch a range from the revision `start` on; 0: from now on. Raises `Busy`."""
-        if self.hub.keys_bytes + len(key) + len(end) > KEYS_BYTES_MAX:
+        if not self.hub.has_room_for(key, end):
             raise Busy("bytes of watched keys", self.hub.keys_bytes + len(key) + len(end), KEYS_BYTES_MAX)
         delivered = self.hub.delivered
         watch = Watch(self, key, end, start or self.hub.store.revision + 1)

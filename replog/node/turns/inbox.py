@@ -36,7 +36,7 @@ class Inbox:
         """Kept, because asking which loop runs is a system call (Python 3.11)."""
         self._spare: list[asyncio.Future[bytes]] = []
         self._callers = 0
-        """Whose commands were taken since the owner has last waited."""
+        """How many single commands were taken since the owner has last waited."""
         self.turn_bytes_max = turn_bytes_max
         """The owner may lower it where the disk is slow."""
         self._grouped = 0

@@ -19,6 +19,7 @@ from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Ter
 _JOINED_BYTES_MAX = 32 * 1024
 """Batches that have no more together leave as one message."""
 _UNNEEDED_BYTES_MAX = 2 * 1024 * 1024
+"""Of the cache, while nobody lacks its entries."""
 
 
 class Entries:

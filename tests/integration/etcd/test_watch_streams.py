@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 
+from replog.kv.watch import KEYS_BYTES_MAX
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.callers import STRANGER
 from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
@@ -89,3 +90,10 @@ async def test_previous_values_count_for_the_size_of_a_fragment() -> None:
         async with watching(etcd, request) as client:
             await etcd.delete(b"a", b"z")
             assert [(await client.next()).fragment for _ in range(3)] == [True, True, False]
+
+
+async def test_a_watch_whose_key_finds_no_room_is_refused_and_its_stream_goes_on(etcd: EtcdCaller) -> None:
+    etcd.api.hub.keys_bytes = KEYS_BYTES_MAX - 1
+    stream = etcd.watch()
+    assert "watched keys" in (await stream.create(b"ab")).cancel_reason
+    assert not (await stream.create(b"a")).canceled

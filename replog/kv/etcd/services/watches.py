@@ -156,7 +156,7 @@ class _Watching:
             reason = "mvcc: duplicate watch ID provided on the WatchStream"
         elif self._api.hub.watches >= WATCHES_MAX:
             reason = f"etcdserver: this node has at most {WATCHES_MAX} watches"
-        elif self._api.hub.keys_bytes + len(key) + len(end) > KEYS_BYTES_MAX:
+        elif not self._api.hub.has_room_for(key, end):
             reason = f"etcdserver: the watched keys of this node have at most {KEYS_BYTES_MAX} bytes"
         if reason:
             self._said.append(
