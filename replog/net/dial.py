@@ -8,6 +8,9 @@ import random
 import socket
 import ssl
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -33,6 +36,8 @@ CONNECT_SECONDS_MAX: Final = 3.0
 
 _handshakes: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, Handshakes]] = WeakKeyDictionary()
 """One for a loop. Many clients in one process would hold it for seconds, and all would be late."""
+_look_ups: Final[dict[tuple[asyncio.AbstractEventLoop, str, int], asyncio.Future[list[Any]]]] = {}
+"""Those that are under way."""
 
 
 class NoDoor(ReplogError):
@@ -120,7 +125,7 @@ async def _connected(address: str) -> asyncio.Transport:
     loop = asyncio.get_running_loop()
     failure = "the name has no address"
     try:
-        found = await loop.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
+        found = await _look_up(loop, host.strip("[]"), int(port))
     except (OSError, UnicodeError) as error:
         raise NoDoor(f"{address}: {getattr(error, 'strerror', None) or error}") from None
     places = [*dict.fromkeys((str(place[0]), int(place[1])) for _, _, _, _, place in found)]
@@ -137,6 +142,28 @@ async def _connected(address: str) -> asyncio.Transport:
         else:
             return transport
     raise NoDoor(f"{address}: {failure}")
+
+
+async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> list[Any]:
+    """As `loop.getaddrinfo`, but not in the loop's default executor.
+
+    Its threads may all wait for this very connection, or for a name that gets no answer. So a name
+    has a thread of its own, for all who ask meanwhile.
+    """
+    if getattr(loop.getaddrinfo, "__func__", None) is not asyncio.BaseEventLoop.getaddrinfo:
+        return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)  # it has its own way, as uvloop
+    ask = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+    with suppress(socket.gaierror):
+        return ask(flags=socket.AI_NUMERICHOST)  # this never waits
+    key = (loop, host, port)
+    if key not in _look_ups:
+        thread = ThreadPoolExecutor(1, "replog-look-up")
+        _look_ups[key] = loop.run_in_executor(thread, ask)
+        _look_ups[key].add_done_callback(lambda _: _look_ups.pop(key).exception())  # maybe nobody waits any more
+        thread.shutdown(wait=False)
+    found = _look_ups[key]
+    await asyncio.wait([found])  # a caller that gives up does not cancel it
+    return found.result()
 
 
 async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: str) -> TlsTransport:

@@ -1,0 +1,57 @@
+"""Connecting needs none of the loop's own threads: they belong to the application."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from replog.net.dial import NoDoor, connect
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_a_node_is_reached_while_all_threads_of_the_loop_wait(host: str) -> None:
+    async def reach(port: int) -> None:
+        loop, gate = asyncio.get_running_loop(), threading.Event()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        loop.run_in_executor(None, gate.wait)
+        try:
+            (await asyncio.wait_for(connect(f"{host}:{port}"), 10)).abort()
+        finally:
+            gate.set()
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner,
+    ):
+        runner.run(reach(server.getsockname()[1]))
+
+
+def test_a_name_that_gets_no_answer_takes_one_thread_however_many_ask(monkeypatch: pytest.MonkeyPatch) -> None:
+    gate, asked = threading.Event(), []
+
+    def slowly(host: str, *_: Any, flags: int = 0, **__: Any) -> None:
+        if not flags:
+            asked.append(host)
+            gate.wait(20)
+        raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+
+    async def ask() -> None:
+        impatient, patient = (asyncio.create_task(connect("silent.example:7000")) for _ in range(2))
+        await asyncio.sleep(0)
+        impatient.cancel()
+        gate.set()
+        with pytest.raises(NoDoor, match="no answer"):
+            await patient
+        assert len(asked) == 1
+        with pytest.raises(NoDoor):
+            await connect("silent.example:7000")
+        assert len(asked) == 2, "no answer is kept"
+
+    monkeypatch.setattr(socket, "getaddrinfo", slowly)
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(ask())
