@@ -206,7 +206,8 @@ class Node(WithChanges, ForOperators):
         if owner.replica.core.is_leader and not owner.disk.stalls:
             if owner.inbox.is_full:
                 await owner.inbox.room()
-                self._group.running()
+                if self._group.running().disk.stalls:
+                    return await self._group.second_attempts.elsewhere(command)
             return await owner.inbox.add(command)
         return await self._group.second_attempts.elsewhere(command)
 

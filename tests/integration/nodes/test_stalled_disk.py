@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import Any
 
 import pytest
 
@@ -36,9 +37,11 @@ class StallingStorage:
 
 
 @asynccontextmanager
-async def stalling_nodes(size: int = 3) -> AsyncIterator[tuple[NodeCluster, dict[str, StallingStorage]]]:
+async def stalling_nodes(
+    size: int = 3, **settings: Any
+) -> AsyncIterator[tuple[NodeCluster, dict[str, StallingStorage]]]:
     """A running cluster that has committed a command, and the storage of each node."""
-    cluster = NodeCluster(size, sync_mode="thread")
+    cluster = NodeCluster(size, sync_mode="thread", **settings)
     storages: dict[str, StallingStorage] = {}
 
     def wrap(name: str, storage: Storage) -> Storage:
@@ -150,3 +153,13 @@ async def test_a_lone_node_whose_disk_stalls_refuses_new_commands_by_name() -> N
         for call in (node.propose(b"x"), node.propose_many([b"x"])):
             with pytest.raises(Unavailable, match="stalls; nothing was done"):
                 await asyncio.wait_for(call, 5)
+
+
+async def test_who_waits_for_room_when_the_disk_stalls_is_told_too() -> None:
+    async with stalling_nodes(1, inbox_proposals_max=1) as (cluster, stalling):
+        stalling["n1"].gate.clear()
+        calls = [cluster.nodes["n1"].propose(b"x") for _ in range(5)]
+
+        outcomes = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), 10)
+
+        assert all(isinstance(outcome, Unavailable) for outcome in outcomes[1:]), outcomes
