@@ -9,14 +9,17 @@ import http.client
 import os
 import sys
 
+_ALL_ADDRESSES = ("", "0.0.0.0", "::")  # noqa: S104 - nothing is bound here
+
 
 def main() -> int:
     """Exit code 0: /readyz answers 200.
 
-    The address is that of ``REPLOG_BIND_ADDRESS``, asked through the loopback.
+    The address is that of ``REPLOG_BIND_ADDRESS``, or the loopback if that stands for all.
     """
-    port = int(os.environ.get("REPLOG_BIND_ADDRESS", "0.0.0.0:7000").rpartition(":")[2])
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=2)
+    host, _, port = os.environ.get("REPLOG_BIND_ADDRESS", "0.0.0.0:7000").rpartition(":")
+    host = host.strip("[]")
+    connection = http.client.HTTPConnection("127.0.0.1" if host in _ALL_ADDRESSES else host, int(port), timeout=2)
     try:
         connection.request("GET", "/readyz")
         answer = connection.getresponse()
