@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from replog.errors import NodeStopped
+from replog.errors import NodeStopped, ReplogError
 from replog.log_lines import named_logger
 from replog.raft.core import RaftCore
 from replog.raft.events import (
@@ -91,6 +91,14 @@ class Observations:
         """Wait until the node of `core` leads, or follows a leader."""
         while core.leader is None:
             await self._next()
+
+
+def log_failure(node: NodeId, error: Exception) -> None:
+    """The program around the node goes on, and may never ask for `Node.failure`."""
+    if isinstance(error, ReplogError):
+        logger.warning("%s: this node has failed, and takes no part any more: %s", node, error)
+    else:
+        logger.error("%s: this node has failed by a mistake of ours: %r", node, error, exc_info=error)
 
 
 def log_events(node: NodeId) -> Callable[[Observe], None]:

@@ -9,12 +9,18 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from replog.client.futures import make_ahead
+from replog.config import MIB
 from replog.errors import Busy
 from replog.replica.effects import Waiter
 from replog.replica.inputs import Inputs
+from replog.transport.encode import size_of
 from replog.types import Numbers
+
+_OLD_MESSAGES_MAX: Final = 1_024
+_OLD_MESSAGES_BYTES_MAX: Final = 64 * MIB
 
 
 class Inbox:
@@ -137,6 +143,15 @@ class Inbox:
                 if not waiter.done():
                     waiter.set_result(None)
         return taken
+
+    def drop_old_messages(self) -> None:
+        """The owner has long waited for its disk, or for a restore. Only the newest messages stay.
+
+        Peers repeat what gets no answer, also the chunks of a snapshot.
+        """
+        messages = self.inputs.messages
+        del messages[:-_OLD_MESSAGES_MAX]
+        del messages[: -_fitting([size_of(each) for each in reversed(messages)], _OLD_MESSAGES_BYTES_MAX)]
 
     def take_requests(self) -> Inputs:
         """Take everything that somebody waits for. The caller has to fail these waiters.

@@ -21,6 +21,7 @@ from replog.errors import (
     OutcomeUnknown,
 )
 from replog.log_lines import named_logger
+from replog.node.event_log import log_failure
 from replog.node.turns.audience import Audience
 from replog.node.turns.callers import answer, fail, fail_inputs, resolve
 from replog.node.turns.inbox import Inbox
@@ -101,7 +102,7 @@ class Owner:
         """What becomes of commands that were proposed one by one, and lost their leader."""
         self._stopping = False
         self._name = replica.config.node.node_id
-        self.disk = WatchedDisk(replica, transport, ticker, persister, inbox, self._fail)
+        self.disk = WatchedDisk(replica, transport, persister, inbox, self._fail)
         self.restored = asyncio.Event()
         """Clear from when a snapshot is to replace the state until it has. Nobody may look at the
         state machine then.
@@ -166,6 +167,7 @@ class Owner:
     def on_tick(self, due: int) -> None:
         """`due` ticks have passed since the last call."""
         if self.has_ended:
+            self.inbox.close()  # peers go on sending until the node is stopped
             return
         cluster = self.replica.config.cluster
         if due >= cluster.election_timeout_ticks_min:
@@ -175,6 +177,8 @@ class Owner:
                 self._name,
                 due * cluster.tick_ms / 1000,
             )
+        if self.inbox.inputs.ticks >= cluster.election_timeout_ticks_min:
+            self.inbox.drop_old_messages()
         self.inbox.inputs.ticks += due
         self.inbox.wake()
         self.disk.on_tick()
@@ -227,6 +231,8 @@ class Owner:
         except Exception as error:  # noqa: BLE001 - the node must not go on: its promises are in doubt
             self.failure = error
         finally:
+            if self.failure is not None:
+                log_failure(self._name, self.failure)
             self.close()
 
     def _take_command(self) -> None:

@@ -13,7 +13,6 @@ from replog.log_lines import named_logger
 from replog.node.turns.callers import fail, fail_inputs
 from replog.node.turns.inbox import Inbox
 from replog.node.turns.persist_thread import Persister
-from replog.node.turns.ticker import Ticker
 from replog.replica.effects import Fail
 from replog.replica.replica import Replica
 from replog.storage.interface import Write
@@ -30,7 +29,6 @@ class WatchedDisk:
         self,
         replica: Replica,
         transport: Transport,
-        ticker: Ticker,
         persister: Persister,
         inbox: Inbox,
         on_failed: Callable[[Fail], None],
@@ -42,13 +40,14 @@ class WatchedDisk:
         """
         self._replica = replica
         self._transport = transport
-        self._ticker = ticker
         self._persister = persister
         self._inbox = inbox
         self._fail = on_failed
         self._name = replica.config.node.node_id
-        self._began: int | None = None
-        """The tick at which the present write began."""
+        self._waited_ticks: int | None = None
+        """For the present write. Ticks that came together count as one: the loop was late, and
+        the write may have ended long ago.
+        """
         self._next_warning_ticks = 0
         self._next_keepalive_ticks = 0
         self._successor: NodeId | None = None
@@ -56,13 +55,13 @@ class WatchedDisk:
 
     async def persist(self, write: Write) -> None:
         """In the thread, while the loop goes on."""
-        self._began = self._ticker.now_ticks()
+        self._waited_ticks = 0
         self._next_warning_ticks = max(1, 1000 // self._replica.config.cluster.tick_ms)
         self._next_keepalive_ticks = 1
         try:
             await self._persister.persist(write)
         finally:
-            self._began = None
+            self._waited_ticks = None
             self.stalls = False
 
     def on_tick(self) -> None:
@@ -71,9 +70,9 @@ class WatchedDisk:
         Heartbeats go on, so that a short stall costs no election. After an election timeout they
         end: the best follower is asked to lead, and all callers get an error.
         """
-        if self._began is None:
+        if self._waited_ticks is None:
             return
-        elapsed = self._ticker.now_ticks() - self._began
+        elapsed = self._waited_ticks = self._waited_ticks + 1
         cluster = self._replica.config.cluster
         if elapsed >= self._next_warning_ticks:
             self._next_warning_ticks *= 2

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+import threading
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
@@ -15,11 +17,11 @@ from replog.node.turns.inbox import Inbox
 from replog.node.turns.owner import Owner
 from replog.node.turns.persist_thread import Persister
 from replog.node.turns.ticker import Ticker
-from replog.raft.messages import AppendEntries, AppendEntriesReply
-from replog.replica.messages import Message
+from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
+from replog.replica.messages import Message, SnapshotChunk
 from replog.storage.interface import Write
 from replog.transport.interface import PeerLost, Receive
-from replog.types import Entry, NodeId
+from replog.types import Entry, NodeId, SnapshotMeta
 from tests.unit.replica.harness import LocalCluster, LocalNode, Register
 
 
@@ -43,12 +45,14 @@ class Sent:
 
 
 @asynccontextmanager
-async def running(node: LocalNode, sync_mode: str) -> AsyncIterator[tuple[Owner, Sent, asyncio.Task[None]]]:
+async def running(
+    node: LocalNode, sync_mode: str, clock: Callable[[], float] = time.monotonic
+) -> AsyncIterator[tuple[Owner, Sent, asyncio.Task[None]]]:
     """An owner that waits for its inbox."""
     transport, persister = Sent(), Persister(node.storage, sync_mode)
     inbox = Inbox(proposals_max=100, turn_bytes_max=1 << 20)
     with ThreadPoolExecutor(1) as threads:
-        owner = Owner(node.replica, transport, Ticker(20), persister, inbox, [], threads)
+        owner = Owner(node.replica, transport, Ticker(20, clock), persister, inbox, [], threads)
         task = asyncio.create_task(owner.run())
         await asyncio.sleep(0)
         yield owner, transport, task
@@ -161,3 +165,73 @@ async def test_a_command_is_not_applied_in_the_context_of_its_caller() -> None:
         await propose_alone(owner)
 
     assert seen == {"the node's"}
+
+
+@pytest.mark.parametrize("error", [DiskFull("no space is left"), AssertionError()])
+async def test_a_node_that_has_failed_says_why_and_keeps_no_messages(
+    error: Exception, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = LocalCluster()
+    append = append_for(cluster, "n2")
+
+    def fail(_: Write) -> None:
+        raise error
+
+    monkeypatch.setattr(cluster["n2"].storage, "persist", fail)
+    async with running(cluster["n2"], "inline") as (owner, _, task):
+        owner.receive([append])
+        await task
+        owner.receive([append])
+        owner.peer_lost("n1")
+        owner.on_tick(1)
+
+        assert not owner.inbox.inputs
+        assert "n2: this node has failed" in caplog.text
+        assert ("Traceback" in caplog.text) == isinstance(error, AssertionError)
+
+
+async def test_a_loop_that_stood_still_during_a_write_is_no_stalled_disk(caplog: pytest.LogCaptureFixture) -> None:
+    leader, now = LocalCluster(size=1).elect(), [0.0]
+
+    async with running(leader, "thread", lambda: now[0]) as (owner, _, _):
+        result = owner.inbox.add(b"a")
+        while not owner.persister.persists:
+            await asyncio.sleep(0)
+        now[0] += 3
+        owner.on_tick(150)
+
+        assert (await result).endswith(b":a")
+        assert "look at the disk" not in caplog.text
+
+
+async def test_only_the_newest_messages_wait_for_a_stalled_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, gate = LocalCluster(), threading.Event()
+    append = append_for(cluster, "n2")
+    beats = [Heartbeat(source="n1", target="n2", term=append.term, committed_index=0, round=n) for n in range(3_000)]
+    meta = SnapshotMeta(index=9, term=1, membership=cluster["n2"].replica.core.membership, size_bytes=1 << 30)
+    chunk = SnapshotChunk(
+        source="n1",
+        target="n2",
+        term=1,
+        meta=meta,
+        offset=0,
+        data=bytes(1 << 20),
+        checksum=0,
+        body_checksum=0,
+        done=False,
+    )
+    monkeypatch.setattr(cluster["n2"].storage, "persist", lambda _: gate.wait(20))
+    kept: list[list[Message]] = []
+
+    async with running(cluster["n2"], "thread") as (owner, _, _):
+        owner.receive([append])
+        await asyncio.sleep(0)
+        for messages in (beats, [chunk] * 100):
+            owner.receive(messages)
+            for _ in range(cluster["n2"].replica.config.cluster.election_timeout_ticks_max):
+                owner.on_tick(1)
+            kept.append([*owner.inbox.inputs.messages])
+        gate.set()
+
+    assert [len(each) for each in kept] == [1_024, 63]
+    assert kept[0][-1] is beats[-1]
