@@ -7,7 +7,7 @@ import json
 import ssl
 from collections.abc import Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
 from google.protobuf.message import DecodeError, Message
 
@@ -21,16 +21,15 @@ from replog.errors import (
     ReplogError,
     Unavailable,
 )
-from replog.net.certificates import Certificates
+from replog.net.certificates import HTTP2, Certificates
 from replog.net.dial import Distrust, NoDoor, connect, why_distrusted
+from replog.net.grpc.calling import call_once
+from replog.net.streams import UNAVAILABLE, Refused
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import error_of
 from replog.security.finding import Tls, chosen
 from replog.types import NodeId
-
-if TYPE_CHECKING:
-    import grpc.aio
 
 
 class Unreachable(Unavailable):
@@ -66,8 +65,8 @@ class AdminClient:
         self._certificates: Certificates | None = None
         self._context: ssl.SSLContext | None = None
         """Of the certificate that the channel uses: there is another one when the files change."""
-        self._not_among: frozenset[str] = frozenset()
-        """What was revoked when the node's certificate was last found good."""
+        self._transports: set[asyncio.Transport] = set()
+        """Of the calls that have a connection of their own."""
         self._calls = 0
         """Under way."""
         self._closed = False
@@ -146,6 +145,8 @@ class AdminClient:
         """End the connection; calls under way fail. May be called twice."""
         self._closed = True
         if self._channel is not None and self._loop is asyncio.get_running_loop():
+            for transport in [*self._transports]:
+                transport.abort()
             await self._channel.close()
 
     async def __aenter__(self) -> Self:
@@ -163,17 +164,20 @@ class AdminClient:
             raise error_of(reply.failure)
         return reply.message
 
-    async def _open(self) -> Any:
-        """The channel, made on the loop that uses it, and anew when the certificate was renewed."""
+    def _check_open(self) -> None:
         if self._closed:
             raise Unreachable(f"this client of {self.address} is closed; nothing was sent")
+
+    async def _open(self) -> Any:
+        """The channel, made on the loop that uses it, and anew when the certificate was renewed."""
+        self._check_open()
         loop = asyncio.get_running_loop()
         if self._channel is not None and self._loop is not loop:
             raise RuntimeError(
                 "this AdminClient belongs to another event loop (or to the process before a fork); make one here"
             )
         if self._tls is not None and self._certificates is None:
-            self._certificates = Certificates(self._tls, listens=False)
+            self._certificates = Certificates(self._tls, listens=False, asks_for=HTTP2)
         context = self._certificates.for_client() if self._certificates is not None else None
         if self._channel is not None and context is not self._context and not self._calls:
             outdated, self._channel = self._channel, None
@@ -186,42 +190,50 @@ class AdminClient:
             self._channel = open_channel(self.address, _MESSAGE_BYTES_MAX, CLIENT_OPTIONS, tls=self._tls)
         return self._channel
 
-    async def _check_node(self, certificates: Certificates) -> float:
-        """Raise `PeerRefused` if the node was revoked. Returns the seconds left for the call.
-
-        gRPC shows nobody the node's certificate, so this takes a connection of its own.
-        """
-        loop, revoked = asyncio.get_running_loop(), certificates.trust.revoked
+    async def _call_checked(self, path: str, request: bytes) -> bytes:
+        """Call on a connection of our own, as gRPC knows no revoked keys. Raises `Refused`, too."""
+        loop = asyncio.get_running_loop()
         deadline = loop.time() + self.timeout
         try:
             async with asyncio.timeout_at(deadline):
-                (await connect(self.address, certificates)).abort()
+                transport = await connect(self.address, self._certificates)
         except Distrust as error:
             raise PeerRefused(str(error)) from None
         except NoDoor as error:
             raise Unreachable(str(error)) from None
         except TimeoutError:
             raise Unreachable(f"{self.address}: no answer within {self.timeout:g} s") from None
-        self._not_among = revoked
-        return deadline - loop.time()
+        self._transports.add(transport)
+        try:
+            self._check_open()
+            return await call_once(transport, path, request, deadline - loop.time(), _MESSAGE_BYTES_MAX)
+        finally:
+            self._transports.discard(transport)
+            transport.abort()
 
-    async def _ask(self, method: str, request: Message, reply: Message, *, harmless: bool) -> None:
-        """Fill `reply`. `harmless`: the call changes nothing, so no outcome is ever unknown."""
+    async def _call(self, channel: Any, path: str, request: bytes) -> bytes:
+        """Raises `Refused` with the status of a call that has failed."""
         # gRPC takes long to load. Every node and client has this module, and few of them ask.
         import grpc.aio
 
-        channel, seconds = await self._open(), self.timeout
-        if self._certificates is not None and self._certificates.trust.revoked != self._not_among:
-            seconds = await self._check_node(self._certificates)
-            channel = await self._open()  # it may have been closed meanwhile
+        if self._certificates is not None and self._certificates.trust.revoked:
+            return await self._call_checked(path, request)
+        try:
+            reply: bytes = await channel.unary_unary(path)(request, timeout=self.timeout)
+        except grpc.aio.AioRpcError as error:
+            raise Refused(error.code().value[0], error.details() or "") from None
+        return reply
+
+    async def _ask(self, method: str, request: Message, reply: Message, *, harmless: bool) -> None:
+        """Fill `reply`. `harmless`: the call changes nothing, so no outcome is ever unknown."""
+        channel = await self._open()
         self._calls += 1
         try:
-            data = await channel.unary_unary(methods.admin_method(method))(request.SerializeToString(), timeout=seconds)
-            reply.ParseFromString(data)
+            reply.ParseFromString(await self._call(channel, methods.admin_method(method), request.SerializeToString()))
         except DecodeError:
             raise Unavailable(f"{self.address} answered {method} with what is no reply of replog") from None
-        except grpc.aio.AioRpcError as error:
-            if error.code() == grpc.StatusCode.UNAVAILABLE and (reason := await self._why_distrusted()):
+        except Refused as error:
+            if error.status == UNAVAILABLE and not self._closed and (reason := await self._why_distrusted()):
                 raise PeerRefused(reason) from None
             raise self._error(method, error, harmless=harmless) from None
         except asyncio.CancelledError:
@@ -242,16 +254,16 @@ class AdminClient:
             self.address, Certificates(self._tls, listens=False) if self._tls is not None else None
         )
 
-    def _error(self, method: str, error: grpc.aio.AioRpcError, *, harmless: bool) -> ReplogError:
+    def _error(self, method: str, error: Refused, *, harmless: bool) -> ReplogError:
         from grpc import StatusCode
 
-        code, details = error.code(), error.details()
-        text = f"{method} at {self.address}: {code.name}: {details}"
+        code = next((each for each in StatusCode if each.value[0] == error.status), StatusCode.UNKNOWN)
+        text = f"{method} at {self.address}: {code.name}: {error.text}"
         if code in (StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED):
             return PermissionDenied(text)
         if code == StatusCode.INVALID_ARGUMENT:
             return MalformedMessage(text)
-        if harmless or (code == StatusCode.UNAVAILABLE and "failed to connect" in (details or "")):
+        if harmless or (code == StatusCode.UNAVAILABLE and "failed to connect" in error.text):
             return Unreachable(text)
         return OutcomeUnknown(f"{text}; it may be done or not, look at the status")
 

@@ -10,7 +10,7 @@ from typing import Final, Self, TypeVar
 from replog.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
 from replog.client.client import ReplogClient
 from replog.client.requests import Consistency
-from replog.errors import ClientClosed, TryElsewhere, TryLater
+from replog.errors import ClientClosed, CommandFailed, TryElsewhere, TryLater
 from replog.kv import commands
 from replog.kv.commands import (
     PAGE_ITEMS_MAX,
@@ -153,9 +153,13 @@ class KeyValueClient:
         await self.ask(Revoke(lease), timeout=timeout)
 
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
-        """Forget what was replaced or deleted before `revision`."""
+        """Forget what was replaced or deleted before `revision`. This needs the role admin."""
         check_number("revision", revision)
-        await self.ask(Compact(revision), timeout=timeout)
+        # In a batch of its own: a refusal is for all commands of a batch.
+        (result,) = await self.client.propose_many([commands.encode_checked(Compact(revision))], timeout=timeout)
+        if not isinstance(result, bytes):
+            raise CommandFailed(result.kind, result.message)
+        commands.decode_answer(result)
 
     # -- reading ----------------------------------------------------------------------------------
 

@@ -45,8 +45,10 @@ class Certificates:
         *,
         node: NodeId | None = None,
         listens: bool = True,
+        asks_for: str = HTTP1,
     ) -> None:
         """`node`: for whom they have to be; None: for anybody. `listens`: False for a client.
+        `asks_for`: the protocol of the connections that are made from here.
 
         Raises `ConfigError` when a file cannot be read, is for somebody else, or the key does not
         fit.
@@ -54,6 +56,7 @@ class Certificates:
         self._files = files
         self._node = node
         self._listens = listens
+        self._asks_for = asks_for
         self._clock = clock
         self._looked_at = clock()
         self._seen = self._stamps()
@@ -130,7 +133,7 @@ class Certificates:
 
     def _load(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext, datetime, Trust]:
         client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None
-        client.set_alpn_protocols([HTTP1])
+        client.set_alpn_protocols([self._asks_for])
         if self._listens:
             server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             server.verify_mode = ssl.CERT_OPTIONAL

@@ -129,6 +129,7 @@ class Host:
             audit,
             lambda member: member in replica.core.membership.members,
             services.needs if services is not None else None,
+            services.for_admins if services is not None else None,
         )
         self._client_service = ClientService(node, roles)
         self._admin_service = AdminService(node, audit)

@@ -91,6 +91,7 @@ from replog.kv.commands.encoding import (
     encode_query,
     value_at,
 )
+from replog.kv.commands.rights import for_admins
 
 __all__ = [
     "ANSWER_BYTES_MAX",
@@ -151,6 +152,7 @@ __all__ = [
     "encode_put",
     "encode_query",
     "end_of",
+    "for_admins",
     "is_too_deep",
     "is_within",
     "value_at",

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from google.protobuf.message import DecodeError, Message
 
 from replog.errors import ReplogError, Unavailable
-from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command
+from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command, for_admins
 from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
@@ -109,6 +109,7 @@ class EtcdApi:
         self._pages = JsonPages(self, methods)
         self.needs.update(self._pages.needs)
         self.needs[in_session("follow")] = Role.ADMIN  # the log has passwords, and the secret behind all tokens
+        self.for_admins = for_admins
 
     # -- for the node -----------------------------------------------------------------------------
 

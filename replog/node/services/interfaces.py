@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
 from replog.config import ClusterConfig, NodeConfig
@@ -133,6 +133,11 @@ class MoreServices(Protocol):
     @property
     def needs(self) -> Mapping[str, Any]:
         """What callers must have, as `replog.node.services.roles.NEEDS`."""
+        ...
+
+    @property
+    def for_admins(self) -> Callable[[Sequence[bytes]], str]:
+        """Names those commands of a batch that a writer may not give; empty: there is none."""
         ...
 
     async def page(self, request: Request) -> Response | None:

@@ -7,7 +7,7 @@ a turn takes a good part of the time that a lone command takes.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -15,18 +15,22 @@ from replog.errors import (
     Busy,
     CommandFailed,
     MalformedMessage,
+    PermissionDenied,
     ProposalTooLarge,
     ReplogError,
     SessionExpired,
 )
 from replog.log_lines import named_logger
+from replog.net.streams import Stream
 from replog.node.deadlines import within
 from replog.node.services.budget import Budget
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.replies import Results
 from replog.node.services.reply_writer import ReplyWriter
+from replog.node.services.roles import Roles, in_session
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.rpc import client_pb2 as pb
+from replog.security.audit import GIVEN_UP
 from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 
 logger = named_logger("replog.client_service")
@@ -45,11 +49,16 @@ _BYTES_ALONE: Final = {bytes}
 class Proposals:
     """`begin` each of them; `tasks` has those that wait for another node, or have many answers."""
 
-    def __init__(self, node: ServedForClients, budget: Budget, client: str, replies: ReplyWriter) -> None:
-        """`budget`: where the bytes of commands are counted, for `client`."""
+    def __init__(
+        self, node: ServedForClients, budget: Budget, roles: Roles, stream: Stream, replies: ReplyWriter
+    ) -> None:
+        """`budget`: where the bytes of commands are counted, for the caller of `stream`."""
         self._node = node
         self._budget = budget
-        self._client = client
+        self._roles = roles
+        self._stream = stream
+        self._for_admins = None if stream.caller.is_trusted else roles.for_admins
+        self._client = stream.caller.counted_as(stream.peer)
         self._replies = replies
         self._entry_bytes_max = node.cluster.entry_bytes_max
         self.tasks: set[asyncio.Task[Any]] = set()
@@ -74,8 +83,16 @@ class Proposals:
                 return
             if oversized:
                 commands = [command for position, command in enumerate(commands) if position not in oversized]
+        if self._for_admins is None or not (names := self._for_admins(commands)):
+            waiter = _Waiter(self, request_id, size, oversized)
+        else:
+            caller, address, action = self._stream.caller, self._stream.peer, in_session(names)
+            if refusal := self._roles.refusal(caller, address, action):  # no table names it: it needs an admin
+                self._replies.fail(request_id, PermissionDenied(f"{names}: {refusal}"), size)
+                return
+            waiter = _AuditedWaiter(self, request_id, size, oversized)
+            waiter.tell = partial(self._roles.audit.called, address, caller, action)
         self._budget.add(self._client, size)
-        waiter = _Waiter(self, request_id, size, oversized)
         if propose.hand_on:
             self._hand_on(commands, numbers, waiter)
         else:
@@ -176,6 +193,22 @@ class _Waiter:
             self._proposals.settle(self, error)
         except Exception:
             logger.exception("a mistake of ours: request %d gets no answer", self.request_id)
+
+
+class _AuditedWaiter(_Waiter):
+    """Also leaves a line in the audit log."""
+
+    __slots__ = ("tell",)
+    tell: Callable[[str], None]
+
+    def set_result(self, results: list[bytes | CommandError]) -> None:
+        failed = [each.kind for each in results if isinstance(each, CommandError)]
+        self.tell(f"{len(failed)} of {len(results)} failed: {failed[0]}" if failed else "done")
+        super().set_result(results)
+
+    def set_exception(self, error: BaseException) -> None:
+        self.tell(GIVEN_UP if isinstance(error, asyncio.CancelledError) else f"{type(error).__name__}: {error}")
+        super().set_exception(error)
 
 
 def _numbers_of(propose: pb.Propose) -> Numbers:

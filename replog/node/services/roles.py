@@ -9,7 +9,7 @@ Whoever is refused learns nothing about the cluster.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Literal
 
 from replog.config import is_loopback
@@ -75,8 +75,10 @@ class Roles:
         audit: AuditLog | None = None,
         is_member: Callable[[NodeId], bool] = _nobody,
         needs: Mapping[str, Need] | None = None,
+        for_admins: Callable[[Sequence[bytes]], str] | None = None,
     ) -> None:
-        """`needs`: of services that come on top of those in `NEEDS`."""
+        """`needs`, `for_admins`: of the services that come on top of those in `NEEDS`."""
+        self.for_admins = for_admins
         self._needs: Mapping[str, Need] = {**NEEDS, **(needs or {})}
         self.audit = audit if audit is not None else AuditLog()
         self._is_member = is_member

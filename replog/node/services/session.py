@@ -100,7 +100,7 @@ class Session:
         self._replies = ReplyWriter(
             stream, self._client, shared.answers, reply_bytes_max=shared.reply_bytes_max, node_id=shared.node_id
         )
-        self._proposals = Proposals(shared.node, shared.proposals, self._client, self._replies)
+        self._proposals = Proposals(shared.node, shared.proposals, shared.roles, stream, self._replies)
         self._queries = Queries(shared.node, shared.query_time, self._until_bytes_free)
         self._followers = Followers(
             shared.node,
