@@ -18,17 +18,19 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from replog.errors import Busy
 from replog.kv.commands import TO_THE_END, end_of, is_within
 from replog.kv.store import KeyValueStore
 from replog.kv.versions import Place, Removal, Version, written_to
+from replog.node.services.budget import Budget
 
 _AT_ONCE: Final = 2048
 """Versions that are looked at before others have the event loop."""
 QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Of one queue."""
 KEYS_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Of what all watches ask for."""
+"""Of what all watches ask for. One client has half."""
+WATCHES_MAX: Final = 1_000_000
+"""Of all clients. One has half."""
 _PART_BYTES: Final = 64 * 1024
 """Of history at once, for one watch. Thousands of readers may ask for it and never take it."""
 _PART_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -76,8 +78,8 @@ class WatchHub:
         self._ranges: dict[Watch, None] = {}
         self.watches = 0
         """How many there are, those that are behind included."""
-        self.keys_bytes = 0
-        """Of the ranges of all of them."""
+        self._counts = Budget("the number of watches", WATCHES_MAX)
+        self._keys = Budget("bytes of watched keys", KEYS_BYTES_MAX)
         self.joined: Callable[[], None] = _nothing
         """Called when a watch begins, and `left` when it ends."""
         self.left: Callable[[], None] = _nothing
@@ -179,9 +181,21 @@ class WatchHub:
 
     # -- who watches ------------------------------------------------------------------------------
 
-    def has_room_for(self, key: bytes, end: bytes) -> bool:
-        """Whether this range may be watched, too."""
-        return self.keys_bytes + len(key) + len(end) <= KEYS_BYTES_MAX
+    def count_in(self, client: str, keys_bytes: int) -> None:
+        """`client` has one watch more. Raises `Busy`."""
+        self._counts.check(client, 1)
+        self._keys.check(client, keys_bytes)
+        self._counts.add(client, 1)
+        self._keys.add(client, keys_bytes)
+        self.watches += 1
+        self.joined()
+
+    def count_out(self, client: str, keys_bytes: int) -> None:
+        """... and one fewer."""
+        self._counts.add(client, -1)
+        self._keys.add(client, -keys_bytes)
+        self.watches -= 1
+        self.left()
 
     def join(self, watch: Watch) -> None:
         """From now on `watch` gets what comes behind `delivered`."""
@@ -222,8 +236,10 @@ def _prefix_of(watch: Watch) -> bytes:
 class WatchQueue:
     """What one reader has to be told. Bounded by `QUEUED_BYTES_MAX`."""
 
-    def __init__(self, hub: WatchHub) -> None:
+    def __init__(self, hub: WatchHub, client: str = "") -> None:
+        """`client`: for whom its watches are counted."""
         self.hub = hub
+        self._client = client
         self.behind: dict[Watch, None] = {}
         self._queued: dict[Watch, list[Version]] = {}
         self.queued_bytes = 0
@@ -236,13 +252,9 @@ class WatchQueue:
 
     def watch(self, key: bytes, end: bytes, start: int) -> Watch:
         """Watch a range from the revision `start` on; 0: from now on. Raises `Busy`."""
-        if not self.hub.has_room_for(key, end):
-            raise Busy("bytes of watched keys", self.hub.keys_bytes + len(key) + len(end), KEYS_BYTES_MAX)
         delivered = self.hub.delivered
         watch = Watch(self, key, end, start or self.hub.store.revision + 1)
-        self.hub.watches += 1
-        self.hub.keys_bytes += len(key) + len(end)
-        self.hub.joined()
+        self.hub.count_in(self._client, len(key) + len(end))
         if watch.next <= delivered:
             self.fall_behind(watch)
             self.wake()
@@ -252,9 +264,7 @@ class WatchQueue:
 
     def forget(self, watch: Watch) -> None:
         """End a watch. What is queued for it is dropped."""
-        self.hub.watches -= 1
-        self.hub.keys_bytes -= len(watch.key) + len(watch.end)
-        self.hub.left()
+        self.hub.count_out(self._client, len(watch.key) + len(watch.end))
         self.hub.leave(watch)
         self.behind.pop(watch, None)
         self._drop(watch)

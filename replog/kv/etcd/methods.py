@@ -28,6 +28,11 @@ class Call:
     """From where, for people."""
 
     @property
+    def client(self) -> str:
+        """For whom it is counted."""
+        return self.caller.counted_as(self.address)
+
+    @property
     def certificate_user(self) -> str:
         """Whom the certificate names; empty: nobody."""
         return self.caller.identity.name if self.caller.identity is not None else ""

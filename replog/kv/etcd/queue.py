@@ -50,14 +50,14 @@ async def line_up(api: EtcdApi, call: Call, name: bytes, lease: int, value: byte
     return key, item.created, lease
 
 
-async def until_first(api: EtcdApi, name: bytes, created: int) -> None:
+async def until_first(api: EtcdApi, call: Call, name: bytes, created: int) -> None:
     """Wait until every key below `name` that was made before `created` is gone."""
     while True:
         await api.read()
         before = [version for version in below(api, name) if version.created < created]
         if not before:
             return
-        await until_gone(api, max(before, key=lambda version: version.created))
+        await until_gone(api, call, max(before, key=lambda version: version.created))
 
 
 def below(api: EtcdApi, name: bytes) -> list[Version]:
@@ -67,8 +67,8 @@ def below(api: EtcdApi, name: bytes) -> list[Version]:
     return sorted(found, key=lambda version: version.created)
 
 
-async def until_gone(api: EtcdApi, version: Version) -> None:
-    queue = WatchQueue(api.hub)
+async def until_gone(api: EtcdApi, call: Call, version: Version) -> None:
+    queue = WatchQueue(api.hub, call.client)
     watch = queue.watch(version.key, b"", version.revision + 1)
     try:
         while True:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+
+import pytest
 
 from replog.kv.watch import KEYS_BYTES_MAX
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.callers import STRANGER
-from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
+from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
 
 
 class SlowClient:
@@ -93,7 +96,26 @@ async def test_previous_values_count_for_the_size_of_a_fragment() -> None:
 
 
 async def test_a_watch_whose_key_finds_no_room_is_refused_and_its_stream_goes_on(etcd: EtcdCaller) -> None:
-    etcd.api.hub.keys_bytes = KEYS_BYTES_MAX - 1
+    etcd.api.hub.count_in("127.0.0.1", KEYS_BYTES_MAX // 2 - 1)
     stream = etcd.watch()
     assert "watched keys" in (await stream.create(b"ab")).cancel_reason
     assert not (await stream.create(b"a")).canceled
+
+
+async def test_a_lock_that_waits_counts_among_the_watches_of_its_client(etcd: EtcdCaller) -> None:
+    etcd.api.hub.count_in("127.0.0.1", KEYS_BYTES_MAX // 2)
+    await etcd.put(b"name/holder", b"")
+
+    with pytest.raises(Refusal, match="too many requests"):
+        await etcd.call("v3lockpb.Lock/Lock", pb.LockRequest(name=b"name"), pb.LockResponse)
+
+
+async def test_a_watch_does_not_keep_filters_that_mean_nothing(etcd: EtcdCaller) -> None:
+    stream = etcd.watch()
+    await stream.create(b"a")
+    tracemalloc.start()
+    await stream.create(b"a", filters=range(20_000))
+    kept, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+
+    assert kept < 1_000_000

@@ -305,10 +305,23 @@ async def test_a_key_that_is_shorter_than_somebody_elses_prefix_is_told_once() -
     assert [shown(version) for version in queue.take()[short]] == [(2, b"a", b"1", 1)]
 
 
-def test_watched_keys_take_only_so_much_memory() -> None:
-    queue, key = WatchQueue(WatchHub(KeyValueStore())), bytes(watch.KEYS_BYTES_MAX // 256)
-    first, *_ = [queue.watch(key, b"", 0) for _ in range(256)]
-    with pytest.raises(Busy, match="watched keys"):
-        queue.watch(b"k", b"", 0)
-    queue.forget(first)
-    queue.watch(key, b"", 0)
+@pytest.mark.parametrize(
+    ("limit", "value", "what"), [("KEYS_BYTES_MAX", 8, "watched keys"), ("WATCHES_MAX", 4, "watches")]
+)
+def test_one_client_has_half_of_the_room_for_watches(limit: str, value: int, what: str) -> None:
+    with patch.object(watch, limit, value):
+        hub = WatchHub(KeyValueStore())
+
+    def begin(client: str) -> watch.Watch:
+        return WatchQueue(hub, client).watch(b"a", b"z", 0)
+
+    first, _ = begin("eve"), begin("eve")
+    with pytest.raises(Busy, match=f"{what} of one client"):
+        begin("eve")
+    begin("anna")
+    begin("anna")
+    with pytest.raises(Busy, match=f"{what} of all clients"):
+        begin("bob")
+    first.queue.forget(first)
+    begin("eve")
+    assert hub.watches == 4

@@ -80,7 +80,7 @@ class Election:
         api = self._api
         key, created, lease = await line_up(api, call, request.name, request.lease, request.value)
         try:
-            await until_first(api, request.name, created)
+            await until_first(api, call, request.name, created)
         except BaseException:
             api.later(api.ask(Delete(key)))
             raise
@@ -123,7 +123,7 @@ class Election:
             raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
         await api.read()
         check_reader(api, call, name)
-        queue, prefix = WatchQueue(api.hub), name + b"/"
+        queue, prefix = WatchQueue(api.hub, call.client), name + b"/"
         watch = queue.watch(prefix, end_of(prefix), 0)
         told = 0
         try:

@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
+from replog.errors import Busy
 from replog.kv.commands import TO_THE_END
 from replog.kv.etcd.methods import Call, Method
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.telling import Telling
 from replog.kv.versions import Version
-from replog.kv.watch import KEYS_BYTES_MAX, Watch, WatchQueue, in_parts
+from replog.kv.watch import Watch, WatchQueue, in_parts
 from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
@@ -27,8 +28,6 @@ from replog.security.identity import Role
 if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
 
-WATCHES_MAX: Final = 1_000_000
-"""Of all streams."""
 _SAID_MAX: Final = 1_000
 """Answers to requests that were not sent yet. With more, the client's requests wait."""
 _AT_ONCE: Final = 500
@@ -41,6 +40,8 @@ _CODES: Final = {
     streams.PERMISSION_DENIED: "PermissionDenied",
     streams.UNAUTHENTICATED: "Unauthenticated",
 }
+_FILTERS: Final = frozenset(pb.WatchCreateRequest.FilterType.values())
+"""Other numbers are not kept: a request may name very many."""
 _NOBODY: Final = -1
 """Stands for a watch that could not be made, and in an answer about progress for all of them."""
 
@@ -87,7 +88,7 @@ class _Watched:
         self.number = number
         self.name = watch_id(number)
         self.watch = watch
-        self.filters = frozenset(request.filters)
+        self.filters = _FILTERS.intersection(request.filters)
         self.with_previous = request.prev_kv
         self.in_fragments = request.fragment
         self.tells_progress = request.progress_notify
@@ -107,13 +108,13 @@ class _Watching:
         self._header = header
         self._stream = stream
         self._call = call
-        self._queue = WatchQueue(api.hub)
+        self._queue = WatchQueue(api.hub, call.client)
         self._watched: dict[int, _Watched] = {}
         self._by_watch: dict[Watch, _Watched] = {}
         self._next_number = 0
         self._said: deque[pb.WatchResponse] = deque()
         """Answers to requests, which go before events."""
-        self._telling = Telling(stream, api.answers, call.caller.counted_as(call.address))
+        self._telling = Telling(stream, api.answers, call.client)
         self._has_said = asyncio.Event()
         self._wants_progress = False
         self._is_time = False
@@ -154,14 +155,13 @@ class _Watching:
             reason = "mvcc: watcher range is empty"
         elif request.watch_id in self._watched and request.watch_id:
             reason = "mvcc: duplicate watch ID provided on the WatchStream"
-        elif self._api.hub.watches >= WATCHES_MAX:
-            reason = f"etcdserver: this node has at most {WATCHES_MAX} watches"
-        elif not self._api.hub.has_room_for(key, end):
-            reason = f"etcdserver: the watched keys of this node have at most {KEYS_BYTES_MAX} bytes"
         if reason:
-            self._said.append(
-                pb.WatchResponse(header=header, watch_id=_NOBODY, created=True, canceled=True, cancel_reason=reason)
-            )
+            self._refuse(header, reason)
+            return
+        try:
+            watch = self._queue.watch(key, end, request.start_revision and max(1, request.start_revision))
+        except Busy as busy:
+            self._refuse(header, f"etcdserver: {busy}")
             return
         number = request.watch_id
         if not number:
@@ -169,10 +169,13 @@ class _Watching:
                 self._next_number += 1
             number = self._next_number
             self._next_number += 1
-        start = request.start_revision and max(1, request.start_revision)
-        watch = self._queue.watch(key, end, start)
         self._watched[number] = self._by_watch[watch] = _Watched(number, watch, request)
         self._said.append(pb.WatchResponse(header=header, watch_id=number, created=True))
+
+    def _refuse(self, header: pb.ResponseHeader, reason: str) -> None:
+        self._said.append(
+            pb.WatchResponse(header=header, watch_id=_NOBODY, created=True, canceled=True, cancel_reason=reason)
+        )
 
     def _refusal(self, key: bytes, end: bytes) -> str:
         try:
