@@ -87,6 +87,7 @@ class EtcdApi:
         self._streams: set[asyncio.Task[None]] = set()
         self._is_closing = False
         self._requests_bytes = 0
+        self._message_bytes_max = self.options.message_bytes_max
         self._is_raising_alarm = False
         self._time_known = (-1, -1)
         """The cluster's time, and the term, as they were when they last changed."""
@@ -268,6 +269,9 @@ class EtcdApi:
     # -- gRPC -------------------------------------------------------------------------------------
 
     def answer(self, method: Method, call: UnaryCall, data: bytes) -> None:
+        if len(data) > self._message_bytes_max:
+            call.fail(*errors.TOO_LARGE)
+            return
         try:
             request = method.request.FromString(data)
         except DecodeError:

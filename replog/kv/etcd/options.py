@@ -10,6 +10,8 @@ from replog.kv.commands import OPERATIONS_MAX
 
 VERSION: Final = "3.5.16"
 """The version of etcd whose API this is. Clients choose by it what they ask for."""
+_OVERHEAD_BYTES: Final = MIB // 2
+"""A message may be so much larger than its request is in the log. etcd allows the same."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +33,11 @@ class EtcdOptions:
 
     That holds as long as no clock runs more than `lease_drift_percent` faster than another one.
     """
+
+    @property
+    def message_bytes_max(self) -> int:
+        """A larger one is refused unparsed: millions of fields would hold the loop."""
+        return self.request_bytes_max + _OVERHEAD_BYTES
 
     def __post_init__(self) -> None:
         check_whole("request_bytes_max", self.request_bytes_max, 1, 64 * MIB)

@@ -16,6 +16,8 @@ from urllib.parse import parse_qs
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
+from replog.kv.commands import OPERATIONS_MAX
+from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call, Method
 from replog.kv.etcd.options import VERSION
 from replog.net import streams
@@ -37,6 +39,8 @@ _ALIASES: Final = {
 _JSON: Final = "application/json"
 _BASE64_DIGITS: Final = re.compile(r"[\w+/-]*", re.ASCII)
 """Of either alphabet."""
+_VALUES_MAX: Final = 8 * OPERATIONS_MAX
+"""Of a request. A comma or a bracket stands in front of each, and base64 has neither."""
 SOON_SECONDS: Final = 0.5
 _HTTP_STATUS: Final = {
     streams.CANCELLED: 408,
@@ -85,6 +89,8 @@ class JsonPages:
             return _json(404, {"error": "Not Found", "message": "Not Found", "code": 5})
         if request.method != "POST":
             return _json(405, {"error": "Method Not Allowed", "message": "Method Not Allowed", "code": 12})
+        if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
+            return _failure(Refused(*errors.TOO_LARGE))
         message = method.request()
         try:
             fields = json.loads(request.body or b"{}")

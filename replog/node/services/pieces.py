@@ -2,36 +2,64 @@
 
 It may have millions of requests. Parsed at once, they would hold the loop and take many times the
 memory of their bytes. Protobuf allows to cut a message between any two of its fields.
+
+One request cannot be cut. If it is very large, its fields are counted before it is parsed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
-from replog.config import KIB
+from replog.config import KIB, MIB
 from replog.errors import MalformedMessage
+from replog.rpc import client_pb2 as pb
 
 PIECE_BYTES_TARGET: Final = 64 * KIB
+_UNCOUNTED_BYTES_MAX: Final = 2 * MIB + 4 * KIB
+"""Of a request. Counting is slower than parsing, and the batches of our client are no larger."""
 _FIELDS_MAX: Final = 256
+_BESIDE_ITEMS_MAX: Final = 64
+"""Fields of a request that are not its commands, queries or names."""
+_FIELD_NUMBER_MASK: Final = 2**29 - 1
 _NUMBER: Final = 0
 _WITH_LENGTH: Final = 2
 _FIXED_BYTES: Final = {1: 8, 5: 4}
 """By the type of a field on the wire."""
 
 
-def pieces_of(data: bytes) -> Iterator[bytes]:
-    """Messages that together say what `data` says. Raises `MalformedMessage`."""
+def pieces_of(data: bytes, items_max: int) -> Iterator[bytes]:
+    """Messages that together say what `data` says. Raises `MalformedMessage`.
+
+    An empty one is a pause in counting. `items_max`: of one request.
+    """
     begin = at = fields = 0
     while at < len(data):
         try:
-            at = _end_of_field(data, at)
+            before, at = at, _end_of_field(data, at)
+            if at - before > _UNCOUNTED_BYTES_MAX:
+                for count, _ in enumerate(_fields(data, before, at, pb.Requests.DESCRIPTOR), 1):
+                    if count > items_max + _BESIDE_ITEMS_MAX:
+                        raise MalformedMessage(f"a request has more than {items_max} items")
+                    if not count % _FIELDS_MAX:
+                        yield b""
         except (LookupError, ValueError):
             raise MalformedMessage(f"requests of {len(data)} bytes do not parse as protobuf") from None
         fields += 1
         if fields == _FIELDS_MAX or at - begin >= PIECE_BYTES_TARGET or at >= len(data):
             yield data[begin:at]
             begin, fields = at, 0
+
+
+def _fields(data: bytes, at: int, end: int, message: Any) -> Iterator[None]:
+    """One step for each field of `data[at:end]`, nested ones included. `message` describes it."""
+    while at < end:
+        yield None
+        tag, behind_tag = _number(data, at)
+        at = _end_of_field(data, at)
+        field = message.fields_by_number.get(tag >> 3 & _FIELD_NUMBER_MASK)
+        if tag & 7 == _WITH_LENGTH and field is not None and field.message_type is not None:
+            yield from _fields(data, _number(data, behind_tag)[1], at, field.message_type)
 
 
 def _end_of_field(data: bytes, at: int) -> int:

@@ -173,9 +173,10 @@ class Session:
             shared.answers.requests_refused += 1
             raise Refused(RESOURCE_EXHAUSTED, str(busy)) from None
         try:
-            for piece in pieces_of(data):
+            for piece in pieces_of(data, REQUEST_ITEMS_MAX):
                 await shared.reading_time.wait()
-                await self._begin_all(piece)
+                if piece:
+                    await self._begin_all(piece)
         finally:
             shared.messages.add(self._client, -len(data))
 

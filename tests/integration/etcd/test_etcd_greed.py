@@ -12,9 +12,9 @@ import pytest
 
 from replog import ReplogClient
 from replog.errors import PermissionDenied
-from replog.kv.commands import encode_put
+from replog.kv.commands import OPERATIONS_MAX, encode_put
 from replog.kv.commands.auth import AddUser, GrantRole, SetAuth
-from replog.kv.etcd.services import auth
+from replog.kv.etcd.services import auth, keys
 from replog.kv.watch import WatchQueue
 from replog.node.services.budget import Budget
 from replog.rpc.etcd import api_pb2 as pb
@@ -146,3 +146,22 @@ async def test_the_log_with_its_passwords_is_for_admins_alone(tmp_path: Path) ->
                     await client.follow(0)
         async with ReplogClient([address], tls=authority.client("anna")) as client:
             assert (await client.follow(0)).commands
+
+
+async def test_a_message_far_above_the_limit_is_refused_unparsed(etcd: EtcdCaller) -> None:
+    key, stream = bytes(2 * 1024 * 1024), etcd.watch()
+
+    with pytest.raises(Refusal, match="request is too large"):
+        await etcd.range(key, b"z")
+    with pytest.raises(Refusal, match="request is too large"):
+        await stream.create(key)
+
+
+async def test_too_many_operations_are_refused_before_they_are_converted(
+    etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(keys, "transaction_of")
+    half = pb.RequestOp(request_txn=pb.TxnRequest(compare=[pb.Compare()] * (OPERATIONS_MAX // 2)))
+
+    with pytest.raises(Refusal, match="too many operations"):
+        await etcd.call("KV/Txn", pb.TxnRequest(success=[half], failure=[half]), pb.TxnResponse)

@@ -161,3 +161,12 @@ async def test_the_alarms_of_all_members_are_listed_whoever_is_named(etcd: EtcdC
     _, listed = await page(etcd, "/v3/maintenance/alarm", {"memberID": 6})
 
     assert listed["alarms"] == [{"memberID": "5", "alarm": "NOSPACE"}]
+
+
+@pytest.mark.parametrize(("count", "error"), [(39_000, None), (40_000, "etcdserver: request is too large")])
+async def test_the_values_of_a_request_are_counted(etcd: EtcdCaller, count: int, error: str | None) -> None:
+    body = {"key": text(b"k"), "value": text(b"," * 50_000), "unknown": [0] * count}
+
+    _, answer = await asyncio.to_thread(post, etcd.api.node.bound_address, "/v3/kv/put", body)
+
+    assert answer.get("error") == error

@@ -13,6 +13,7 @@ from grpc_health.v1 import health_pb2
 from replog.net.streams import Refused, Stream
 from replog.node.services import log, session
 from replog.node.services.health import HealthService
+from replog.node.services.pieces import pieces_of
 from replog.rpc import client_pb2 as pb
 from replog.security.callers import TRUSTED
 from tests.integration.served_node import ServedNode
@@ -136,3 +137,25 @@ async def test_empty_commands_are_counted(monkeypatch: pytest.MonkeyPatch) -> No
 
     async with talking(served.converse, Caller(requests(HELLO, pb.Request(propose=pb.Propose(commands=[b""] * 100))))):
         assert served.proposals.used > 800
+
+
+def field(number: int, content: bytes) -> bytes:
+    return bytes([number << 3 | 2]) + pb.Propose(commands=[content]).SerializeToString()[1:]
+
+
+@pytest.mark.parametrize("number", [3, 4, 6, 0], ids=["commands", "queries", "names", "contents"])
+async def test_a_request_of_millions_of_fields_is_refused_unparsed(
+    number: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session, "REQUEST_ITEMS_MAX", 1_000)
+    monkeypatch.delattr(session, "_parse")
+    many = (field(1, b"") + field(3, b"")) * 1_000_000
+
+    with pytest.raises(Refused, match="more than 1000 items"):
+        await service().converse(Caller(field(1, field(number, many) if number else many)))
+
+
+def test_a_very_large_request_is_counted_with_pauses_and_its_commands_are_not_looked_into() -> None:
+    data = requests(pb.Request(id=1, propose=pb.Propose(commands=[field(1, b"") * 1_500] * 1_000, together=True)))
+
+    assert [len(piece) for piece in pieces_of(data, 1_000)] == [0, 0, 0, len(data)]

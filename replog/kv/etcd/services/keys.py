@@ -142,7 +142,10 @@ def _may_be_stale(request: pb.TxnRequest) -> bool:
 
 
 def _check_count(request: pb.TxnRequest) -> None:
-    """Before it is converted, which takes a second for the largest request."""
+    """Count before it is converted, which takes a second for the largest request.
+
+    `check_size` has the rule itself, for all clients. This only spares the conversion.
+    """
     count, nested = 0, [request]
     for each in nested:
         count += len(each.compare) + len(each.success) + len(each.failure)

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 
 from replog.errors import Busy
 from replog.kv.commands import TO_THE_END
+from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call, Method
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.telling import Telling
@@ -130,21 +131,27 @@ class _Watching:
 
     async def read(self) -> None:
         while (data := await self._stream.read()) is not None:
-            try:
-                request = pb.WatchRequest.FromString(data)
-            except DecodeError:
-                raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
+            if len(data) > self._api.options.message_bytes_max:
+                raise Refused(*errors.TOO_LARGE)
             while len(self._said) >= _SAID_MAX:
                 self._has_said.clear()
                 await self._has_said.wait()
-            match request.WhichOneof("request_union"):
-                case "create_request":
-                    self._create(request.create_request)
-                case "cancel_request":
-                    self._cancel(request.cancel_request.watch_id)
-                case "progress_request":
-                    self._wants_progress = True
-            self._queue.wake()
+            self._take(data)
+            del data  # an idle stream keeps no message
+
+    def _take(self, data: bytes) -> None:
+        try:
+            request = pb.WatchRequest.FromString(data)
+        except DecodeError:
+            raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
+        match request.WhichOneof("request_union"):
+            case "create_request":
+                self._create(request.create_request)
+            case "cancel_request":
+                self._cancel(request.cancel_request.watch_id)
+            case "progress_request":
+                self._wants_progress = True
+        self._queue.wake()
 
     def _create(self, request: pb.WatchCreateRequest) -> None:
         """The answer promises every event behind its revision."""
