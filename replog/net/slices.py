@@ -17,6 +17,14 @@ SHORT_BYTES_MAX: Final = 512
 """A probe has no more bytes, nor has the request with which a peer begins."""
 BURSTS_MAX: Final = 32
 """Connections that may take many small calls in one iteration, each in a slice of its own."""
+BURST_BYTES: Final = 4 * 1024
+"""More than this at once is a burst."""
+UNCOUNTED_MAX: Final = 64
+"""Connections of which only bursts are counted. So a node with few clients pays nothing."""
+SMALL_BYTES_MAX: Final = 256 * 1024
+"""Of small calls that all other connections may take in one iteration, beside the shared time."""
+_READ_BYTES_MIN: Final = 1024
+"""What comes at once counts as so much at least."""
 TASKS_SECONDS_MAX: Final = 0.005
 """So long the tasks that share a `TaskTime` may hold the loop at a time."""
 _LOOKING_MAX: Final = 64
@@ -36,6 +44,8 @@ class Slices:
         self._spent_seconds = 0.0
         self._lines: dict[tuple[str, bool], dict[object, Callable[[], None]]] = {}
         self._bursts: set[object] = set()
+        self._uncounted: set[object] = set()
+        self._small_bytes = 0
         self._is_begun = False
 
     def spend(self, seconds: float) -> None:
@@ -44,8 +54,20 @@ class Slices:
             self.is_left = False
         self._begin()
 
-    def allows_burst(self, connection: object) -> bool:
-        """Whether `connection` is among the first of this iteration that have much to take."""
+    def join(self, connection: object) -> int:
+        """Returns how many bytes of small calls it may take at once without asking `allows`."""
+        if len(self._uncounted) >= UNCOUNTED_MAX:
+            return 0
+        self._uncounted.add(connection)
+        return BURST_BYTES
+
+    def allows(self, connection: object, size_bytes: int) -> bool:
+        """Whether `connection` may take small calls now without the shared time."""
+        if size_bytes <= BURST_BYTES:
+            self._small_bytes += max(size_bytes, _READ_BYTES_MIN)
+            if self._small_bytes > SMALL_BYTES_MAX // 4:
+                self._begin()  # not earlier, or each lone call would cost an iteration
+            return self._small_bytes <= SMALL_BYTES_MAX
         if len(self._bursts) < BURSTS_MAX:
             self._bursts.add(connection)
             self._begin()
@@ -58,6 +80,7 @@ class Slices:
 
     def leave(self, client: str, connection: object) -> None:
         """`connection` is closed. No line keeps it in memory."""
+        self._uncounted.discard(connection)
         for is_short in (False, True):
             self._lines.get((client, is_short), {}).pop(connection, None)
 
@@ -69,6 +92,7 @@ class Slices:
     def _begin_anew(self) -> None:
         self.is_left, self._spent_seconds, self._is_begun = True, 0.0, False
         self._bursts.clear()
+        self._small_bytes = 0
         lines = self._lines
         while lines and self.is_left:
             self._begin()  # also if somebody raises, the others get their turn

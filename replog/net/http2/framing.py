@@ -5,7 +5,7 @@ What frames mean is told in `connection`. Here is what keeps a client from holdi
 * Frames are taken for a few milliseconds at a time. The rest waits for the next iteration of the
   loop, and nothing is read meanwhile.
 * That time is shared by all connections (`replog.net.slices`). Small calls are apart from that,
-  unless they are a stranger's, or very many connections have a burst of them.
+  unless they are a stranger's, or very many connections bring some at once.
 * Nothing is read from a client that does not read, so answers cannot pile up.
 * A frame that has not come whole is counted by the connection's place.
 """
@@ -29,8 +29,6 @@ FRAME_BYTES_MAX: Final = 256 * 1024
 _UNREAD_BYTES_MAX: Final = 256 * 1024
 """Written and not read by the client yet: then it counts as blocked."""
 _SLICE_SECONDS_MAX: Final = 0.005
-_BURST_BYTES: Final = 4 * 1024
-"""More than this at once is a burst."""
 _BESIDE_CALLS: Final = (wire.PING, wire.WINDOW_UPDATE)
 _BESIDE_CALLS_MAX: Final = 16
 """Clients send such frames between small calls. So many at once need none of the shared time."""
@@ -60,6 +58,7 @@ class Framing(asyncio.Protocol):
         self._needed = len(PREFACE)
         """So many bytes it must have before it is looked at."""
         self._is_stranger = place.caller.identity is None and not place.caller.is_trusted
+        self._uncounted_bytes = 0 if self._is_stranger else place.slices.join(place)
         self._is_greeted = False
         self._is_working_later = False
         self._is_reading = True
@@ -144,7 +143,7 @@ class Framing(asyncio.Protocol):
             at = len(PREFACE)
         clock, unpack = self._loop.time, wire.HEAD.unpack_from
         until, count = clock() + _SLICE_SECONDS_MAX, 0
-        shares_all = self._is_stranger or (size > _BURST_BYTES and not self.place.slices.allows_burst(self))
+        shares_all = self._is_stranger or (size > self._uncounted_bytes and not self.place.slices.allows(self, size))
         while size - at >= wire.HEAD_BYTES:
             if shares_all:
                 if self._lines_up(size - at):

@@ -51,7 +51,9 @@ SESSION_BYTES_MAX: Final = 32 * MIB
 MESSAGES_BYTES_MAX: Final = 512 * MIB
 """Of large messages of all sessions whose requests have not all begun."""
 READS_BYTES_MAX: Final = 512 * MIB
-"""Of the requests of all sessions that wait for changes, and of their large queries."""
+"""Of the requests of all sessions that wait for changes, and of their other reads."""
+_UNCOUNTED_READS_MAX: Final = 4
+"""A small read is not counted while its session has fewer requests open."""
 _TASK_BYTES: Final = 8 * KIB
 """What it takes to keep such a request."""
 _ITEM_BYTES: Final = 32
@@ -271,14 +273,17 @@ class Session:
                     if self._admits(request.id, _TASK_BYTES, waits=True):
                         self._spawn(request.id, self._query_until_true(request.id, _apart(request.query)), _TASK_BYTES)
                     return
-                kept = size + count * _ITEM_BYTES if size > _TASK_BYTES else 0
+                is_counted = size > _TASK_BYTES or self._replies.requests_open >= _UNCOUNTED_READS_MAX
+                kept = max(_TASK_BYTES, size + count * _ITEM_BYTES) if is_counted else 0
                 if not kept or self._admits(request.id, kept, waits=False):
                     self._replies.open(0)
                     self._queries_bytes += kept or size
                     self._spawn(request.id, self._query(request.id, request.query, kept or size), kept)
             case "barrier":
-                self._replies.open(0)
-                self._spawn(request.id, self._barrier(request.id, request.barrier.timeout_ms))
+                kept = _TASK_BYTES if self._replies.requests_open >= _UNCOUNTED_READS_MAX else 0
+                if not kept or self._admits(request.id, kept, waits=False):
+                    self._replies.open(0)
+                    self._spawn(request.id, self._barrier(request.id, request.barrier.timeout_ms), kept)
             case "follow":
                 count = _count(request.follow.objects, "follow.objects")
                 kept = _TASK_BYTES + request.follow.ByteSize() + count * _ITEM_BYTES

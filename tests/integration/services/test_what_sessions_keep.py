@@ -159,3 +159,24 @@ def test_a_very_large_request_is_counted_with_pauses_and_its_commands_are_not_lo
     data = requests(pb.Request(id=1, propose=pb.Propose(commands=[field(1, b"") * 1_500] * 1_000, together=True)))
 
     assert [len(piece) for piece in pieces_of(data, 1_000)] == [0, 0, 0, len(data)]
+
+
+@pytest.mark.parametrize(
+    "read",
+    [pb.Request(barrier=pb.Barrier()), pb.Request(query=pb.Query(requests=[b"x"], consistency=pb.LINEARIZABLE))],
+    ids=["barriers", "queries"],
+)
+async def test_small_reads_of_all_sessions_of_a_client_are_counted_until_they_end(
+    read: pb.Request, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session, "READS_BYTES_MAX", 170_000)  # ten for one client
+    node = ServedNode("a")
+    node.confirms_reads = False
+    serve = log.ClientService(node).converse
+
+    for _ in range(2):
+        callers = [Caller(requests(HELLO, *[read] * 13)) for _ in range(3)]
+        callers[2].peer = "another:1"
+        async with talking(serve, *callers):
+            codes = [[reply.failure.code for reply in each.replies] for each in callers]
+            assert codes == [[], [pb.Failure.BUSY] * 10, []]

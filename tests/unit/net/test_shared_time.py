@@ -10,7 +10,7 @@ import pytest
 from replog.net.grpc import UnaryCall
 from replog.net.http1 import Request, Response
 from replog.net.http2.wire import Code
-from replog.net.slices import TaskTime
+from replog.net.slices import Slices, TaskTime
 from replog.net.streams import FrameStream, Stream
 from replog.security.callers import STRANGER
 from tests.unit.net.http2 import frames_of_http2 as h2
@@ -127,6 +127,25 @@ async def test_small_calls_wait_for_nobody_unless_very_many_connections_have_a_b
     assert len(site.done) == 2 * at_once
     assert sum(not client.wire.is_paused for client in clients) == at_once
     await site.most_at_once(2 * connections)
+
+
+async def test_small_calls_of_hundreds_of_connections_are_not_all_taken_at_once(site: SlowSite) -> None:
+    site.work_seconds, site.places.count_max = 0, 1_000
+    clients = [RawClient(site, READY + calls(1)) for _ in range(400)]
+    await clients[0].settle()
+    site.work_seconds, site.done = 0.002, []
+
+    for client in clients:
+        client.send(calls(1, first=3))
+
+    assert 320 <= await site.most_at_once(400) < 330
+
+
+async def test_lone_calls_of_a_counted_connection_never_wait() -> None:
+    slices = Slices()
+    for _ in range(1_000):
+        assert slices.allows("lone", 100)
+        await asyncio.sleep(0)
 
 
 async def test_a_block_with_many_table_sizes_ends_the_connection(site: SlowSite) -> None:
