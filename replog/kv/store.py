@@ -67,6 +67,8 @@ _DIGEST_MODULUS: Final = 2**64
 _ABSENT: Final = bytes(8)
 _IDLE_WRITES: Final = 2048
 """`advance` frees as much memory as a batch of so many writes."""
+_AHEAD_MAX: Final = 256
+"""Commands that are tried as plain puts behind another one. To copy all would be quadratic."""
 _pack_revision = Struct("<Q").pack
 _GET: Final = bytes((GET,))
 _KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
@@ -146,7 +148,7 @@ class KeyValueStore(StateMachine):
                 except (InvalidCommand, StoreRefusal) as error:
                     results.append(error)
                     are_bytes = False
-                rest = () if versions.removals else payloads[len(results) :]
+                rest = () if versions.removals else payloads[len(results) : len(results) + _AHEAD_MAX]
         self.applied_index = first_index + len(payloads) - 1
         grown_bytes = sum(map(len, payloads)) + VERSION_BYTES * (len(log) - before)
         self.history.written_bytes += grown_bytes  # whatever the batch, the sum is the same
