@@ -7,9 +7,12 @@ import shutil
 import sys
 import threading
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
+from replog import removing
 from replog.removing import LARGE_BYTES, remove
 
 
@@ -72,3 +75,46 @@ def test_another_name_keeps_all_of_it(large: Path, link: str) -> None:
     until_freed()
 
     assert large.stat().st_size == LARGE_BYTES
+
+
+def goes_in_steps(path: Path, size: int = LARGE_BYTES) -> bool:
+    """Make a file, and remove it. Only the way in steps needs a sync."""
+    path.touch()
+    os.truncate(path, size)
+    synced: list[str] = []
+    remove(str(path), synced.append)
+    assert not path.exists()
+    return bool(synced)
+
+
+def test_a_smaller_file_is_freed_at_once(large: Path) -> None:
+    assert not goes_in_steps(large, LARGE_BYTES - 1)
+
+
+@pytest.mark.parametrize("lacking", [0, 1])
+def test_a_file_is_freed_at_once_where_the_disk_has_little_room(large: Path, lacking: int) -> None:
+    disk = SimpleNamespace(f_bavail=(1 << 30) + LARGE_BYTES - lacking, f_frsize=1)
+
+    with patch.object(os, "statvfs", return_value=disk):
+        assert goes_in_steps(large) == (not lacking)
+    until_freed()
+
+
+def test_eight_files_are_freed_in_steps_at_a_time(large: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    until_freed()
+    go_on = threading.Event()
+    monkeypatch.setattr(removing, "time", SimpleNamespace(sleep=lambda _: go_on.wait()))
+    try:
+        assert [goes_in_steps(large) for _ in range(9)] == [True] * 8 + [False]
+    finally:
+        go_on.set()
+        until_freed()
+
+    assert goes_in_steps(large)
+    until_freed()
+
+
+def test_a_thread_that_cannot_start_gives_its_place_back(large: Path) -> None:
+    until_freed()
+    with patch.object(threading.Thread, "start", side_effect=RuntimeError):
+        assert all(goes_in_steps(large) for _ in range(9))

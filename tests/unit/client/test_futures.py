@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from replog.client.futures import set_results
+from replog.client.futures import make_ahead, set_results
 
 
 async def test_each_gets_its_own_result() -> None:
@@ -36,3 +36,11 @@ async def test_a_result_too_few_is_a_mistake() -> None:
 
     with pytest.raises(ValueError, match="shorter"):
         set_results(futures, [1])
+
+
+@pytest.mark.parametrize(("callers", "made"), [(15, 0), (16, 16), (4_096, 4_096), (10_000, 4_096)])
+async def test_only_so_many_futures_are_made_ahead(callers: int, made: int) -> None:
+    spare: list[asyncio.Future[bytes]] = []
+    for _ in range(2):
+        make_ahead(spare, callers)
+        assert len(spare) == made

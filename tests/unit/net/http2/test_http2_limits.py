@@ -12,6 +12,7 @@ from weakref import WeakSet
 import pytest
 
 from replog.net.http2 import allowance
+from replog.net.http2.small import Envelope
 from replog.net.http2.wire import Code
 from tests.unit.net.http2.frames_of_http2 import (
     ACK,
@@ -370,3 +371,11 @@ async def test_a_stream_of_parts_goes_as_fast_as_its_client_reads() -> None:
     await client.settle()
     assert not site.streams
     assert not site.places.unfinished_bytes
+
+
+def test_what_stands_around_answers_is_kept_for_only_so_many_sizes() -> None:
+    envelope = Envelope(b"head", lambda size: size.to_bytes(5), b"trailers")
+    first, *_ = map(envelope.parts, range(4_097))
+
+    assert list(envelope.by_size) == [4_096]
+    assert envelope.parts(0) == first
