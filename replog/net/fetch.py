@@ -87,6 +87,9 @@ class _Connection(asyncio.Protocol):
         return False
 
     def data_received(self, data: bytes) -> None:
+        if self._answer is None:
+            self._lose("it sends what nobody has asked for")
+            return
         self._http.receive_data(data)
         try:
             while self._answer is not None:

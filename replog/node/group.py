@@ -342,7 +342,7 @@ class Group:
         The state is whole then, until the loop's next iteration.
         """
         owner = self.running()
-        if not owner.restored.is_set():
+        while not owner.restored.is_set():
             await owner.restored.wait()
             if owner.failure is not None:
                 raise NodeStopped(f"the node has failed: {owner.failure}") from owner.failure

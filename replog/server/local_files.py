@@ -213,4 +213,6 @@ def write_atomically(path: str, text: str) -> None:
     """Written under another name and renamed, so that nobody ever reads half of it."""
     with open(path + ".tmp", "w", encoding="utf-8", opener=private) as file:
         file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
     os.replace(path + ".tmp", path)

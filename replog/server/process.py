@@ -122,9 +122,8 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
             task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await task
-        failure = node.failure
-    if failure is not None:
-        print_error(failure)
+    if node.failure is not None:
+        print_error(node.failure)
         return EXIT_FAILED
     logger.info("%s: stopped", configuration.node.node_id)
     return 0

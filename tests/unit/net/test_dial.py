@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from replog.net.dial import NoDoor, connect
+from replog.net.fetch import PageReader
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
@@ -55,3 +56,18 @@ def test_a_name_that_gets_no_answer_takes_one_thread_however_many_ask(monkeypatc
     monkeypatch.setattr(socket, "getaddrinfo", slowly)
     with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
         runner.run(ask())
+
+
+async def test_a_node_that_goes_on_behind_its_page_loses_the_connection() -> None:
+    callers: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
+    async with await asyncio.start_server(lambda *both: callers.put_nowait(both), "127.0.0.1", 0) as server:
+        page = asyncio.create_task(PageReader(f"127.0.0.1:{server.sockets[0].getsockname()[1]}").get("/"))
+        reader, writer = await callers.get()
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
+        assert await page == b"ok"
+
+        writer.write(b"and more")
+
+        assert await reader.read() == b""
+        writer.close()
