@@ -33,6 +33,8 @@ _Request = TypeVar("_Request", bound=Message)
 CHANGES_MAX: Final = 32
 CALLS_MAX: Final = 64
 """Under way at a time; more are refused."""
+REQUEST_BYTES_MAX: Final = 64 * 1024
+"""A larger one is refused unparsed: millions of fields would hold the loop."""
 _ANSWER_SHARE: Final = 0.95
 """The work may take so much of the time that the caller waits. The rest is for the answer."""
 
@@ -93,6 +95,9 @@ class AdminService:
 
         def serve(call: UnaryCall, data: bytes) -> None:
             name = request_type.DESCRIPTOR.name
+            if len(data) > REQUEST_BYTES_MAX:
+                call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {name} has more than {REQUEST_BYTES_MAX} bytes")
+                return
             try:
                 request = request_type.FromString(data)
             except DecodeError:

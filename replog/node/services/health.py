@@ -17,6 +17,7 @@ from replog.rpc.methods import ADMIN_SERVICE, CLIENT_SERVICE
 _Status = health_pb2.HealthCheckResponse
 _NOT_FOUND: Final = 5
 _SERVICES: Final = ("", CLIENT_SERVICE, ADMIN_SERVICE)
+_REQUEST_BYTES_MAX: Final = 64 * 1024
 _TOLD_AT_ONCE: Final = 32
 CHECK: Final = "/grpc.health.v1.Health/Check"
 WATCH: Final = "/grpc.health.v1.Health/Watch"
@@ -50,7 +51,7 @@ class HealthService:
 
     def check(self, call: UnaryCall, data: bytes) -> None:
         try:
-            service = health_pb2.HealthCheckRequest.FromString(data).service
+            service = _service_of(data)
         except DecodeError:
             call.fail(streams.INVALID_ARGUMENT, f"{len(data)} bytes do not parse as HealthCheckRequest")
             return
@@ -62,8 +63,7 @@ class HealthService:
     async def watch(self, stream: Stream) -> None:
         """The status now, and whenever it changes."""
         try:
-            # The name is not kept: it may have megabytes.
-            known = health_pb2.HealthCheckRequest.FromString(await stream.read() or b"").service in _SERVICES
+            known = _service_of(await stream.read() or b"") in _SERVICES
         except DecodeError:
             raise Refused(streams.INVALID_ARGUMENT, "the request does not parse as HealthCheckRequest") from None
         while True:
@@ -76,3 +76,10 @@ class HealthService:
                     await watcher
                 finally:
                     self._watchers.pop(watcher, None)
+
+
+def _service_of(request: bytes) -> str:
+    """A large request names none of ours. It is not parsed: it may have millions of fields."""
+    if len(request) > _REQUEST_BYTES_MAX:
+        return f"in a request of {len(request)} bytes"
+    return str(health_pb2.HealthCheckRequest.FromString(request).service)
