@@ -8,23 +8,33 @@ The hub looks at each new version once, and hands it to the queues of those who 
 queue is bounded. Whoever does not keep up loses his part of it, not his place: his watch is
 *behind* then, remembers a revision, and reads on from the store's history. So a slow reader costs
 no memory. A watch that begins in the past is behind at first, too.
+
+The hub works in *rounds*, each for some whole revisions. With very many watches a round takes
+several iterations of the loop. A watch gets all that a round has for it at once.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from replog.kv.commands import TO_THE_END, end_of, is_within
 from replog.kv.store import KeyValueStore
 from replog.kv.versions import Place, Removal, Version, written_to
-from replog.node.services.budget import Budget
+from replog.kv.watchers import ByKey, Watchers
+from replog.node.services.budget import Room
 
 _AT_ONCE: Final = 2048
-"""Versions that are looked at before others have the event loop."""
+"""Versions of a round."""
+_WORK_MAX: Final = 16_384
+"""Then others have the event loop. A version that is queued counts as 1."""
+_WATCH_WORK: Final = 4
+"""... and a watch, or a step of the search for them, as so much."""
+_STEPS_MAX: Final = 16
+_FEW: Final = 256
+"""After so many steps of a round, who has more versions than these reads them from the history.
+So those who watch little do not wait until thousands of others have got everything."""
 QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Of one queue."""
 KEYS_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -64,22 +74,24 @@ class Watch:
         return f"<Watch {self.key!r} to {self.end!r} from revision {self.next}>"
 
 
+_News = Iterator[tuple[dict[Watch, None], list[Version] | None]]
+"""Watches, and what each of them gets. None: they read it from the history."""
+
+
 class WatchHub:
     """Looks at what the store writes. All calls are on one event loop."""
 
     def __init__(self, store: KeyValueStore) -> None:
         self.store = store
         self.delivered = store.revision
-        """Every watch that is not behind has everything up to this revision in its queue."""
-        self._exact: defaultdict[bytes, dict[Watch, None]] = defaultdict(dict)
-        self._prefixes: defaultdict[bytes, dict[Watch, None]] = defaultdict(dict)
-        self._lengths: Counter[int] = Counter()
-        """How many of the prefixes have each length."""
-        self._ranges: dict[Watch, None] = {}
+        """Every watch that is not behind has everything up to this revision when the round ends."""
+        self._watchers: Watchers[Watch] = Watchers()
+        self._round: Iterator[bool] | None = None
+        self._woken: set[WatchQueue] = set()
+        self._wait_for_round: set[WatchQueue] = set()
         self.watches = 0
         """How many there are, those that are behind included."""
-        self._counts = Budget("the number of watches", WATCHES_MAX)
-        self._keys = Budget("bytes of watched keys", KEYS_BYTES_MAX)
+        self.room = Room("watches", WATCHES_MAX, "watched keys", KEYS_BYTES_MAX)
         self.joined: Callable[[], None] = _nothing
         """Called when a watch begins, and `left` when it ends."""
         self.left: Callable[[], None] = _nothing
@@ -97,65 +109,93 @@ class WatchHub:
             asyncio.get_running_loop().call_soon(self._deliver)
 
     def _deliver(self) -> None:
+        """One step."""
         self._is_due = False
         with self.store.changing:
-            self._hand_on()
-        self.look()
+            self._round = self._round or self._begin_round()
+            if self._round is not None and not next(self._round, False):
+                self._round = None
+                while self._wait_for_round:
+                    self._wait_for_round.pop().wake()
+            woken, self._woken = self._woken, set()
+            for queue in woken:
+                queue.on_news()
+        if self._round is None:
+            self.look()
+        else:
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._deliver)
 
-    def _hand_on(self) -> None:
-        store = self.store
-        if not self.watches:
-            self.delivered = max(self.delivered, store.revision)
-            return
-        if self.delivered + 1 < store.versions.kept:
-            self._all_fall_behind()
-            self.delivered = store.versions.kept - 1
-        woken: set[WatchQueue] = set()
+    def has_handed_on(self, queue: WatchQueue) -> bool:
+        """Whether all up to `delivered` was queued. If not, `queue` is woken when it is."""
+        if self._round is not None:
+            self._wait_for_round.add(queue)
+        return self._round is None
+
+    def _hand_on(self, first: int, news: _News) -> Iterator[bool]:
+        """A round from the revision `first` on. It yields between its steps."""
+        last = self.delivered
+        work = steps = 0
+        for group, versions in news:
+            count = len(versions) if versions else 0
+            for watch in [*group] or (None,):
+                if work >= _WORK_MAX:
+                    work, steps = 0, steps + 1
+                    yield True
+                work += _WATCH_WORK
+                if watch is None or watch.next > last or (steps and watch not in group):
+                    continue
+                self._woken.add(watch.queue)
+                if versions is None or (steps >= _STEPS_MAX and count > _FEW):
+                    watch.queue.fall_behind_at(watch, max(first, watch.next))
+                else:
+                    for version in versions:
+                        if version.revision >= watch.next and watch in group:
+                            watch.queue.add(watch, version)
+                    work += count
+            work += count
+
+    def _begin_round(self) -> Iterator[bool] | None:
+        """Move `delivered` on, and return the steps for that. None: it was little, and is done."""
+        versions, first = self.store.versions, self.delivered + 1
+        if first < versions.kept:  # as when a snapshot has replaced the state
+            self.delivered = versions.kept - 1
+            return self._hand_on(first, ((group, None) for group in self._watchers.groups()))
+        parts = [*versions.news(first, _AT_ONCE)]
         newest = 0
-        for versions, removal in store.versions.news(self.delivered + 1, _AT_ONCE):
-            self._queue(versions, woken)
-            newest = versions[-1].revision if versions else newest
-            if removal is not None:
-                self._queue_removal(removal, woken)
-                newest = removal.revision
-        self.delivered = newest or max(self.delivered, store.revision)
-        for queue in woken:
-            queue.on_news()
+        for some, removal in parts:
+            newest = removal.revision if removal is not None else some[-1].revision if some else newest
+        self.delivered = newest or max(self.delivered, self.store.revision)
+        if len(parts) > 1:
+            return self._hand_on(first, self._with_removals(parts))
+        groups = self._watchers.by_key(_WORK_MAX // _WATCH_WORK // (len(some) or 1))
+        if groups is None:
+            return self._hand_on(first, self._watchers.of(some))
+        for version in some:  # this takes a third less time than steps
+            if version.key in groups:
+                for watch in [*groups[version.key]]:
+                    if version.revision >= watch.next:
+                        self._woken.add(watch.queue)
+                        watch.queue.add(watch, version)
+        return None
 
-    def _queue(self, versions: list[Version], woken: set[WatchQueue]) -> None:
-        """Hand them to those who watch their keys, and note who has to be woken."""
-        exact, prefixes, lengths, ranges = self._exact, self._prefixes, self._lengths, self._ranges
-        for version in versions:
-            key = version.key
-            found = [*exact[key]] if key in exact else []
-            for length in lengths:
-                if length <= len(key) and key[:length] in prefixes:
-                    found += prefixes[key[:length]]
-            if ranges:
-                found += [watch for watch in ranges if is_within(key, watch.key, watch.end)]
-            for watch in found:
-                if version.revision >= watch.next:
-                    woken.add(watch.queue)
-                    watch.queue.add(watch, version)
-
-    def _queue_removal(self, removal: Removal, woken: set[WatchQueue]) -> None:
-        """As `_queue`, for very many keys. Who watches many of them reads on from the history."""
-        for watch in self._everybody():
+    def _with_removals(self, parts: list[tuple[list[Version], Removal | None]]) -> _News:
+        """Very many keys are deleted. Who watches many of them reads on from the history."""
+        versions, ordered = self.store.versions, [(ByKey(some), removal) for some, removal in parts]
+        for group in filter(None, self._watchers.groups()):
+            watch = next(iter(group))
             key, end = watch.key, watch.end or watch.key + b"\0"
-            count = removal.keys.count(key, end) if watch.next <= removal.revision else 0
-            if count:
-                woken.add(watch.queue)
-            if count > _AT_ONCE:
-                watch.queue.fall_behind_at(watch, removal.revision)
-            elif count:
-                for each in removal.keys.between(key, end):
-                    if watch not in watch.queue.behind:
-                        watch.queue.add(watch, self.store.versions.deletion(removal, each))
-
-    def _everybody(self) -> list[Watch]:
-        """All that are not behind."""
-        groups = (*self._exact.values(), *self._prefixes.values(), self._ranges)
-        return [watch for group in groups for watch in group]
+            found: list[Version] = []
+            for some, removal in ordered:
+                found += some.between(key, end)
+                if removal is not None and (count := removal.keys.count(key, end)):
+                    is_known = versions is self.store.versions and versions.kept < removal.revision
+                    if len(found) + count > _AT_ONCE or not is_known:
+                        yield group, None
+                        break
+                    found += [versions.deletion(removal, each) for each in removal.keys.between(key, end)]
+            else:
+                yield group if found else {}, found
 
     def has_history_of(self, watch: Watch) -> bool:
         """Whether the store still knows all that a watch has missed."""
@@ -172,72 +212,37 @@ class WatchHub:
         finally:
             self._parts_bytes -= bytes_max
 
-    def _all_fall_behind(self) -> None:
-        """A snapshot has replaced the state, and its history begins later."""
-        for watch in self._everybody():
-            watch.next = max(watch.next, self.delivered + 1)
-            watch.queue.fall_behind(watch)
-            watch.queue.wake()
-
     # -- who watches ------------------------------------------------------------------------------
 
-    def count_in(self, client: str, keys_bytes: int) -> None:
+    def count_in(self, client: str | None, keys_bytes: int) -> None:
         """`client` has one watch more. Raises `Busy`."""
-        self._counts.check(client, 1)
-        self._keys.check(client, keys_bytes)
-        self._counts.add(client, 1)
-        self._keys.add(client, keys_bytes)
+        if client is not None:
+            self.room.take(client, keys_bytes)
         self.watches += 1
         self.joined()
 
-    def count_out(self, client: str, keys_bytes: int) -> None:
+    def count_out(self, client: str | None, keys_bytes: int) -> None:
         """... and one fewer."""
-        self._counts.add(client, -1)
-        self._keys.add(client, -keys_bytes)
+        if client is not None:
+            self.room.give_back(client, keys_bytes)
         self.watches -= 1
         self.left()
 
     def join(self, watch: Watch) -> None:
         """From now on `watch` gets what comes behind `delivered`."""
         watch.goes_on = True
-        self._group_of(watch)[watch] = None
+        self._watchers.add(watch, watch.key, watch.end)
 
     def leave(self, watch: Watch) -> None:
         """It may have left before."""
-        group = self._group_of(watch)
-        group.pop(watch, None)
-        if group or group is self._ranges:
-            return
-        if not watch.end:
-            del self._exact[watch.key]
-            return
-        prefix = _prefix_of(watch)
-        del self._prefixes[prefix]
-        self._lengths[len(prefix)] -= 1
-        if not self._lengths[len(prefix)]:
-            del self._lengths[len(prefix)]
-
-    def _group_of(self, watch: Watch) -> dict[Watch, None]:
-        if not watch.end:
-            return self._exact[watch.key]
-        prefix = _prefix_of(watch)
-        if end_of(prefix) != watch.end:
-            return self._ranges
-        if prefix not in self._prefixes:
-            self._lengths[len(prefix)] += 1
-        return self._prefixes[prefix]
-
-
-def _prefix_of(watch: Watch) -> bytes:
-    """The one whose range it is, if it is that of one."""
-    return b"" if (watch.key, watch.end) == (b"\0", TO_THE_END) else watch.key
+        self._watchers.remove(watch, watch.key, watch.end)
 
 
 class WatchQueue:
     """What one reader has to be told. Bounded by `QUEUED_BYTES_MAX`."""
 
-    def __init__(self, hub: WatchHub, client: str = "") -> None:
-        """`client`: for whom its watches are counted."""
+    def __init__(self, hub: WatchHub, client: str | None = "") -> None:
+        """`client`: for whom its watches are counted. None: they are limited in another way."""
         self.hub = hub
         self._client = client
         self.behind: dict[Watch, None] = {}
@@ -312,6 +317,14 @@ class WatchQueue:
         """What is queued, in the order of revisions for each watch."""
         taken, self._queued, self.queued_bytes = self._queued, {}, 0
         return taken
+
+    def skip(self) -> None:
+        """Drop all news, for a reader who looks at the store itself."""
+        self.take()
+        while self.behind:
+            watch, _ = self.behind.popitem()
+            watch.next = self.hub.delivered + 1
+            self.hub.join(watch)
 
     def put_back(self, taken: dict[Watch, list[Version]]) -> None:
         """Undo `take`. Nothing was queued since."""

@@ -309,7 +309,9 @@ class Host:
             connections=len(self._listener.places),
             connections_closed_for_room=self._listener.places.refused,
             unfinished_bytes=self._listener.places.unfinished_bytes,
-            requests_refused_for_room=self._client_service.refused_for_room + self._listener.places.requests_refused,
+            requests_refused_for_room=self._client_service.refused_for_room
+            + self._listener.places.requests_refused
+            + (self._services.refused_for_room if self._services is not None else 0),
             status_pages=self._status_page.watchers,
             divergences=replica.state_repair.divergences,
             state_repairs=replica.state_repair.repaired,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
-from replog.errors import ReplogError, Unavailable
+from replog.errors import Busy, ReplogError, Unavailable
 from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command, for_admins
 from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
@@ -34,7 +34,7 @@ from replog.net import streams
 from replog.net.grpc import Answer, Converse, UnaryCall, seconds_of
 from replog.net.http1 import Request, Response
 from replog.net.streams import Refused, Stream
-from replog.node.services.budget import Budget
+from replog.node.services.budget import Budget, Room
 from replog.node.services.queries import QueryTime
 from replog.node.services.roles import in_session
 from replog.rpc.etcd import api_pb2 as pb
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 logger = named_logger("replog.etcd")
 
 CALLS_MAX: Final = 100_000
-"""Calls under way on all connections."""
+"""Calls under way on all connections. One client has half."""
 REQUESTS_BYTES_MAX: Final = 256 * 1024 * 1024
 """... and the bytes of their requests."""
 ANSWERS_BYTES_MAX: Final = 512 * 1024 * 1024
@@ -86,7 +86,8 @@ class EtcdApi:
         self._tasks: set[asyncio.Task[None]] = set()
         self._streams: set[asyncio.Task[None]] = set()
         self._is_closing = False
-        self._requests_bytes = 0
+        self.rooms = {waits: Room("calls", CALLS_MAX, "requests", REQUESTS_BYTES_MAX) for waits in (False, True)}
+        """By `Method.waits`. Locks that wait must not keep out the call that unlocks."""
         self._message_bytes_max = self.options.message_bytes_max
         self._is_raising_alarm = False
         self._time_known = (-1, -1)
@@ -132,6 +133,10 @@ class EtcdApi:
     async def page(self, request: Request) -> Response | None:
         """The answer to an HTTP request; None: it is not for this API."""
         return await self._pages.answer(request)
+
+    @property
+    def refused_for_room(self) -> int:
+        return sum(room.refused for room in (self.hub.room, *self.rooms.values()))
 
     async def _look(self) -> None:
         """A snapshot may have replaced the state, which nobody is told. And time goes on."""
@@ -277,22 +282,20 @@ class EtcdApi:
         except DecodeError:
             call.fail(streams.INTERNAL, f"{len(data)} bytes do not parse as {method.request.DESCRIPTOR.name}")
             return
-        if len(self._tasks) >= CALLS_MAX or self._requests_bytes + len(data) > REQUESTS_BYTES_MAX:
+        about = Call(call.stream.head.fields, call.stream.caller, call.stream.peer)
+        room, client, size_bytes = self.rooms[method.waits], about.client, len(data)
+        try:
+            room.take(client, size_bytes)
+        except Busy:
             call.fail(*errors.TOO_MANY_REQUESTS)
             return
-        self._requests_bytes += len(data)
-        task = self.spawn(self._work(method, call, request))
-        task.add_done_callback(partial(self._worked, len(data)))
+        task = self.spawn(self._work(method, call, request, about))
+        task.add_done_callback(lambda _: room.give_back(client, size_bytes))
         call.on_cancelled = partial(_cancel, task)
 
-    def _worked(self, size_bytes: int, _task: asyncio.Task[None]) -> None:
-        self._requests_bytes -= size_bytes
-
-    async def _work(self, method: Method, call: UnaryCall, request: Message) -> None:
-        stream = call.stream
-        about = Call(stream.head.fields, stream.caller, stream.peer)
+    async def _work(self, method: Method, call: UnaryCall, request: Message, about: Call) -> None:
         try:
-            response = await self.run(method, request, about, seconds_of(stream.timeout))
+            response = await self.run(method, request, about, seconds_of(call.stream.timeout))
         except Refused as refused:
             call.fail(refused.status, refused.text)
         else:

@@ -8,7 +8,9 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from replog.net.streams import Stream
+from replog.kv.etcd import errors
+from replog.kv.etcd.options import EtcdOptions
+from replog.net.streams import Refused, Stream
 from replog.security.callers import STRANGER, Caller
 from replog.security.identity import Role
 
@@ -66,3 +68,11 @@ class Method:
     package: str = "etcdserverpb"
     waits: bool = False
     """An answer may take as long as the caller likes."""
+
+
+async def next_message(stream: Stream, options: EtcdOptions) -> bytes | None:
+    """As `Stream.read`. Raises `Refused` for one that is too large to be parsed."""
+    data = await stream.read()
+    if data is not None and len(data) > options.message_bytes_max:
+        raise Refused(*errors.TOO_LARGE)
+    return data

@@ -16,6 +16,7 @@ from urllib.parse import parse_qs
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
+from replog.errors import Busy
 from replog.kv.commands import OPERATIONS_MAX
 from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call, Method
@@ -102,7 +103,13 @@ class JsonPages:
         if method.converse is not None:
             stream = _OneRequest(request, message.SerializeToString())
             return Response(200, b"", _JSON, parts=self._lines(method, stream, call))
+        room, size_bytes = self._api.rooms[method.waits], len(request.body)
+        try:
+            room.take(call.client, size_bytes)
+        except Busy:
+            return _failure(Refused(*errors.TOO_MANY_REQUESTS))
         task = asyncio.get_running_loop().create_task(self._api.run(method, message, call))
+        task.add_done_callback(lambda _: room.give_back(call.client, size_bytes))
         if method.waits and not await _is_done_soon(task):
             return Response(200, b"", _JSON, parts=self._when_ready(task))
         try:

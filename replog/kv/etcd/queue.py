@@ -5,7 +5,6 @@ etcd's clients build locks and elections in the same way. So theirs and ours wai
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from replog.kv.commands import Decided, Found, Grant, Put, draw_lease
@@ -50,14 +49,14 @@ async def line_up(api: EtcdApi, call: Call, name: bytes, lease: int, value: byte
     return key, item.created, lease
 
 
-async def until_first(api: EtcdApi, call: Call, name: bytes, created: int) -> None:
+async def until_first(api: EtcdApi, name: bytes, created: int) -> None:
     """Wait until every key below `name` that was made before `created` is gone."""
     while True:
         await api.read()
         before = [version for version in below(api, name) if version.created < created]
         if not before:
             return
-        await until_gone(api, call, max(before, key=lambda version: version.created))
+        await until_gone(api, max(before, key=lambda version: version.created))
 
 
 def below(api: EtcdApi, name: bytes) -> list[Version]:
@@ -67,18 +66,15 @@ def below(api: EtcdApi, name: bytes) -> list[Version]:
     return sorted(found, key=lambda version: version.created)
 
 
-async def until_gone(api: EtcdApi, call: Call, version: Version) -> None:
-    queue = WatchQueue(api.hub, call.client)
-    watch = queue.watch(version.key, b"", version.revision + 1)
+async def until_gone(api: EtcdApi, version: Version) -> None:
+    queue = WatchQueue(api.hub, None)  # the call is counted, so watches of readers cannot keep it out
+    watch = queue.watch(version.key, b"", 0)
     try:
         while True:
             current = api.store.versions.live(version.key)
             if current is None or current.created != version.created:
                 return
             await queue.wait()
-            queue.take()
-            while watch in queue.behind:
-                queue.catch_up(watch)
-                await asyncio.sleep(0)  # there may be much
+            queue.skip()
     finally:
         queue.forget(watch)

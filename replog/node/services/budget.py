@@ -45,3 +45,28 @@ class Budget:
             self._by_client[client] = left
         else:
             self._by_client.pop(client, None)
+
+
+class Room:
+    """For things that are limited by their number and by their bytes. A client has half of each."""
+
+    def __init__(self, things: str, count_max: int, contents: str, bytes_max: int) -> None:
+        """`things` and `contents`: for the message of `Busy`."""
+        self._count = Budget(f"the number of {things}", count_max)
+        self._bytes = Budget(f"bytes of {contents}", bytes_max)
+        self.refused = 0
+
+    def take(self, client: str, size_bytes: int) -> None:
+        """`client` has one more. Raises `Busy`."""
+        try:
+            self._count.check(client, 1)
+            self._bytes.check(client, size_bytes)
+        except Busy:
+            self.refused += 1
+            raise
+        self._count.add(client, 1)
+        self._bytes.add(client, size_bytes)
+
+    def give_back(self, client: str, size_bytes: int) -> None:
+        self._count.add(client, -1)
+        self._bytes.add(client, -size_bytes)

@@ -140,6 +140,11 @@ class MoreServices(Protocol):
         """Names those commands of a batch that a writer may not give; empty: there is none."""
         ...
 
+    @property
+    def refused_for_room(self) -> int:
+        """How many requests were refused because a limit was reached."""
+        ...
+
     async def page(self, request: Request) -> Response | None:
         """None: the request is for somebody else."""
         ...

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
+import grpc.aio
 import pytest
 
 from replog import ReplogClient
@@ -15,8 +16,10 @@ from replog.errors import PermissionDenied
 from replog.kv.commands import OPERATIONS_MAX, encode_put
 from replog.kv.commands.auth import AddUser, GrantRole, SetAuth
 from replog.kv.etcd.services import auth, keys
-from replog.kv.watch import WatchQueue
-from replog.node.services.budget import Budget
+from replog.kv.watch import KEYS_BYTES_MAX, WatchQueue
+from replog.node.services.budget import Budget, Room
+from replog.node.services.health import CHECK
+from replog.rpc import methods
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 from tests.certificates import Authority
@@ -165,3 +168,35 @@ async def test_too_many_operations_are_refused_before_they_are_converted(
 
     with pytest.raises(Refusal, match="too many operations"):
         await etcd.call("KV/Txn", pb.TxnRequest(success=[half], failure=[half]), pb.TxnResponse)
+
+
+async def test_locks_that_wait_have_room_of_their_own_and_one_client_has_half(etcd: EtcdCaller) -> None:
+    async def lock() -> bytes:
+        return (await etcd.call("v3lockpb.Lock/Lock", pb.LockRequest(name=b"name"), pb.LockResponse)).key
+
+    api, waits = etcd.api, asyncio.Event()
+    api.rooms = {each: Room("calls", 2, "requests", 1_000) for each in api.rooms}
+    api.hub.room.take("readers", KEYS_BYTES_MAX)
+    api.hub.joined, api.hub.left = waits.set, waits.clear
+    held, second = await lock(), asyncio.ensure_future(lock())
+    await asyncio.wait_for(waits.wait(), 10)
+
+    with pytest.raises(Refusal, match="too many requests"):
+        await lock()
+    assert api.refused_for_room == 1
+    api.rooms[True].take("another client", 1)
+    await etcd.call("v3lockpb.Lock/Unlock", pb.UnlockRequest(key=held), pb.UnlockResponse)
+    await etcd.delete(await second)
+    await lock()
+
+
+@pytest.mark.parametrize("method", ["v3electionpb.Election/Observe", "Lease/LeaseKeepAlive", "Maintenance/Snapshot"])
+async def test_no_stream_parses_a_message_far_above_the_limit(etcd: EtcdCaller, method: str) -> None:
+    with pytest.raises(Refusal, match="request is too large"):
+        await etcd.call(method, pb.PutRequest(value=bytes(2 * 1024 * 1024)), pb.PutResponse)
+
+
+@pytest.mark.parametrize("path", [methods.admin_method(methods.STATUS), CHECK])
+async def test_a_large_request_for_status_or_health_is_refused_unparsed(etcd: EtcdCaller, path: str) -> None:
+    with pytest.raises(grpc.aio.AioRpcError, match=r"\d bytes"):
+        await etcd.channel.unary_unary(path)(b"\x78\0" * 40_000)

@@ -170,3 +170,12 @@ async def test_the_values_of_a_request_are_counted(etcd: EtcdCaller, count: int,
     _, answer = await asyncio.to_thread(post, etcd.api.node.bound_address, "/v3/kv/put", body)
 
     assert answer.get("error") == error
+
+
+async def test_calls_as_json_count_for_their_client_and_the_metric_has_refusals(etcd: EtcdCaller) -> None:
+    etcd.api.rooms[True].take("127.0.0.1", 2**27)
+
+    assert (await page(etcd, "/v3/lock/lock", {"name": "aw"}))[0] == 429
+    url = f"http://{etcd.api.node.config.bind_address}/metrics"
+    with await asyncio.to_thread(urllib.request.urlopen, url) as metrics:
+        assert b"replog_requests_refused_for_room_total 1" in await asyncio.to_thread(metrics.read)

@@ -9,10 +9,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from replog.kv.watch import KEYS_BYTES_MAX
+from replog.kv.watch import KEYS_BYTES_MAX, WatchQueue
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.callers import STRANGER
-from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
+from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
 
 
 class SlowClient:
@@ -100,14 +100,24 @@ async def test_a_watch_whose_key_finds_no_room_is_refused_and_its_stream_goes_on
     stream = etcd.watch()
     assert "watched keys" in (await stream.create(b"ab")).cancel_reason
     assert not (await stream.create(b"a")).canceled
+    assert etcd.api.refused_for_room == 1
 
 
-async def test_a_lock_that_waits_counts_among_the_watches_of_its_client(etcd: EtcdCaller) -> None:
-    etcd.api.hub.count_in("127.0.0.1", KEYS_BYTES_MAX // 2)
-    await etcd.put(b"name/holder", b"")
+async def test_progress_is_not_told_before_the_events_of_a_long_round(
+    etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replog.kv.watch._WORK_MAX", 1)
+    others = WatchQueue(etcd.api.hub)
+    for _ in range(1_000):
+        others.watch(b"k", b"", 0)
+    stream = etcd.watch()
+    await stream.create(b"k")
 
-    with pytest.raises(Refusal, match="too many requests"):
-        await etcd.call("v3lockpb.Lock/Lock", pb.LockRequest(name=b"name"), pb.LockResponse)
+    revision = (await etcd.put(b"k", b"")).header.revision
+    await stream.ask(pb.WatchRequest(progress_request=pb.WatchProgressRequest()))
+
+    assert (await stream.next()).events
+    assert (await stream.next()).header.revision == revision
 
 
 async def test_a_watch_does_not_keep_filters_that_mean_nothing(etcd: EtcdCaller) -> None:

@@ -166,8 +166,10 @@ steps = st.lists(
 )
 
 
-@given(steps, st.integers(1, 2000))
-def test_a_watch_sees_every_version_once_and_in_order(steps: list[object], queued_bytes_max: int) -> None:
+@given(steps, st.integers(1, 2000), st.sampled_from([1, 10, 10_000]))
+def test_a_watch_sees_every_version_once_and_in_order(
+    steps: list[object], queued_bytes_max: int, work_max: int
+) -> None:
     async def run() -> None:
         store, other = KeyValueStore(), KeyValueStore()
         reader = Reader(WatchHub(store))
@@ -185,10 +187,9 @@ def test_a_watch_sees_every_version_once_and_in_order(steps: list[object], queue
                     reader.step()
                 case "pass":
                     await asyncio.sleep(0)
-        for _ in range(3):
+        hub = reader.queue.hub
+        while reader.step() or hub.delivered < store.revision or not hub.has_handed_on(reader.queue):
             await asyncio.sleep(0)
-            while reader.step():
-                pass
         for each, (begin, seen) in expected.items():
             assert seen == [
                 shown(version)
@@ -206,6 +207,7 @@ def test_a_watch_sees_every_version_once_and_in_order(steps: list[object], queue
 
     with (
         patch.object(watch, "QUEUED_BYTES_MAX", queued_bytes_max),
+        patch.multiple(watch, _WORK_MAX=work_max, _STEPS_MAX=2, _FEW=1),
         tiny_steps(),
         patch.object(Reader, "watch", remembered),
     ):

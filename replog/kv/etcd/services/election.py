@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 
 from replog.kv.commands import Answer, Compare, Decided, Delete, Field, Put, Relation, Transaction, end_of
 from replog.kv.etcd.convert import key_value
-from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd.methods import Call, Method, next_message
 from replog.kv.etcd.queue import below, check_reader, line_up, until_first
 from replog.kv.watch import WatchQueue
 from replog.net import streams
@@ -80,7 +80,7 @@ class Election:
         api = self._api
         key, created, lease = await line_up(api, call, request.name, request.lease, request.value)
         try:
-            await until_first(api, call, request.name, created)
+            await until_first(api, request.name, created)
         except BaseException:
             api.later(api.ask(Delete(key)))
             raise
@@ -118,7 +118,7 @@ class Election:
         """Who leads, and whatever he proclaims, until the client is gone."""
         api = self._api
         try:
-            name = pb.LeaderRequest.FromString(await stream.read() or b"").name
+            name = pb.LeaderRequest.FromString(await next_message(stream, api.options) or b"").name
         except DecodeError:
             raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
         await api.read()
@@ -135,9 +135,7 @@ class Election:
                     await stream.write(response.SerializeToString())
                     continue
                 await queue.wait()
-                queue.take()
-                while watch in queue.behind:
-                    queue.catch_up(watch)
+                queue.skip()
         finally:
             queue.forget(watch)
 

@@ -9,7 +9,7 @@ from google.protobuf.message import DecodeError
 
 from replog.kv.commands import TTL_SECONDS_MAX, Grant, Leased, Renew, Revoke, decode_answer, draw_lease, encode_command
 from replog.kv.etcd import errors
-from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd.methods import Call, Method, next_message
 from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.node.turns.callers import error_of
@@ -86,7 +86,7 @@ class LeaseService:
         The renewals that arrive during one commit share the next one.
         """
         asked: asyncio.Queue[int | Exception | None] = asyncio.Queue(_RENEWALS_MAX)
-        reading = asyncio.get_running_loop().create_task(_read_renewals(stream, asked))
+        reading = asyncio.get_running_loop().create_task(_read_renewals(self._api, stream, asked))
         try:
             while True:
                 batch = [await asked.get()]
@@ -139,10 +139,10 @@ class LeaseService:
         return pb.LeaseLeasesResponse(header=api.header(), leases=[pb.LeaseStatus(ID=lease.lease) for lease in leases])
 
 
-async def _read_renewals(stream: Stream, asked: asyncio.Queue[int | Exception | None]) -> None:
+async def _read_renewals(api: EtcdApi, stream: Stream, asked: asyncio.Queue[int | Exception | None]) -> None:
     """Put the number of each lease into `asked`. Then None, or the error that ended the stream."""
     try:
-        while (data := await stream.read()) is not None:
+        while (data := await next_message(stream, api.options)) is not None:
             await asked.put(pb.LeaseKeepAliveRequest.FromString(data).ID)
     except DecodeError:
         await asked.put(Refused(streams.INVALID_ARGUMENT, "the request does not parse"))

@@ -46,7 +46,7 @@ class Locks:
         api = self._api
         key, created, _ = await line_up(api, call, request.name, request.lease)
         try:
-            await until_first(api, call, request.name, created)
+            await until_first(api, request.name, created)
         except BaseException:
             api.later(api.ask(Delete(key)))
             raise

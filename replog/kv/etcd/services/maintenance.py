@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError, Message
 from replog.kv.commands import PAGE_BYTES_MAX, TO_THE_END, Alarm
 from replog.kv.etcd import errors
 from replog.kv.etcd.database.buckets import write_database
-from replog.kv.etcd.methods import Call, Method, Unary
+from replog.kv.etcd.methods import Call, Method, Unary, next_message
 from replog.kv.etcd.numbers import number_of
 from replog.kv.etcd.options import VERSION
 from replog.kv.etcd.services.members import Members
@@ -166,7 +166,7 @@ class Maintenance:
         """A database file of etcd, and its SHA-256 behind it."""
         self._api.guard.check_admin(call)
         try:
-            pb.SnapshotRequest.FromString(await stream.read() or b"")
+            pb.SnapshotRequest.FromString(await next_message(stream, self._api.options) or b"")
         except DecodeError:
             raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
         self._make_room()

@@ -15,8 +15,7 @@ from google.protobuf.message import DecodeError
 
 from replog.errors import Busy
 from replog.kv.commands import TO_THE_END
-from replog.kv.etcd import errors
-from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd.methods import Call, Method, next_message
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.telling import Telling
 from replog.kv.versions import Version
@@ -130,9 +129,7 @@ class _Watching:
     # -- requests ---------------------------------------------------------------------------------
 
     async def read(self) -> None:
-        while (data := await self._stream.read()) is not None:
-            if len(data) > self._api.options.message_bytes_max:
-                raise Refused(*errors.TOO_LARGE)
+        while (data := await next_message(self._stream, self._api.options)) is not None:
             while len(self._said) >= _SAID_MAX:
                 self._has_said.clear()
                 await self._has_said.wait()
@@ -220,12 +217,12 @@ class _Watching:
                     await self._api.query_time.wait()  # thousands of streams may be behind
                 if queue.behind and not self._said:
                     await self._catch_up(next(iter(queue.behind)))
-            elif self._wants_progress:
+            elif self._wants_progress and queue.hub.has_handed_on(queue):
                 self._wants_progress = False
                 if not self._watched:
                     continue  # as etcd does: there is nobody to be told
                 await self._send(pb.WatchResponse(header=self._progress(), watch_id=_NOBODY))
-            elif self._is_time:
+            elif self._is_time and queue.hub.has_handed_on(queue):
                 self._is_time = False
                 await self._tell_quiet_ones()
             else:
