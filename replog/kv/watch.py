@@ -26,7 +26,7 @@ from replog.kv.watchers import ByKey, Watchers
 from replog.node.services.budget import Room
 
 _AT_ONCE: Final = 2048
-"""Versions of a round."""
+"""Versions of a round, and watches that end in one step."""
 _WORK_MAX: Final = 16_384
 """Then others have the event loop. A version that is queued counts as 1."""
 _WATCH_WORK: Final = 4
@@ -95,6 +95,7 @@ class WatchHub:
         self.joined: Callable[[], None] = _nothing
         """Called when a watch begins, and `left` when it ends."""
         self.left: Callable[[], None] = _nothing
+        self._ended: list[Watch] = []
         self._parts_bytes = 0
         self._is_due = False
         store.on_written = self.look
@@ -227,6 +228,20 @@ class WatchHub:
             self.room.give_back(client, keys_bytes)
         self.watches -= 1
         self.left()
+
+    def forget_all(self, watches: Iterable[Watch]) -> None:
+        """Their reader is gone. If there are very many, they end in steps."""
+        is_under_way = bool(self._ended)
+        self._ended += watches
+        if self._ended and not is_under_way:
+            asyncio.get_running_loop().call_soon(self._forget_some)
+
+    def _forget_some(self) -> None:
+        for _ in range(min(len(self._ended), _AT_ONCE)):
+            watch = self._ended.pop()
+            watch.queue.forget(watch)
+        if self._ended:
+            asyncio.get_running_loop().call_soon(self._forget_some)
 
     def join(self, watch: Watch) -> None:
         """From now on `watch` gets what comes behind `delivered`."""

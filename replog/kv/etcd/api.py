@@ -19,6 +19,7 @@ from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_co
 from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
+from replog.kv.etcd.clock import Clock
 from replog.kv.etcd.guard import Guard
 from replog.kv.etcd.methods import Call, Method
 from replog.kv.etcd.numbers import number_of
@@ -90,10 +91,8 @@ class EtcdApi:
         """By `Method.waits`. Locks that wait must not keep out the call that unlocks."""
         self._message_bytes_max = self.options.message_bytes_max
         self._is_raising_alarm = False
-        self._time_known = (-1, -1)
-        """The cluster's time, and the term, as they were when they last changed."""
-        self._seconds_known = self._seconds_looked = 0.0
-        """When that was, and when we have last looked, by the event loop's clock."""
+        self._clock = Clock(node, self.store)
+        self.now = self._clock.now
         methods = methods_of(self)
         self.unary: dict[str, Answer] = {}
         self.streaming: dict[str, Converse] = {}
@@ -140,23 +139,13 @@ class EtcdApi:
 
     async def _look(self) -> None:
         """A snapshot may have replaced the state, which nobody is told. And time goes on."""
-        clock = asyncio.get_running_loop().time
         while True:
             self.hub.look()
-            self._look_at_time(clock())
+            self._clock.look(has_leader=self.has_leader)
             self._together.look()
             if not self.has_room(0):
                 self._raise_alarm()
             await asyncio.sleep(_LOOK_SECONDS)
-
-    def _look_at_time(self, seconds: float) -> None:
-        """The cluster's clock stands still while nobody leads."""
-        known = self.store.time, self.node.term
-        if known != self._time_known:
-            self._time_known, self._seconds_known = known, seconds
-        elif not self.has_leader:
-            self._seconds_known += seconds - self._seconds_looked
-        self._seconds_looked = seconds
 
     def _raise_alarm(self) -> None:
         """What others have written is too much for this node."""
@@ -194,14 +183,6 @@ class EtcdApi:
             for member, kind in self.store.alarms
             if 0 <= member < 2**64 and kind in pb.AlarmType.values()
         )
-
-    def now(self) -> int:
-        """About the cluster's time, in ms. It is known exactly only while something is written."""
-        if self.node.is_leader:
-            return self.node.cluster_time()
-        if self.store.time != self._time_known[0]:
-            return self.store.time
-        return self.store.time + int(1000 * (asyncio.get_running_loop().time() - self._seconds_known))
 
     def header(self, revision: int | None = None) -> pb.ResponseHeader:
         return pb.ResponseHeader(

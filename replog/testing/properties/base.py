@@ -10,7 +10,7 @@ from replog.replica.messages import Message
 from replog.storage.interface import Recovered, Write
 from replog.testing.histories.history import Operation
 from replog.testing.properties.ledger import Ledger, LogMirror, NodeRecord, PropertyBroken
-from replog.types import Index, NodeId, SnapshotMeta, Time
+from replog.types import Index, NodeId, SnapshotMeta, Term, Time
 
 if TYPE_CHECKING:
     from replog.replica.replica import Replica
@@ -35,6 +35,12 @@ class Property:
 
     def on_term(self, record: NodeRecord, replica: Replica) -> None:
         """The node's term rose. `record.term` is the old one."""
+
+    def on_term_anew(self, term: Term) -> None:
+        """A lone voter leads `term`, and is about to make that durable.
+
+        It may have tried before, and lost the write. Nobody has heard of those entries (S8).
+        """
 
     def on_write(self, record: NodeRecord, replica: Replica, write: Write) -> None:
         """The node begins to persist `write`. The record is still as before."""

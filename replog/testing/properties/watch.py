@@ -35,6 +35,7 @@ class Watch:
                 self.all.append(kind(ledger) if kind is not Linearizable else Linearizable(ledger, model))
         self._leader = self._hooks("on_leader")
         self._term = self._hooks("on_term")
+        self._term_anew = self._hooks("on_term_anew")
         self._write = self._hooks("on_write")
         self._written = self._hooks("on_written")
         self._send = self._hooks("on_send")
@@ -80,6 +81,9 @@ class Watch:
             record.applied_index = applied
 
     def write(self, record: NodeRecord, replica: Replica, write: Write) -> None:
+        if replica.core.is_leader and replica.core.term > record.durable_state.term:
+            for hook in self._term_anew:
+                hook(replica.core.term)
         for hook in self._write:
             hook(record, replica, write)
 

@@ -121,8 +121,7 @@ class _Watching:
         """To tell quiet watches how far they are."""
 
     def close(self) -> None:
-        for watch in self._by_watch:
-            self._queue.forget(watch)
+        self._queue.hub.forget_all(self._by_watch)
         self._by_watch.clear()
         self._watched.clear()
 

@@ -36,12 +36,11 @@ class EvenTime(Property):
         self._ahead_min = math.inf
         """By how much the cluster's clock was ahead of real time where it was least."""
 
-    def on_write(self, record: NodeRecord, replica: Replica, write: Write) -> None:
+    def on_term_anew(self, term: Term) -> None:
+        self._appended = {key: entry for key, entry in self._appended.items() if key[1] != term}
+
+    def on_write(self, record: NodeRecord, replica: Replica, write: Write) -> None:  # noqa: ARG002 - a hook
         now = self.ledger.now_ms()
-        if replica.core.is_leader and replica.core.term > record.durable_state.term:
-            # A lone voter leads before its term is durable. If that write was lost, nobody has
-            # heard of the term, and it begins again.
-            self._appended = {key: entry for key, entry in self._appended.items() if key[1] != replica.core.term}
         for frames in write.frames:
             terms, origins = dict(frames.terms), {origin.first_index: origin.time for origin in frames.origins}
             term = time = 0

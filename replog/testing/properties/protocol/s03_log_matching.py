@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from replog.testing.properties.base import Property
 from replog.testing.properties.ledger import NodeRecord
-from replog.types import Index
+from replog.types import Index, Term
 
 if TYPE_CHECKING:
     from replog.replica.replica import Replica
@@ -19,6 +19,9 @@ class LogMatching(Property):
     name = "S3"
     title = "log matching"
     source = "paper 5.3, figure 3: Log Matching"
+
+    def on_term_anew(self, term: Term) -> None:
+        self.ledger.entry_chains = {key: chain for key, chain in self.ledger.entry_chains.items() if key[0] != term}
 
     def on_written(self, record: NodeRecord, replica: Replica, first: Index) -> None:  # noqa: ARG002
         log, known = record.log, self.ledger.entry_chains

@@ -45,6 +45,16 @@ async def test_a_step_serves_few_watches_and_none_that_has_ended(kind: str, monk
     assert not waiting
 
 
+async def test_the_watches_of_readers_who_are_gone_end_in_steps() -> None:
+    hub = WatchHub(KeyValueStore())
+    for queue in [WatchQueue(hub) for _ in range(5)]:
+        hub.forget_all([queue.watch(KEY, b"", 0) for _ in range(1_000)])
+
+    for left in (2_952, 904, 0):
+        await asyncio.sleep(0)
+        assert hub.watches == left
+
+
 async def test_a_deletion_may_be_compacted_in_the_middle_of_its_round(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch, "_WORK_MAX", 1)
     store, keys = KeyValueStore(), (b"a", b"b", b"c")
