@@ -20,7 +20,7 @@ from typing import Final
 from replog.config import MIB
 from replog.errors import Busy
 from replog.net.shares import Shares
-from replog.net.slices import Slices, TaskTime
+from replog.net.slices import Cancellations, Slices, TaskTime
 from replog.security.audit import AuditLog
 from replog.security.callers import TRUSTED, Caller
 from replog.security.trust import Credential, Trust
@@ -110,6 +110,10 @@ class Place:
         """`slices` has no time left. Have `go_on` called when it is this connection's turn."""
         self.slices.line_up(self._share.client, self, waiting_bytes, go_on)
 
+    def cancel(self, task: asyncio.Task[None]) -> None:
+        """`task` works for a client that is gone. Of very many, some go on for a moment."""
+        self._places.cancellations.add(task)
+
     def end(self, grace_seconds: float) -> None:
         """Close the connection: in order if it can, and in `grace_seconds` in any case."""
         if self.drain is None:
@@ -120,9 +124,13 @@ class Place:
             asyncio.get_running_loop().call_later(grace_seconds, self.transport.abort)
 
     def refused(self, protocol: str, reason: str) -> None:
-        """The connection is closed, as what it says is not `protocol`."""
+        """What the connection says is not `protocol`, or is larger than allowed."""
         if self._places.audit is not None:
             self._places.audit.refused(self.peer, self.caller, protocol, reason)
+
+    def had_no_room(self) -> None:
+        """A request was refused, as too many are open."""
+        self._places.requests_refused += 1
 
     def hold(self) -> None:
         """The connection works for somebody: it is not closed to make room.
@@ -180,6 +188,7 @@ class Places:
         self.slices = Slices()
         self.task_time = TaskTime()
         """For making pages, and for messages that take long to read."""
+        self.cancellations = Cancellations()
         self.held = 0
         """Places that are not closed to make room."""
         self._strangers: dict[Place, None] = {}

@@ -137,3 +137,34 @@ class TaskTime:
 
     def _begin_anew(self) -> None:
         self._ends = 0.0
+
+
+class Cancellations:
+    """Tasks whose client is gone. Ten thousand that end together would hold up heartbeats."""
+
+    _AT_ONCE: Final = 256
+    _PART: Final = 32
+    """Of a long line one in so many ends in each iteration, so that it cannot grow for ever."""
+
+    def __init__(self) -> None:
+        self._line: deque[asyncio.Task[None]] = deque()
+        self._count = 0
+        """Cancelled in this iteration."""
+
+    def add(self, task: asyncio.Task[None]) -> None:
+        """Cancel `task`: now, or in a later iteration."""
+        if not self._count:
+            task.get_loop().call_soon(self._go_on)
+        if self._count < self._AT_ONCE:
+            self._count += 1
+            task.cancel()
+        else:
+            self._line.append(task)
+
+    def _go_on(self) -> None:
+        line = self._line
+        self._count = min(len(line), max(self._AT_ONCE, len(line) // self._PART))
+        for _ in range(self._count):
+            line.popleft().cancel()
+        if self._count:
+            asyncio.get_running_loop().call_soon(self._go_on)

@@ -18,6 +18,7 @@ from replog.net.certificates import Certificates
 from replog.net.grpc import GrpcMethods, UnaryCall
 from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
+from replog.net.places import Places, places_allowed
 from replog.node.event_log import RepairLog
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
@@ -50,6 +51,8 @@ _HEALTH_SECONDS: Final = 0.25
 _SILENCE_TIMEOUTS: Final = 2
 """A peer that owes a sign of life for so many election timeouts is connected anew."""
 _SILENCE_SECONDS_MIN: Final = 1.0
+_PEERS_PART: Final = 8
+"""An address for peers alone gets one in so many of the connections that the process may have."""
 
 
 _ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bound here
@@ -161,15 +164,23 @@ class Host:
         for_peers = roles.guard({PEER_PROTOCOL: self.transport.upgrade})
         for_clients = roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade})
         self._peer_listener: Listener | None = None
+        allowed = places_allowed()
+        of_peers = allowed // _PEERS_PART if config.peer_bind_address else 0
         if config.peer_bind_address:
             self._peer_listener = Listener(
-                handle=pages.answer, upgrades=for_peers, http2=None, certificates=certificates, audit=audit
+                handle=pages.answer,
+                upgrades=for_peers,
+                http2=None,
+                certificates=certificates,
+                places=Places(of_peers),
+                audit=audit,
             )
         self._listener = Listener(
             handle=pages.answer,
             upgrades=for_clients if config.peer_bind_address else {**for_peers, **for_clients},
             http2=lambda place: Http2(methods.serve, place, methods.find_small),
             certificates=certificates,
+            places=Places(allowed - of_peers),
             audit=audit,
         )
         self._registry = registry
@@ -285,6 +296,14 @@ class Host:
         if owner is None:
             raise NodeStopped("the node has not been started")
         seen = node.observations
+        places = [listener.places for listener in (self._listener, self._peer_listener) if listener is not None]
+        refused_for_room = (
+            sum(each.requests_refused for each in places)
+            + self._client_service.refused_for_room
+            + self._admin_service.refused_for_room
+            + self._status_page.refused_for_room
+            + (self._services.refused_for_room if self._services is not None else 0)
+        )
         return node.status(), Counts(
             turns=owner.turns,
             persists=owner.persister.persists,
@@ -306,12 +325,10 @@ class Host:
             bytes_sent=counters.bytes_sent,
             bytes_received=counters.bytes_received,
             connects=counters.connects,
-            connections=len(self._listener.places),
-            connections_closed_for_room=self._listener.places.refused,
-            unfinished_bytes=self._listener.places.unfinished_bytes,
-            requests_refused_for_room=self._client_service.refused_for_room
-            + self._listener.places.requests_refused
-            + (self._services.refused_for_room if self._services is not None else 0),
+            connections=sum(map(len, places)),
+            connections_closed_for_room=sum(each.refused for each in places),
+            unfinished_bytes=sum(each.unfinished_bytes for each in places),
+            requests_refused_for_room=refused_for_room,
             status_pages=self._status_page.watchers,
             divergences=replica.state_repair.divergences,
             state_repairs=replica.state_repair.repaired,

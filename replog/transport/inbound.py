@@ -87,6 +87,7 @@ class InboundConnections:
             return Response(503, b"this node is starting or stopping\n")
         if len(self._open) >= CONNECTIONS_INBOUND_MAX:
             text = f"{len(self._open)} connections from peers are open, the limit is {CONNECTIONS_INBOUND_MAX}\n"
+            self._audit.refused(request.peer, request.caller, PEER_PROTOCOL, text.strip())
             return Response(503, text.encode())
         if request.place is not None:
             request.place.carries_raft = True

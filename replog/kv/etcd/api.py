@@ -135,7 +135,7 @@ class EtcdApi:
 
     @property
     def refused_for_room(self) -> int:
-        return sum(room.refused for room in (self.hub.room, *self.rooms.values()))
+        return self.answers.requests_refused + sum(room.refused for room in (self.hub.room, *self.rooms.values()))
 
     async def _look(self) -> None:
         """A snapshot may have replaced the state, which nobody is told. And time goes on."""
@@ -324,6 +324,7 @@ class EtcdApi:
             raise Refused(streams.INTERNAL, "a mistake of this node's; its log has more") from None
 
     def refused(self, error: Exception) -> Refused:
+        self.answers.requests_refused += isinstance(error, Busy)
         found = errors.refused(error, has_leader=self.has_leader)
         if found is None:
             return Refused(streams.INTERNAL, f"etcdserver: {type(error).__name__}: {error}")

@@ -139,7 +139,7 @@ class Conversation:
         self._is_gone = True
         self._messages.clear()
         if self._task is not None:
-            self._task.cancel()  # it may wait for something else than the client
+            self._stream.place.cancel(self._task)  # it may wait for something else than the client
 
     def writable(self) -> None:
         _wake(self._writer)

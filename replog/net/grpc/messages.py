@@ -71,6 +71,7 @@ class Messages:
             if length > self._bytes_max:
                 self._count()  # those in front of it are kept
                 text = f"a message of {length} bytes; the limit is {self._bytes_max} bytes"
+                self._place.refused("gRPC", text)
                 raise Refused(streams.RESOURCE_EXHAUSTED, text)
             begin = at + PREFIX_BYTES
             if begin + length > size:
@@ -120,7 +121,9 @@ class Messages:
         except zlib.error as error:
             raise Refused(streams.INTERNAL, f"a message that is no {self._encoding}: {error}") from None
         if len(data) > bytes_max:
-            raise Refused(streams.RESOURCE_EXHAUSTED, f"a message of more than {bytes_max} bytes when it is unpacked")
+            text = f"a message of more than {bytes_max} bytes when it is unpacked"
+            self._place.refused("gRPC", text)
+            raise Refused(streams.RESOURCE_EXHAUSTED, text)
         if not inflater.eof:
             raise Refused(streams.INTERNAL, f"a message whose {self._encoding} ends too early")
         return data

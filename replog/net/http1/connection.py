@@ -93,8 +93,10 @@ class Http1(asyncio.Protocol):
             self._is_idle = False
             self._end_within(REQUEST_SECONDS_MAX)
         self._received += data
-        if self._is_streaming:
-            self._transport.pause_reading()  # the next request waits for the end of the stream
+        if self._is_streaming and len(self._received) > HEAD_BYTES_MAX:
+            # Without reading on, a quiet stream would never notice that its client is gone.
+            self._received.clear()
+            self._is_draining = True
         self._go_on()
 
     def eof_received(self) -> bool:
@@ -173,6 +175,8 @@ class Http1(asyncio.Protocol):
             self._refuse(431, f"a request's head has at most {HEAD_BYTES_MAX} bytes")
         elif any(name == b"content-length" and int(value) > BODY_BYTES_MAX for name, value in head.headers):
             self._refuse(413, _TOO_LARGE)  # before it is sent, if the client asks first
+        elif head.method == b"CONNECT":
+            self._refuse(501, "this is no proxy")  # a success would begin a tunnel
 
     def _take_body(self, data: bytes) -> None:
         if len(self._body) + len(data) > BODY_BYTES_MAX:

@@ -28,6 +28,8 @@ class Allowance:
         """Allow twice as many, for the stream `number`. Raises `StreamFault`."""
         allowed = self.streams
         if not 0 < allowed < STREAMS_MAX:
+            if allowed and number:  # neither the connection's end, nor `can_grow`
+                self._place.had_no_room()
             raise StreamFault(number, Code.REFUSED_STREAM, "no more streams may be open")
         try:
             self._place.grow(allowed * STREAM_BYTES)

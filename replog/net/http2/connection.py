@@ -170,6 +170,8 @@ class Http2(Windows):
                 return
             self._reader.skip(block)
         except BadHeaders as error:
+            if error.code is Code.ENHANCE_YOUR_CALM:
+                self.place.refused("HTTP/2", str(error))
             raise StreamFault(number, error.code, str(error)) from None
         except HPACKError as error:
             raise ConnectionFault(Code.COMPRESSION_ERROR, f"{type(error).__name__}: {error}") from None

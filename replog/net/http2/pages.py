@@ -40,6 +40,7 @@ class PageRequest:
         if self._refusal is not None:
             return
         if len(self._body) + len(data) > BODY_BYTES_MAX:
+            self._stream.place.refused("HTTP/2", f"a body of more than {BODY_BYTES_MAX} bytes")
             self._refuse(413, f"a body has at most {BODY_BYTES_MAX} bytes\n")
             return
         try:

@@ -45,6 +45,7 @@ class AdminService:
     def __init__(self, node: ServedForOperators, audit: AuditLog | None = None) -> None:
         self._node = node
         self._audit = audit if audit is not None else AuditLog(node.config.node_id)
+        self.refused_for_room = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -104,6 +105,7 @@ class AdminService:
                 call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {len(data)} bytes do not parse as {name}")
                 return
             if len(self._tasks) >= CALLS_MAX:
+                self.refused_for_room += 1
                 call.fail(streams.RESOURCE_EXHAUSTED, f"{CALLS_MAX} admin calls are under way")
                 return
             task = asyncio.get_running_loop().create_task(work(call, request), name=f"replog-admin-{name}")

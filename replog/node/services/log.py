@@ -28,6 +28,7 @@ from replog.node.services.budget import Budget
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.roles import Roles
 from replog.node.services.session import Session, Shared
+from replog.rpc.methods import CLIENT_PROTOCOL
 from replog.transport.limits import WireLimits
 
 logger = named_logger("replog.client_service")
@@ -98,6 +99,8 @@ class ClientService:
         except Refused as refused:
             stream.close(refused.status, refused.text)
         except StreamBroken as error:
+            if isinstance(error.__cause__, MalformedMessage):
+                self._shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
             logger.debug("session of %s: %s", stream.peer, error)
         finally:
             stream.close()
@@ -118,6 +121,7 @@ class ClientService:
         try:
             await session.run()
         except MalformedMessage as error:
+            self._shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
             self.malformed += 1
             logger.warning("%s: ended the session of %s: %s", self.node_id, stream.peer, error)
             raise Refused(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}") from None

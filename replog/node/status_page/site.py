@@ -24,6 +24,7 @@ class StatusPage:
         certificates: Certificates | None = None,
     ) -> None:
         """`other_addresses`: where the other members answer `pages`."""
+        self.refused_for_room = 0
         self._read = read
         view = ClusterView(read, other_addresses, certificates)
         self._feed = Feed(view.sample, view.rest)
@@ -47,4 +48,5 @@ class StatusPage:
         try:
             return Response(200, b"", "text/event-stream", parts=self._feed.watch())
         except Busy as busy:
+            self.refused_for_room += 1
             return Response(503, f"{busy}\n".encode())

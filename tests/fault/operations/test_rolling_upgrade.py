@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
 from typing import Final
@@ -21,6 +22,17 @@ OLD: Final = "df1c4bf953ce"
 It holds for the key-value store and for state machines of one's own. Replicated objects were
 announced by commands then, which clients could forge, and later versions do not read them.
 """
+
+RUN_OLD: Final = """
+import sys
+tree = sys.argv.pop(1)
+sys.path.insert(0, tree)
+import replog
+assert replog.__file__.startswith(tree), replog.__file__
+from replog.cli.main import main
+sys.exit(main())
+"""
+"""``PYTHONPATH`` would not do: the current directory, with the new code, comes before it."""
 
 pytestmark = pytest.mark.hunt
 
@@ -41,9 +53,9 @@ def old_tree(tmp_path: Path) -> Path:
 
 async def test_an_upgrade_node_by_node_costs_no_write(make_cluster: MakeCluster, old_tree: Path) -> None:
     cluster = make_cluster()
-    for name in cluster.nodes:
-        cluster.command_prefixes[name] = ("env", f"PYTHONPATH={old_tree}")
+    new_command, cluster.command = cluster.command, (sys.executable, "-c", RUN_OLD, str(old_tree), "serve")
     cluster.start_all()
+    cluster.command = new_command
     await cluster.wait_serving()
     leader = await cluster.wait_leader()
 
@@ -53,7 +65,6 @@ async def test_an_upgrade_node_by_node_costs_no_write(make_cluster: MakeCluster,
             async with AdminClient(cluster.nodes[name].address) as admin:
                 await admin.take_snapshot()  # the new version begins with one of the old
             await asyncio.to_thread(cluster.stop, name)
-            del cluster.command_prefixes[name]
             cluster.start(name)
             await cluster.wait_serving(name)
             await writers.wait_acknowledged(200)

@@ -82,9 +82,10 @@ async def test_who_has_a_stolen_key_is_shut_out_while_connected_and_everybody_el
         ReplogClient([address], tls=authority.client("bob")) as bob,
     ):
         await asyncio.gather(thief.propose(b"one"), bob.propose(b"two"))
-        is_open = asyncio.Event()
-        watching = asyncio.create_task(served_until_closed(address, stolen, "/events", is_open))
-        await is_open.wait()
+        are_open = {node.bound_address: asyncio.Event() for node in cluster.nodes.values()}  # each reads its own file
+        watching = asyncio.gather(*(served_until_closed(at, stolen, "/events", each) for at, each in are_open.items()))
+        for is_open in are_open.values():
+            await is_open.wait()
         mark = key_mark(read_certificates(stolen.certificate)[0])
         for node in cluster.nodes.values():
             add_revoked(f"{node.config.certificates}/revoked.txt", {mark: f"{mark}  client eve"})

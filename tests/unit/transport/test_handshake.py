@@ -190,7 +190,7 @@ def test_a_name_that_is_none_is_malformed(source: str) -> None:
         identity("b").judge(pb.Hello(source=source))
 
 
-@pytest.mark.parametrize("address", ["host", "host:", ":1", "host:99999", "host:x"])
+@pytest.mark.parametrize("address", ["host", "host:", ":1", "host:99999", "host:x", "host\nERROR:1", "host:1\n"])
 def test_an_address_that_is_none_is_malformed(address: str) -> None:
     with pytest.raises(MalformedMessage, match=r"hello\.address"):
         identity("b").judge(pb.Hello(source="a", address=address))

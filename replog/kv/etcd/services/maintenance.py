@@ -191,6 +191,7 @@ class Maintenance:
         now = asyncio.get_running_loop().time()
         place = min(self._copies, key=self._copies.__getitem__)
         if now - self._copies[place] < UNREAD_SECONDS_MAX:
+            self._api.answers.requests_refused += 1
             raise Refused(*errors.TOO_MANY_REQUESTS)
         del self._copies[place]
         place.reschedule(now)

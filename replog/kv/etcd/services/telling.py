@@ -67,6 +67,7 @@ class Telling:
             try:
                 self._answers.grow(self._client, self._counted_bytes, more)
             except Busy as busy:
+                self._answers.requests_refused += 1
                 raise Refused(streams.UNAVAILABLE, f"etcdserver: too many requests: {busy}") from None
             self._counted_bytes = self._size_bytes
 
