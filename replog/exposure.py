@@ -56,6 +56,13 @@ def writers_by_mode(status: os.stat_result) -> str:
     return ""
 
 
+def writers_of_open(descriptor: int) -> str:
+    """As `writers_by_mode`. The mode says nothing of a pipe, a device, or a read-only mount."""
+    status = os.fstat(descriptor)
+    reason = writers_by_mode(status) if stat.S_ISREG(status.st_mode) else ""
+    return reason if reason and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY else ""
+
+
 def is_public(path: str) -> bool:
     """Whether every user can read the file at `path`, as far as it and its directory show."""
     directory = os.path.dirname(os.path.abspath(path))

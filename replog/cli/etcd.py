@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import asdict
+from functools import cache, partial
 from typing import Annotated, Any, Final
 from urllib.parse import urlsplit
 
@@ -20,9 +23,10 @@ from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.moving.copying import FOLLOWING, Copied, Copying
 from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.moving.relay import judged_channel
 from replog.kv.moving.targets import Adopting, Putting
 from replog.kv.moving.users import Users, copy_users
-from replog.net.certificates import read_pem
+from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.rpc.channel import channel_options, open_channel
 from replog.security.finding import DIRECTORY_DEFAULT
 
@@ -189,12 +193,23 @@ def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: s
     return EtcdClient(channels, user=login, timeout=_SILENT_SECONDS)
 
 
-def _replog(where: Where, user: str) -> EtcdClient:
+@asynccontextmanager
+async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
     """A client of etcd's API at our own nodes."""
     login = _login_of("--replog-user", user)
     tls = where.tls or None
-    channels = {address: open_channel(address, _MESSAGE_BYTES_MAX, tls=tls) for address in where.addresses}
-    return EtcdClient(channels, user=login, timeout=_SILENT_SECONDS)
+    certificates = Certificates(tls, listens=False, asks_for=HTTP2) if tls is not None else None
+    say_once = cache(partial(print, "!", file=sys.stderr))
+    async with AsyncExitStack() as stack:
+        channels = {
+            address: await stack.enter_async_context(
+                judged_channel(address, _MESSAGE_BYTES_MAX, certificates, say_once)
+                if certificates is not None and certificates.trust.revoked
+                else open_channel(address, _MESSAGE_BYTES_MAX, tls=tls)
+            )
+            for address in where.addresses
+        }
+        yield EtcdClient(channels, user=login, timeout=_SILENT_SECONDS)
 
 
 def _login_of(option: str, user: str) -> tuple[str, str] | None:

@@ -1,7 +1,7 @@
 """Users and roles, as etcd has them: who may read and write which keys.
 
-They are part of the store's state. etcd's API asks them; replog's own clients have the role that
-their certificate names (`replog.node.services.roles`).
+They are part of the store's state. etcd's API asks them; replog's own asks only whether a user has
+the rights to all keys (`replog.kv.etcd.guard`).
 """
 
 from __future__ import annotations

@@ -133,6 +133,7 @@ class Host:
             lambda member: member in replica.core.membership.members,
             services.needs if services is not None else None,
             services.for_admins if services is not None else None,
+            services.missing_rights if services is not None else None,
         )
         self._client_service = ClientService(node, roles)
         self._admin_service = AdminService(node, audit)

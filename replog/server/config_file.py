@@ -40,6 +40,7 @@ from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
 from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag
 from replog.errors import ConfigError
+from replog.exposure import writers_of_open
 from replog.kv.etcd.options import EtcdOptions
 from replog.server.state_machine import check_machine
 
@@ -148,6 +149,8 @@ def unknown_variables(environment: Mapping[str, str]) -> list[str]:
 def _read(path: str) -> dict[str, Any]:
     try:
         with open(path, "rb") as file:
+            if reason := writers_of_open(file.fileno()):  # they could name any program as `app`
+                raise ConfigError("config file", path, f"a file that no other user can change; {reason}: chmod go-w")
             return tomllib.load(file)
     except OSError as error:
         raise ConfigError("config file", path, f"a file that can be read ({error.strerror})") from None

@@ -111,6 +111,7 @@ class EtcdApi:
         self.needs.update(self._pages.needs)
         self.needs[in_session("follow")] = Role.ADMIN  # the log has passwords, and the secret behind all tokens
         self.for_admins = for_admins
+        self.missing_rights = self.guard.missing_rights
 
     # -- for the node -----------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from replog.kv.auth import ROOT
-from replog.kv.commands import Delete, Operation, Put, Range, Transaction
+from replog.kv.commands import TO_THE_END, Delete, Operation, Put, Range, Transaction
 from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call
 from replog.kv.leases import Lease
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
 
 _CHECKED_MAX: Final = 10_000
-"""Checks of leases that are remembered. With more, all are forgotten."""
+"""Checks of leases, or of users, that are remembered. With more, all are forgotten."""
 
 
 class Guard:
@@ -32,6 +32,26 @@ class Guard:
         self._api = api
         self._checked: dict[tuple[str, int], tuple[int, int]] = {}
         """When a user could write all keys of a lease: the revisions of rights and of the store."""
+        self._has_all: dict[tuple[str, bool, int], bool] = {}
+        """By user, whether to write, and the revision of rights."""
+
+    def missing_rights(self, user: str, writes: bool) -> str:
+        """Why replog's own API, which looks at no key, does not serve `user`; empty: it does.
+
+        Who writes must be allowed to read, too: the answer to a command can show any key.
+        """
+        auth = self._api.store.auth
+        if not auth.is_on:
+            return ""
+        asked = user, writes, auth.revision
+        if asked not in self._has_all:
+            if len(self._has_all) >= _CHECKED_MAX:
+                self._has_all.clear()
+            self._has_all[asked] = all(auth.allows(user, b"\0", TO_THE_END, writes=each) for each in (False, writes))
+        if self._has_all[asked]:
+            return ""
+        right = "read and write" if writes else "read"
+        return f"etcd's auth is enabled, and the user {user} may not {right} all keys: use etcd's API"
 
     def token_for(self, name: str) -> str:
         number = self._api.store.auth.users[name].number

@@ -145,6 +145,11 @@ class MoreServices(Protocol):
         """How many requests were refused because a limit was reached."""
         ...
 
+    @property
+    def missing_rights(self) -> Callable[[str, bool], str]:
+        """Why the client of this name may not query (False) or propose (True); empty: it may."""
+        ...
+
     async def page(self, request: Request) -> Response | None:
         """None: the request is for somebody else."""
         ...

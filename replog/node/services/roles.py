@@ -76,8 +76,10 @@ class Roles:
         is_member: Callable[[NodeId], bool] = _nobody,
         needs: Mapping[str, Need] | None = None,
         for_admins: Callable[[Sequence[bytes]], str] | None = None,
+        missing_rights: Callable[[str, bool], str] | None = None,
     ) -> None:
-        """`needs`, `for_admins`: of the services that come on top of those in `NEEDS`."""
+        """The last three are of `MoreServices`, which come on top of those in `NEEDS`."""
+        self._missing_rights = missing_rights
         self.for_admins = for_admins
         self._needs: Mapping[str, Need] = {**NEEDS, **(needs or {})}
         self.audit = audit if audit is not None else AuditLog()
@@ -98,6 +100,20 @@ class Roles:
         reason = self._reason(caller, self._needs.get(method, Role.ADMIN), is_here=is_here)
         if reason:
             self.audit.refused(address, caller, method, reason)
+        return reason
+
+    def is_bound(self, caller: Caller) -> bool:
+        """Whether rights in the state count for `caller`, beside its role."""
+        role = caller.identity.role if caller.identity is not None else None
+        return self._missing_rights is not None and role not in (None, Role.ADMIN)
+
+    def refusal_by_state(self, caller: Caller, address: str, request: Literal["query", "propose"]) -> str:
+        """As `refusal`, by the rights of a caller that `is_bound`."""
+        assert self._missing_rights is not None
+        assert caller.identity is not None
+        reason = self._missing_rights(caller.identity.name, request == "propose")
+        if reason:
+            self.audit.refused(address, caller, in_session(request), reason)
         return reason
 
     def may_read(self, request: Request) -> bool:

@@ -112,6 +112,7 @@ class Session:
         )
         self._queries_bytes = 0
         """Of queries under way. They are kept until a majority has confirmed them."""
+        self._is_bound = shared.roles.is_bound(stream.caller)
         self._is_greeted = False
         self._begun = 0
         self._reading: asyncio.Task[None] | None = None
@@ -257,6 +258,8 @@ class Session:
         content, caller = request.WhichOneof("content"), self._stream.caller
         if content is not None and not caller.is_trusted:
             refusal = self._shared.roles.refusal(caller, self._stream.peer, in_session(content))
+            if self._is_bound and not refusal and content == "propose":
+                refusal = self._shared.roles.refusal_by_state(caller, self._stream.peer, "propose")
             if refusal:
                 self._replies.open(0)
                 self._replies.fail(request.id, PermissionDenied(refusal), 0)
@@ -344,6 +347,10 @@ class Session:
 
     async def _answer(self, request_id: int, query: pb.Query) -> None:
         async for answers, more in self._queries.answers(query):
+            if self._is_bound:  # only now: the state that has answered may be much newer than the request
+                stream = self._stream
+                if refusal := self._shared.roles.refusal_by_state(stream.caller, stream.peer, "query"):
+                    raise PermissionDenied(refusal)
             index = self._node.applied_index if query.wants_index else 0
             self._replies.reply_results(request_id, answers, QueryFailed, 0, more=more, index=index)
 

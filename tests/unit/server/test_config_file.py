@@ -1,6 +1,8 @@
 """TOML and environment into frozen configs, and the one line for each mistake."""
 
+import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -137,3 +139,30 @@ def test_a_node_listens_where_the_others_look_for_it_unless_it_is_told_otherwise
     assert load(None, environment).node.bind_address == "127.0.0.1:7333"
     told = {**environment, "REPLOG_BIND_ADDRESS": "127.0.0.1:0"}
     assert load(None, told).node.bind_address == "127.0.0.1:0"
+
+
+@pytest.mark.parametrize(("mode", "group"), [(0o646, []), (0o664, ["eve"])])
+def test_a_file_that_others_can_write_is_refused_unless_mounted_read_only(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: int, group: list[str]
+) -> None:
+    monkeypatch.setattr("replog.exposure._others_of_group", lambda _: group)
+    path = write(tmp_path, render(GOOD))
+    os.chmod(path, mode)
+
+    with pytest.raises(ConfigError, match=r"node\.toml.*may write in it.*chmod go-w"):
+        load(path, {})
+    monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
+    load(path, {})
+
+
+def test_a_group_of_ones_own_a_pipe_and_a_device_will_do(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.exposure._others_of_group", lambda _: [])
+    path = write(tmp_path, render(GOOD))
+    Path(path).chmod(0o664)
+    reading, writing = os.pipe()
+    with open(writing, "w") as pipe:
+        pipe.write(render(GOOD))
+
+    with open(reading):
+        assert load(f"/dev/fd/{reading}", {}) == load(path, {})
+    load(os.devnull, {"REPLOG_CLUSTER_ID": "c", "REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "/data"})

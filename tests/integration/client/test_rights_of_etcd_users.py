@@ -1,0 +1,83 @@
+"""Nobody goes around etcd's rights through replog's own API."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import pytest
+
+from replog import ReplogClient
+from replog.errors import PermissionDenied
+from replog.kv.client import KeyValueClient
+from replog.kv.commands import Command, encode_command
+from replog.kv.commands.auth import AddRole, AddUser, GrantPermission, GrantRole, Permission, RevokeRole, SetAuth
+from replog.node.node import Node
+from replog.security.identity import Role
+from tests.certificates import Authority
+from tests.integration.client.test_commands_for_admins import traces
+from tests.integration.etcd.etcd_caller import etcd_nodes
+
+ON: list[Command] = [AddUser("root", b""), GrantRole("root", "root"), SetAuth(True, b"secret")]
+EVE: list[Command] = [AddUser("eve", b""), AddRole("app"), GrantRole("eve", "app")]
+
+
+async def give(node: Node, *commands: Command) -> None:
+    assert {*map(type, await node.propose_many([*map(encode_command, commands)]))} == {bytes}
+
+
+def all_keys(*, reads: bool, writes: bool) -> GrantPermission:
+    return GrantPermission("app", Permission(b"\0", b"\0", reads, writes))
+
+
+async def test_a_user_needs_the_rights_to_all_keys(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "replog.audit")
+    authority = Authority(tmp_path)
+    async with etcd_nodes(authority=authority) as (cluster, _):
+        node = cluster.nodes["n1"]
+        async with KeyValueClient(ReplogClient([node.bound_address], tls=authority.client("eve", Role.WRITER))) as eve:
+            watch = eve.watch(b"k", since=await eve.put(b"k", b"v"))
+            await anext(watch)
+            await give(node, *ON, *EVE)
+            steps: list[tuple[Command, bool, bool]] = [
+                (GrantPermission("app", Permission(b"a", b"b", True, True)), False, False),
+                (all_keys(reads=False, writes=True), False, False),
+                (all_keys(reads=True, writes=False), True, False),
+                (all_keys(reads=True, writes=True), True, True),
+                (RevokeRole("eve", "app"), False, False),
+            ]
+            for change, may_read, may_write in steps:
+                await give(node, change)
+                for may, call in [(may_read, eve.get(b"k")), (may_write, eve.put(b"k", b"v"))]:
+                    if may:
+                        await call
+                    else:
+                        with pytest.raises(PermissionDenied, match="use etcd's API"):
+                            await call
+            with pytest.raises(PermissionDenied):
+                await anext(watch)
+            await give(node, SetAuth(False, b""))
+            await eve.put(b"k", b"v")
+
+    assert [each[:2] for each in traces(caplog, "refusal")[:2]] == [("eve", "query"), ("eve", "propose")]
+
+
+async def test_a_query_is_judged_by_the_state_that_answers_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    authority = Authority(tmp_path)
+    async with etcd_nodes(authority=authority) as (cluster, _):
+        node = cluster.nodes["n1"]
+        monkeypatch.setattr(node, "read_barrier", lambda **_: give(node, *ON))  # as a node that catches up
+        async with KeyValueClient(ReplogClient([node.bound_address], tls=authority.client("eve", Role.READER))) as eve:
+            with pytest.raises(PermissionDenied, match="use etcd's API"):
+                await eve.get(b"k")
+
+
+async def test_admins_and_followers_are_served(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    async with etcd_nodes(2, authority=authority) as (cluster, _):
+        await give(cluster.nodes["n1"], *ON)
+        for name, node in cluster.nodes.items():
+            await give(node, AddRole(name))
+        async with KeyValueClient(ReplogClient([node.bound_address], tls=authority.client("anna"))) as anna:
+            await anna.put(b"k", b"v")
+            assert await anna.get(b"k")
