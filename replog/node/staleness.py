@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from typing import Protocol
 
 from replog.config import NodeConfig
-from replog.errors import TryElsewhere, TryLater, Unavailable
+from replog.errors import ReplogError, TryElsewhere, TryLater, Unavailable
 from replog.types import Index
 
 
@@ -21,6 +22,14 @@ class Aged(Protocol):
     async def read_barrier(self, *, timeout: float | None = None) -> Index: ...
 
     async def until_restored(self) -> None: ...
+
+
+def has_caught_up(node: Aged) -> bool:
+    """Whether the state is known to hold all that was committed before `node` has started."""
+    try:
+        return node.staleness_seconds() < math.inf
+    except ReplogError:
+        return False
 
 
 async def bound_age(node: Aged, seconds_max: float) -> None:

@@ -316,6 +316,8 @@ class EtcdApi:
             limit = self.request_seconds_max if seconds is None else min(seconds, self.request_seconds_max)
         try:
             async with asyncio.timeout(limit):
+                if method.role is not Role.READER and self.guard.is_early_for(call.caller):
+                    await self._confirm_read()
                 await self.query_time.wait()  # thousands of calls may have come together
                 return await method.answer(request, call)
         except (ReplogError, Refused, TimeoutError) as error:

@@ -19,10 +19,14 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call
 from replog.kv.leases import Lease
 from replog.net.streams import Refused
+from replog.node.staleness import has_caught_up
+from replog.security.callers import Caller
+from replog.security.identity import Role
 
 if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
 
+_BOUND: Final = (Role.READER, Role.WRITER)
 _CHECKED_MAX: Final = 10_000
 """Checks of leases, or of users, that are remembered. With more, all are forgotten."""
 
@@ -34,6 +38,13 @@ class Guard:
         """When a user could write all keys of a lease: the revisions of rights and of the store."""
         self._has_all: dict[tuple[str, bool, int], bool] = {}
         """By user, whether to write, and the revision of rights."""
+        self.knows_rights = False
+        """Not so after a start: the state is that of the last snapshot, where auth may be off."""
+
+    def is_early_for(self, caller: Caller) -> bool:
+        """Whether the node has to catch up before it judges `caller`."""
+        self.knows_rights = self.knows_rights or has_caught_up(self._api.node)
+        return not self.knows_rights and caller.identity is not None and caller.identity.role in _BOUND
 
     def missing_rights(self, user: str, writes: bool) -> str:
         """Why replog's own API, which looks at no key, does not serve `user`; empty: it does.

@@ -115,7 +115,8 @@ class Together:
         calls, self._putting, requests, self._requests = self._putting, [], self._requests, []
         api, commands = self._api, commands_of(requests)
         size_bytes = sum(map(len, commands))
-        if not self._is_open() or not self._has_room(size_bytes):
+        is_early = not api.guard.knows_rights and any(api.guard.is_early_for(call.stream.caller) for call in calls)
+        if is_early or not self._is_open() or not self._has_room(size_bytes):
             commands = [b""] * len(calls)
         if not all(commands):
             for call, request, command in zip(calls, requests, commands, strict=True):
@@ -190,8 +191,9 @@ class Together:
 
     def range(self, call: UnaryCall, data: bytes) -> None:
         """Answers ``KV/Range``."""
-        key = key_of(data)
-        if not key or NEEDS_LEADER in call.head.fields or not self._is_open():
+        key, guard = key_of(data), self._api.guard
+        is_early = not guard.knows_rights and guard.is_early_for(call.stream.caller)
+        if is_early or not key or NEEDS_LEADER in call.head.fields or not self._is_open():
             self._api.answer(self._range_method, call, data)
             return
         self._reading.append(call)

@@ -19,6 +19,7 @@ from replog.errors import (
     ProposalTooLarge,
     ReplogError,
     SessionExpired,
+    Unavailable,
 )
 from replog.log_lines import named_logger
 from replog.net.streams import Stream
@@ -28,6 +29,7 @@ from replog.node.services.interfaces import ServedForClients
 from replog.node.services.replies import Results
 from replog.node.services.reply_writer import ReplyWriter
 from replog.node.services.roles import Roles, in_session
+from replog.node.staleness import has_caught_up
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.rpc import client_pb2 as pb
 from replog.security.audit import GIVEN_UP
@@ -58,6 +60,8 @@ class Proposals:
         self._roles = roles
         self._stream = stream
         self._for_admins = None if stream.caller.is_trusted else roles.for_admins
+        self._is_early = roles.is_bound(stream.caller)
+        """The caller's rights are in the state, which may still be as old as at the start."""
         self._client = stream.caller.counted_as(stream.peer)
         self._replies = replies
         self._entry_bytes_max = node.cluster.entry_bytes_max
@@ -70,6 +74,11 @@ class Proposals:
         size = commands_bytes + _KEEPING_BYTES * len(commands)
         self._replies.open(size)
         numbers = _numbers_of(propose)
+        if self._is_early:
+            self._is_early = not has_caught_up(self._node)
+            if self._is_early:
+                self._replies.fail(request_id, Unavailable("this node catches up, and knows no rights yet"), size)
+                return
         try:
             self._budget.check(self._client, size)
         except Busy as busy:

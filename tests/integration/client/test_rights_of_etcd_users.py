@@ -3,22 +3,36 @@
 from __future__ import annotations
 
 import logging
+import math
 from pathlib import Path
 
 import pytest
 
 from replog import ReplogClient
-from replog.errors import PermissionDenied
+from replog.errors import PermissionDenied, Unavailable
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Command, encode_command
-from replog.kv.commands.auth import AddRole, AddUser, GrantPermission, GrantRole, Permission, RevokeRole, SetAuth
+from replog.kv.commands.auth import (
+    AddRole,
+    AddUser,
+    DeleteUser,
+    GrantPermission,
+    GrantRole,
+    Permission,
+    RevokeRole,
+    SetAuth,
+)
+from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused
 from replog.node.node import Node
+from replog.rpc.channel import open_channel
+from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 from tests.certificates import Authority
 from tests.integration.client.test_commands_for_admins import traces
 from tests.integration.etcd.etcd_caller import etcd_nodes
 
 ON: list[Command] = [AddUser("root", b""), GrantRole("root", "root"), SetAuth(True, b"secret")]
+OFF: list[Command] = [SetAuth(False, b""), DeleteUser("root")]
 EVE: list[Command] = [AddUser("eve", b""), AddRole("app"), GrantRole("eve", "app")]
 
 
@@ -81,3 +95,29 @@ async def test_admins_and_followers_are_served(tmp_path: Path) -> None:
         async with KeyValueClient(ReplogClient([node.bound_address], tls=authority.client("anna"))) as anna:
             await anna.put(b"k", b"v")
             assert await anna.get(b"k")
+
+
+async def test_a_node_that_starts_learns_the_rights_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Node, "staleness_seconds", lambda _: math.inf)
+    authority = Authority(tmp_path)
+    files = authority.client("eve", Role.WRITER)
+    async with etcd_nodes(authority=authority) as (cluster, _):
+        node = cluster.nodes["n1"]
+        async with KeyValueClient(ReplogClient([node.bound_address], tls=files)) as eve:
+            with monkeypatch.context() as patch:
+                patch.setattr("replog.client.retry._RULES", ())  # no second attempt
+                with pytest.raises(Unavailable, match="catches up"):
+                    await eve.put(b"k", b"v")
+
+        monkeypatch.setattr(node, "read_barrier", lambda **_: give(node, *ON))
+        monkeypatch.setattr(node, "lease_read", node.read_barrier)
+        async with EtcdClient({"n1": open_channel(node.bound_address, 1024, tls=files)}) as client:
+            with pytest.raises(EtcdRefused, match="permission denied"):
+                await client.call("KV/Put", pb.PutRequest(key=b"k", value=b"v"), pb.PutResponse)
+            await give(node, *OFF)
+            with pytest.raises(EtcdRefused, match="permission denied"):
+                await client.call("KV/Range", pb.RangeRequest(key=b"k"), pb.RangeResponse)
+            await give(node, *OFF)
+            watch = await client.converse("Watch/Watch")
+            await watch.write(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k")).SerializeToString())
+            assert "permission denied" in pb.WatchResponse.FromString(await watch.read()).cancel_reason

@@ -65,6 +65,8 @@ class WatchService:
 
     async def watch(self, stream: Stream, call: Call) -> None:
         """Until the client is gone. Its watches go on when it has said its last request."""
+        if self._api.guard.is_early_for(call.caller):  # a watch is judged once, and may last for ever
+            await self._api.read()
         watching = _Watching(self._api, stream, call, self._header)
         try:
             async with asyncio.TaskGroup() as tasks:
