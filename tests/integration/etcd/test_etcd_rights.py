@@ -66,13 +66,11 @@ async def outcome(etcd: EtcdCaller, path: str, name: bytes = b"secret") -> str:
     known: dict[str, Any] = {**key, "leader": key, "create_request": key, "ID": 1, "keys": True, "lease": 1}
     known["name"] = "ann" if path.startswith("Auth") else name
     request = method.request(**{each: known[each] for each in known.keys() & method.request.DESCRIPTOR.fields_by_name})
-    call = etcd.channel.stream_stream(f"/{method.package}.{path}")(metadata=etcd.metadata, timeout=5)
+    # No `write` of its own: if a refusal overtakes that, grpcio loses its text.
+    call = etcd.channel.unary_stream(f"/{method.package}.{path}")(request.SerializeToString(), metadata=etcd.metadata)
     try:
-        await call.write(request.SerializeToString())
-        if path != "Watch/Watch":
-            await call.done_writing()
         answer = await call.read()
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+    except grpc.aio.AioRpcError:
         return str(await call.details())
     call.cancel()
     return pb.WatchResponse.FromString(answer).cancel_reason if path == "Watch/Watch" else "done"
