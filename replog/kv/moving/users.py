@@ -8,6 +8,7 @@ from secrets import token_urlsafe
 
 from google.protobuf.message import Message
 
+from replog.kv.auth import ROOT
 from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused
 from replog.rpc.etcd import api_pb2 as pb
 
@@ -26,9 +27,8 @@ async def copy_users(source: EtcdClient, target: EtcdClient) -> Users:
     roles = list((await source.call("Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)).roles)
     users = list((await source.call("Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)).users)
     for role in roles:
-        found = await source.call("Auth/RoleGet", pb.AuthRoleGetRequest(role=role), pb.AuthRoleGetResponse)
         await _add(target, "RoleAdd", pb.AuthRoleAddRequest(name=role))
-        for permission in found.perm:
+        for permission in await _permissions_of(source, role):
             await _add(target, "RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
     for user in users:
         of_user = await source.call("Auth/UserGet", pb.AuthUserGetRequest(name=user), pb.AuthUserGetResponse)
@@ -40,6 +40,18 @@ async def copy_users(source: EtcdClient, target: EtcdClient) -> Users:
     with suppress(EtcdRefused):  # etcd 3.4 has no such method
         is_enabled = (await source.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled
     return Users(users=users, roles=roles, is_enabled=is_enabled)
+
+
+async def _permissions_of(source: EtcdClient, role: str) -> list[pb.Permission]:
+    """In a form that etcd 3.5 takes: it refuses an empty key."""
+    if role == ROOT:  # it may do everything by its name
+        return []
+    found = await source.call("Auth/RoleGet", pb.AuthRoleGetRequest(role=role), pb.AuthRoleGetResponse)
+    return [
+        pb.Permission(permType=each.permType, key=each.key or b"\0", range_end=each.range_end)
+        for each in found.perm
+        if each.key or each.range_end
+    ]
 
 
 async def _add(target: EtcdClient, method: str, request: Message) -> None:

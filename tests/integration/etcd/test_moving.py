@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import grpc.aio
 import pytest
@@ -177,6 +178,21 @@ async def test_users_and_roles_are_copied_without_their_passwords(source: Store,
     ann = await target.call("Auth/UserGet", pb.AuthUserGetRequest(name="ann"), pb.AuthUserGetResponse)
     reader = await target.call("Auth/RoleGet", pb.AuthRoleGetRequest(role="reader"), pb.AuthRoleGetResponse)
     assert (list(ann.roles), list(reader.perm)) == (["reader"], [permission])
+
+
+async def test_no_right_is_copied_with_an_empty_key_which_etcd_refuses(target: Store) -> None:
+    """`etcdctl auth enable` makes the role root, which shows such a right."""
+    for role in ("root", "reader"):
+        await target.call("Auth/RoleAdd", pb.AuthRoleAddRequest(name=role), pb.AuthResponse)
+    for end in (b"", b"m"):
+        grant = pb.AuthRoleGrantPermissionRequest(name="reader", perm=pb.Permission(range_end=end))
+        await target.call("Auth/RoleGrantPermission", grant, pb.AuthResponse)
+    etcd = AsyncMock()
+
+    await copy_users(target, etcd)
+
+    granted = [call.args[1] for call in etcd.call.await_args_list if call.args[0] == "Auth/RoleGrantPermission"]
+    assert [(each.name, each.perm.key, each.perm.range_end) for each in granted] == [("reader", b"\0", b"m")]
 
 
 async def test_copied_users_log_in_when_they_have_new_passwords(source: Store, target: Store) -> None:
