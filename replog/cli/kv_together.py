@@ -18,6 +18,7 @@ from replog.cli.output import JSON_OPTION, Form, emit_one
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import (
+    HISTORY_BYTES_MAX,
     Compare,
     Decided,
     Delete,
@@ -156,6 +157,30 @@ def compact(
     )
     if as_json:
         emit_one(Form.JSON, {"revision": revision})
+
+
+@app.command(short_help="Set how much history the store keeps.")
+def keep(
+    revisions: Annotated[int, typer.Argument(min=0, help="So many revisions; 0: no limit.", show_default=False)],
+    size_bytes: Annotated[
+        int, typer.Option("--bytes", min=0, help="So many bytes of writes; 0: no limit.")
+    ] = HISTORY_BYTES_MAX,
+    endpoints: Endpoints = None,
+    directory: Directory = DIRECTORY_DEFAULT,
+    certificates: ClientCertificates = None,
+    timeout: Timeout = SECONDS,
+    as_json: bool = JSON_OPTION,
+) -> None:
+    """Set both limits at which the store compacts by itself, for all nodes.
+
+    It forgets the older half of its history when one of them is reached.
+    """
+    ask(
+        find_cluster(endpoints, directory, certificates),
+        lambda client: client.keep_history(revisions=revisions, size_bytes=size_bytes, timeout=timeout),
+    )
+    if as_json:
+        emit_one(Form.JSON, {"revisions": revisions, "bytes": size_bytes})
 
 
 @app.command(

@@ -13,6 +13,7 @@ from replog.client.requests import Consistency
 from replog.errors import ClientClosed, CommandFailed, TryElsewhere, TryLater
 from replog.kv import commands
 from replog.kv.commands import (
+    HISTORY_BYTES_MAX,
     PAGE_ITEMS_MAX,
     TTL_SECONDS_MAX,
     Answer,
@@ -29,6 +30,7 @@ from replog.kv.commands import (
     Found,
     Grant,
     Item,
+    Keep,
     Leased,
     Put,
     Range,
@@ -160,6 +162,17 @@ class KeyValueClient:
         if not isinstance(result, bytes):
             raise CommandFailed(result.kind, result.message)
         commands.decode_answer(result)
+
+    async def keep_history(
+        self, *, revisions: int = 0, size_bytes: int = HISTORY_BYTES_MAX, timeout: float | None = None
+    ) -> None:
+        """Set both limits at which the store compacts by itself; 0: no limit.
+
+        It forgets the older half of its history when one of them is reached.
+        """
+        check_number("revisions", revisions)
+        check_number("size_bytes", size_bytes)
+        await self.ask(Keep(revisions, size_bytes), timeout=timeout)
 
     # -- reading ----------------------------------------------------------------------------------
 

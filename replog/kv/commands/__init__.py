@@ -38,6 +38,7 @@ from replog.kv.commands.answered import (
 )
 from replog.kv.commands.asked import (
     ANSWER_BYTES_MAX,
+    HISTORY_BYTES_MAX,
     KEY_BYTES_MAX,
     KEYS_LOOKED_AT_MAX,
     OPERATIONS_MAX,
@@ -96,6 +97,7 @@ from replog.kv.commands.rights import for_admins
 __all__ = [
     "ANSWER_BYTES_MAX",
     "GET",
+    "HISTORY_BYTES_MAX",
     "KEYS_LOOKED_AT_MAX",
     "KEY_BYTES_MAX",
     "LONG_PUT",

@@ -24,6 +24,8 @@ One item larger than this is answered alone.
 """
 ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
 """Keys and values in the answer to one command. Nodes keep it until the client has it."""
+HISTORY_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Default. What is live comes on top of it."""
 TTL_SECONDS_MAX: Final = 9_000_000_000
 TO_THE_END: Final = b"\0"
 _NESTED_MAX: Final = 16

@@ -25,14 +25,13 @@ in parts: `replog.kv.versions.past`.
 """
 
 from replog.kv.versions.frozen import Frozen
-from replog.kv.versions.history import HISTORY_BYTES_MAX, History
+from replog.kv.versions.history import History
 from replog.kv.versions.past import Place, all_at, written_to
 from replog.kv.versions.removal import LARGE_MIN, Removal
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
 from replog.kv.versions.versions import KEPT_MS, Versions
 
 __all__ = [
-    "HISTORY_BYTES_MAX",
     "KEPT_MS",
     "LARGE_MIN",
     "MARK_MASK",

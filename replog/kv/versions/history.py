@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec import Struct
 from msgspec.structs import astuple
 
-HISTORY_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Default. What is live comes on top of it."""
+from replog.kv.commands import HISTORY_BYTES_MAX
 
 
 class History(Struct, array_like=True):

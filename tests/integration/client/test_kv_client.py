@@ -102,6 +102,21 @@ def test_a_watch_that_is_up_to_date_loses_nothing_to_a_compaction() -> None:
     run(main(), seed=1)
 
 
+def test_the_store_keeps_as_much_history_as_a_client_says() -> None:
+    async def main() -> None:
+        async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
+            await client.keep_history(revisions=4)
+            for _ in range(8):
+                newest = await client.put(b"k", b"")
+                await cluster.advance(0.2)
+
+            assert (await anext(client.watch(b"k", since=newest - 2))).revision == newest - 2
+            with pytest.raises(QueryFailed, match="revision 2 is forgotten"):
+                await anext(client.watch(b"k", since=2))
+
+    run(main(), seed=1)
+
+
 async def test_a_watch_from_a_forgotten_revision_says_so() -> None:
     async with store_of() as (client, _, _cluster):
         for _ in range(3):

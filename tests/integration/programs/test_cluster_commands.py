@@ -157,6 +157,10 @@ def test_transactions_watches_leases_and_locks_as_a_user_types_them(up: Up) -> N
     assert "has ended" in up("kv", "lease", "renew", lease, code=1)
 
 
+def test_a_limit_of_revisions_comes_with_the_default_limit_of_bytes(up: Up) -> None:
+    assert json.loads(up("kv", "keep", "1000000", "--json")) == {"revisions": 1_000_000, "bytes": 256 * 2**20}
+
+
 def test_scan_prints_a_prefix_in_order(up: Up) -> None:
     for key in ("s/2", "s/1", "t"):
         up("kv", "put", key, f"value of {key}")

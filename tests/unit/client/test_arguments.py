@@ -73,6 +73,8 @@ KEY_VALUE: dict[str, tuple[Ask, list[Any]]] = {
     "renew": (lambda client, wrong: client.renew(wrong), NOT_NUMBERS),
     "revoke": (lambda client, wrong: client.revoke(wrong), NOT_NUMBERS),
     "compact": (lambda client, wrong: client.compact(wrong), [-1, *NOT_NUMBERS]),
+    "keep_history revisions": (lambda client, wrong: client.keep_history(revisions=wrong), [-1, *NOT_NUMBERS]),
+    "keep_history size_bytes": (lambda client, wrong: client.keep_history(size_bytes=wrong), [-1, *NOT_NUMBERS]),
     "watch since": (lambda client, wrong: anext(client.watch(b"k", since=wrong)), [-1, *NOT_NUMBERS]),
     "lock ttl": (lambda client, wrong: KeyValueLock(client, b"k", ttl=wrong).__aenter__(), [0, *NOT_NUMBERS]),
     "range": (lambda client, wrong: client.range(wrong), [None, b"x"]),
