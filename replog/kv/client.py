@@ -157,8 +157,11 @@ class KeyValueClient:
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
         """Forget what was replaced or deleted before `revision`. This needs the role admin."""
         check_number("revision", revision)
-        # In a batch of its own: a refusal is for all commands of a batch.
-        (result,) = await self.client.propose_many([commands.encode_checked(Compact(revision))], timeout=timeout)
+        await self._ask_as_admin(Compact(revision), timeout)
+
+    async def _ask_as_admin(self, command: Compact | Keep, timeout: float | None) -> None:
+        """In a batch of its own: a refusal is for all commands of a batch."""
+        (result,) = await self.client.propose_many([commands.encode_checked(command)], timeout=timeout)
         if not isinstance(result, bytes):
             raise CommandFailed(result.kind, result.message)
         commands.decode_answer(result)
@@ -166,13 +169,13 @@ class KeyValueClient:
     async def keep_history(
         self, *, revisions: int = 0, size_bytes: int = HISTORY_BYTES_MAX, timeout: float | None = None
     ) -> None:
-        """Set both limits at which the store compacts by itself; 0: no limit.
+        """Set both limits at which the store compacts by itself; 0: no limit. For admins.
 
         It forgets the older half of its history when one of them is reached.
         """
         check_number("revisions", revisions)
         check_number("size_bytes", size_bytes)
-        await self.ask(Keep(revisions, size_bytes), timeout=timeout)
+        await self._ask_as_admin(Keep(revisions, size_bytes), timeout)
 
     # -- reading ----------------------------------------------------------------------------------
 
