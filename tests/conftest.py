@@ -19,6 +19,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from replog import log_lines
+from tests.own_clock import own_the_clock
 
 # How long an example takes says how busy the machine is.
 settings.register_profile("replog", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -34,6 +35,12 @@ _REAL = tuple(str(Path(__file__).parent / name) for name in ("integration", "fau
 def lines_of_one_test(monkeypatch: pytest.MonkeyPatch) -> None:
     """How many lines of a kind are written is counted for a process, which runs many tests."""
     monkeypatch.setattr(log_lines, "quota", log_lines.Quota())
+
+
+@pytest.fixture
+async def own_clock() -> None:
+    """For each test in memory that counts iterations of the loop, or has short deadlines."""
+    own_the_clock()
 
 
 @pytest.hookimpl(wrapper=True)

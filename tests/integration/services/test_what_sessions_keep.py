@@ -19,6 +19,8 @@ from replog.security.callers import TRUSTED
 from tests.integration.served_node import ServedNode
 from tests.integration.services.test_services_bad_input import HELLO, requests
 
+pytestmark = pytest.mark.usefixtures("own_clock")
+
 
 class Caller:
     """A stream that says `messages`, and then nothing."""

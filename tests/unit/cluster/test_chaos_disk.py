@@ -1,7 +1,7 @@
 """A disk whose switches are turned from outside while the log on it is open."""
 
-import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -82,18 +82,17 @@ def test_a_failing_disk_ends_the_log_at_its_next_sync(data_dir: str) -> None:
         again.append(b"after")
 
 
-def test_a_slow_disk_takes_the_time_it_was_told_for_each_sync(data_dir: str) -> None:
+def test_a_slow_disk_takes_the_time_it_was_told_for_each_sync(data_dir: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    slept: list[float] = []
+    monkeypatch.setattr("cluster.chaos.disk.time", SimpleNamespace(sleep=slept.append))
     disk = open_disk(data_dir)
     file = disk.create(data_dir + "/file")
 
     turn(data_dir, {"sync_seconds": 0.05})
-    began = time.monotonic()
     file.sync()
-    took = time.monotonic() - began
+    assert slept == [0.05]
     turn(data_dir, {})
-    began = time.monotonic()
     file.sync()
 
-    assert took >= 0.05
-    assert time.monotonic() - began < took
+    assert slept == [0.05]
     file.close()

@@ -12,6 +12,8 @@ from replog.net.frames import LENGTH, Frames, Goodbye
 from replog.net.places import Places
 from tests.unit.net.wire import MIB, Wire
 
+pytestmark = pytest.mark.usefixtures("own_clock")
+
 PING, PONG, LAST = (LENGTH.pack(number) for number in (0xFFFFFFFF, 0xFFFFFFFE, 0xFFFFFFFD))
 
 
@@ -174,7 +176,6 @@ async def test_silence_of_who_owes_a_sign_of_life_is_noticed(writes: bool) -> No
     assert PING in end.wire.written
 
 
-@pytest.mark.slow
 async def test_who_reads_nothing_for_now_is_kept_while_it_shows_life() -> None:
     end = End(silence_seconds_max=0.1)
     end.wire.is_read = False
@@ -186,7 +187,6 @@ async def test_who_reads_nothing_for_now_is_kept_while_it_shows_life() -> None:
     assert end.frames.write((b"more",))
 
 
-@pytest.mark.slow
 async def test_a_large_frame_on_a_slow_line_is_no_silence() -> None:
     end = End(silence_seconds_max=0.1, is_waiting=True)
     frame = framed(bytes(100))

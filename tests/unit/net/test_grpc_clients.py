@@ -100,17 +100,18 @@ async def test_failures_have_a_status(site: ServedSite, channel: grpc.aio.Channe
 
 
 async def test_who_gives_up_is_heard(site: ServedSite, channel: grpc.aio.Channel) -> None:
-    with pytest.raises(grpc.aio.AioRpcError) as late:
-        await unary(channel, "Keep")(b"", timeout=0.05)
-    assert late.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+    while not site.calls:  # on a busy machine the time may be up before the call is sent
+        with pytest.raises(grpc.aio.AioRpcError) as late:
+            await unary(channel, "Keep")(b"", timeout=0.05)
+        assert late.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
     cancelled = unary(channel, "Keep")(b"")
     watching = conversation(channel, "Watch")()
-    while len(site.calls) < 2 or not site.conversations:
+    while all(call.stream.timeout for call in site.calls) or not site.conversations:
         await asyncio.sleep(0.001)
     cancelled.cancel()
     watching.cancel()
 
-    while site.cancelled < 2 or site.conversations:
+    while site.cancelled < len(site.calls) or site.conversations:
         await asyncio.sleep(0.001)
 
 
@@ -176,6 +177,8 @@ async def test_keepalive_pings_are_welcome(site: ServedSite) -> None:
     ]
     async with grpc.aio.insecure_channel(site.address, options=options) as channel:
         waiting = asyncio.ensure_future(unary(channel, "Keep")(b""))
+        while not site.calls:
+            await asyncio.sleep(0.001)
         await asyncio.sleep(0.3)
         site.calls[0].reply(b"")
         assert await waiting == b""

@@ -18,6 +18,8 @@ from tests.unit.net.http2.frames_of_http2 import (
 )
 from tests.unit.net.wire import RawClient, Site
 
+pytestmark = pytest.mark.usefixtures("own_clock")
+
 
 @pytest.mark.parametrize(
     ("encoding", "status"), [("zstd", b"12"), ("identity", b"13"), ("", b"13")], ids=["unknown", "identity", "none"]

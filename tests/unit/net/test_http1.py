@@ -49,7 +49,7 @@ class Client:
 
 
 @pytest.fixture
-async def client() -> AsyncIterator[Client]:
+async def client(own_clock: None) -> AsyncIterator[Client]:
     client = Client(Site())
     yield client
     client.wire.abort()
@@ -88,6 +88,7 @@ async def test_a_whole_url_names_a_path(client: Client) -> None:
     assert (client.requests[0].path, client.requests[0].query) == ("/livez", "a=http://b")
 
 
+@pytest.mark.usefixtures("own_clock")
 async def test_a_body_is_counted_and_forgotten() -> None:
     site = Site()
     site.places.unfinished_bytes_of_one_max = MIB
@@ -102,6 +103,7 @@ async def test_a_body_is_counted_and_forgotten() -> None:
     assert not site.places.unfinished_bytes
 
 
+@pytest.mark.usefixtures("own_clock")
 async def test_who_does_not_read_gets_no_further_answers() -> None:
     site = Site()
     site.answer_bytes = 100_000
@@ -162,6 +164,7 @@ async def test_the_head_of_a_stream_may_be_asked_for_alone(client: Client) -> No
     assert answers.count(b"HTTP/1.1 200 OK") == 2
 
 
+@pytest.mark.usefixtures("own_clock")
 async def test_who_takes_nothing_of_a_stream_for_long_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http1.connection, "ANSWER_SECONDS_MAX", 0.02)
     client = Client(Site())
@@ -184,6 +187,7 @@ async def test_a_half_closed_connection_gets_its_answers_and_ends(client: Client
     assert not client.wire.is_open
 
 
+@pytest.mark.usefixtures("own_clock")
 async def test_an_upgrade_hands_over_the_bytes_behind_it() -> None:
     class Other(asyncio.Protocol):
         received = b""

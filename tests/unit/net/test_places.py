@@ -13,6 +13,8 @@ from replog.security.callers import STRANGER, TRUSTED, Caller
 from replog.security.identity import Identity, Role
 from tests.unit.net.wire import MIB, Wire
 
+pytestmark = pytest.mark.usefixtures("own_clock")
+
 ANNA, BOB, NODE = (
     Caller(Identity("client", "anna", Role.READER, "01")),
     Caller(Identity("client", "bob", Role.READER, "02")),

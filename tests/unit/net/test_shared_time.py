@@ -148,6 +148,15 @@ async def test_lone_calls_of_a_counted_connection_never_wait() -> None:
         await asyncio.sleep(0)
 
 
+async def test_small_calls_of_one_connection_go_on_when_its_slice_is_over(site: SlowSite) -> None:
+    client = RawClient(site, READY + calls(1_000))
+    assert client.wire.is_paused
+
+    assert await site.most_at_once(1_000) < 500
+    assert not client.wire.is_paused
+    assert not site.places.unfinished_bytes
+
+
 async def test_a_block_with_many_table_sizes_ends_the_connection(site: SlowSite) -> None:
     client = RawClient(site, HELLO + frame(HEADERS, h2.END_HEADERS, 1, b"\x20" * 9 + h2.block(h2.GET)))
     await client.settle()
@@ -201,14 +210,14 @@ async def test_a_refused_call_gets_its_status_though_its_request_does_not_end(si
     assert any(found.type == HEADERS for found in client.frames())
 
 
-async def test_a_task_that_comes_later_does_not_pass_one_that_waits_for_time() -> None:
+async def test_a_task_that_comes_later_does_not_pass_one_that_waits_for_time(site: SlowSite) -> None:
     time, order = TaskTime(), []
 
     async def work(name: str) -> None:
         await time.wait()
         order.append(name)
         while time.is_left:
-            pass
+            site.work(name)
 
     async def come_later() -> None:
         await work("first")

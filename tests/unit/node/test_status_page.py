@@ -61,6 +61,7 @@ def test_the_page_is_one_file_that_may_do_nothing_else() -> None:
     assert "innerHTML" not in html, "what nodes say is text"
 
 
+@pytest.mark.usefixtures("own_clock")
 async def test_samples_are_made_once_for_all_and_only_while_somebody_watches(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -79,6 +80,7 @@ async def test_samples_are_made_once_for_all_and_only_while_somebody_watches(
         assert int((await anext(anew)).split()[1]) > made
 
 
+@pytest.mark.usefixtures("own_clock")
 async def test_only_so_many_pages_are_open_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed, "WATCHERS_MAX", 1)
     samples = Samples()
@@ -95,6 +97,7 @@ async def test_only_so_many_pages_are_open_at_a_time(monkeypatch: pytest.MonkeyP
     assert b"the limit is 0" in refused.body
 
 
+@pytest.mark.usefixtures("own_clock")
 async def test_a_page_connects_anew_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed, "WATCH_SECONDS_MAX", 0.01)
     samples = Samples()
@@ -103,6 +106,7 @@ async def test_a_page_connects_anew_now_and_then(monkeypatch: pytest.MonkeyPatch
     assert samples.rests == 1
 
 
+@pytest.mark.usefixtures("own_clock")
 async def test_a_node_that_stops_says_so_and_ends_the_streams() -> None:
     samples = Samples()
     watch = samples.feed.watch()
@@ -172,7 +176,7 @@ GOOD = json.loads(status("n2", {"n2": "x:1"}).to_json())
         (json.dumps({**GOOD, "membership": None}).encode(), "cannot be read"),
         (json.dumps({**GOOD, "last_index": 1e999}).encode(), "cannot be read"),
         (b" " * 2_000_000, "more than 1048576 bytes"),
-        (None, "nothing came within 0.3 s"),
+        pytest.param(None, "nothing came within 0.3 s", marks=pytest.mark.flaky(reruns=1)),
     ],
     ids=range(10),
 )

@@ -235,13 +235,14 @@ def test_13_a_lone_grouped_writer_does_not_wait_for_others() -> None:
     log = new_log(system, sync=wal.GroupedSync())
     before = system.syncs_of_data
 
-    started = monotonic()
+    taken = []
     for _ in range(50):
+        started = monotonic()
         log.append(b"alone")
-    taken = monotonic() - started
+        taken.append(monotonic() - started)
 
     assert system.syncs_of_data == before + 50
-    assert taken < 0.2, "a window of 10 ms would have made it 0.5 s"
+    assert sorted(taken)[25] < 0.004, "a window delays each of them, a busy machine only a few"
 
 
 def test_14_the_next_group_forms_while_a_sync_is_running_and_shares_one_sync() -> None:

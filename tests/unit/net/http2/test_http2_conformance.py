@@ -31,6 +31,8 @@ from tests.unit.net.http2.http2_expected import (
 )
 from tests.unit.net.wire import RawClient, Site
 
+pytestmark = pytest.mark.usefixtures("own_clock")
+
 
 def pieces(frames: Sequence[bytes], how: str) -> list[bytes]:
     start = PREFACE if frames and frames[0] == b"-" else PREFACE + settings()

@@ -31,6 +31,8 @@ from tests.unit.net.http2.frames_of_http2 import (
 from tests.unit.net.http2.test_http2_limits import HELLO, ended_with
 from tests.unit.net.wire import RawClient, Site
 
+pytestmark = pytest.mark.usefixtures("own_clock")
+
 FLOODS: dict[str, Callable[[int], bytes]] = {
     "rapid reset": lambda n: request(2 * n + 1, SLOW) + frame(RST, 0, 2 * n + 1, u32(8)),
     "rapid reset of calls": lambda n: (

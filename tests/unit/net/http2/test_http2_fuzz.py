@@ -20,6 +20,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.own_clock import own_the_clock
 from tests.unit.net.http2 import frames_of_http2 as f
 from tests.unit.net.wire import RawClient, Site
 
@@ -214,6 +215,7 @@ async def hold(kind: Callable[[int], Awaitable[None]], seed: int, caplog: pytest
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [honest, lying])
+@pytest.mark.usefixtures("own_clock")
 async def test_random_clients(kind: Callable[[int], Awaitable[None]], caplog: pytest.LogCaptureFixture) -> None:
     for seed in range(SEEDS if kind is honest else 20 * SEEDS):
         await hold(kind, seed, caplog)
@@ -222,6 +224,7 @@ async def test_random_clients(kind: Callable[[int], Awaitable[None]], caplog: py
 @pytest.mark.hunt
 @pytest.mark.timeout(HUNT_SECONDS + 60)
 @pytest.mark.parametrize("kind", [honest, lying])
+@pytest.mark.usefixtures("own_clock")
 async def test_many_random_clients(kind: Callable[[int], Awaitable[None]], caplog: pytest.LogCaptureFixture) -> None:
     until, first = time.monotonic() + HUNT_SECONDS, random.SystemRandom().randrange(2**40)
     seed = first
@@ -235,6 +238,7 @@ async def test_many_random_clients(kind: Callable[[int], Awaitable[None]], caplo
 @given(data=st.binary(max_size=400), is_greeted=st.booleans())
 def test_any_bytes(data: bytes, is_greeted: bool) -> None:
     async def main() -> None:
+        own_the_clock()
         raw = RawClient(Site(), f.PREFACE + f.settings() if is_greeted else b"")
         raw.send(data)
         await raw.settle()

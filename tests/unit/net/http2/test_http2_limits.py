@@ -41,6 +41,8 @@ from tests.unit.net.http2.frames_of_http2 import (
 )
 from tests.unit.net.wire import MIB, RawClient, Site, Wire
 
+pytestmark = pytest.mark.usefixtures("own_clock")
+
 HELLO = PREFACE + settings() + frame(SETTINGS, ACK)
 WIDE = PREFACE + settings((INITIAL_WINDOW, 2**31 - 1)) + frame(SETTINGS, ACK) + frame(WINDOW, 0, 0, u32(2**30))
 

@@ -25,6 +25,8 @@ from tests.unit.net.http2.frames_of_http2 import (
 from tests.unit.net.http2.test_http2_limits import HELLO, WIDE
 from tests.unit.net.wire import MIB, RawClient, Site
 
+pytestmark = pytest.mark.usefixtures("own_clock")
+
 
 @pytest.fixture
 def short_looks(monkeypatch: pytest.MonkeyPatch) -> None:

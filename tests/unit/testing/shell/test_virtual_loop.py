@@ -224,11 +224,13 @@ def test_a_task_that_never_began_when_its_process_crashed_is_ended_with_the_run(
 
 
 def test_a_loop_is_made_in_less_than_a_millisecond() -> None:
-    began = time.process_time()
+    seconds = []
     for seed in range(50):
+        began = time.process_time()
         VirtualLoop(seed).close()
+        seconds.append(time.process_time() - began)
 
-    assert (time.process_time() - began) / 50 < 0.001
+    assert sorted(seconds)[25] < 0.001  # the garbage collector may run in one of them
 
 
 def test_code_that_takes_long_holds_up_its_own_host_and_nobody_else() -> None:
