@@ -16,11 +16,12 @@ def own_the_clock() -> None:
     threads: a deadline would come at once while the loop waits for them.
     """
     loop: Any = asyncio.get_running_loop()
-    now, select = loop.time(), loop._selector.select
+    selector = loop._selector  # noqa: SLF001 - only it is told how long the loop would wait
+    now, select = loop.time(), selector.select
 
     def skip(seconds: float | None) -> Any:
         nonlocal now
         now += (seconds or 0.0) + _ITERATION_SECONDS
         return select(None if seconds is None else 0)
 
-    loop.time, loop._selector.select = lambda: now, skip
+    loop.time, selector.select = lambda: now, skip

@@ -21,6 +21,7 @@ from replog.errors import (
     SessionExpired,
     Unavailable,
 )
+from replog.testing import virtual_time
 from replog.types import CommandError, Refusal
 from tests.integration.served_node import ENTRY_BYTES_MAX, ServedNode, served, until
 
@@ -194,6 +195,7 @@ async def test_no_leader_until_the_deadline_is_unavailable() -> None:
     assert node.appended == []
 
 
+@virtual_time
 async def test_nobody_there_until_the_deadline_is_unavailable() -> None:
     async with ReplogClient(["127.0.0.1:1"], timeout=0.2) as client:
         with pytest.raises(Unavailable):
@@ -216,6 +218,7 @@ async def test_busy_is_waited_out() -> None:
         assert client.retries == 3
 
 
+@virtual_time
 async def test_busy_until_the_deadline_is_told() -> None:
     node = ServedNode("a")
 
@@ -311,14 +314,17 @@ async def test_a_leader_that_dies_is_replaced_for_the_next_command() -> None:
         assert await client.propose(b"2") == b"did 2"
 
 
+@virtual_time
 async def test_no_answer_within_the_timeout_leaves_the_outcome_unknown() -> None:
     node = ServedNode("a")
     node.hold = asyncio.Event()
     async with served(node) as client:
         with pytest.raises(OutcomeUnknown, match=r"within 0\.100 s"):
             await client.propose(b"x", timeout=0.1)
+        node.hold.set()
 
 
+@virtual_time
 async def test_a_late_answer_does_no_harm() -> None:
     node = ServedNode("a")
     node.hold = asyncio.Event()

@@ -20,6 +20,7 @@ from replog.rpc import client_pb2 as cpb
 from replog.rpc import methods
 from replog.rpc import raft_pb2 as rpb
 from replog.rpc.channel import EOF, open_channel
+from replog.testing import virtual_time
 from tests.integration.door import RawFrames
 from tests.integration.served_node import ENTRY_BYTES_MAX, ServedNode, served, until
 from tests.integration.services.transport_nodes import CLUSTER
@@ -284,6 +285,7 @@ async def test_a_request_of_too_many_items_ends_its_session_alone(
         assert await client.propose(b"x") == b"did x"
 
 
+@virtual_time
 async def test_answers_that_nobody_takes_are_bounded_for_all_sessions_of_a_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -150,10 +150,10 @@ async def test_lone_calls_of_a_counted_connection_never_wait() -> None:
 
 async def test_small_calls_of_one_connection_go_on_when_its_slice_is_over(site: SlowSite) -> None:
     client = RawClient(site, READY + calls(1_000))
-    assert client.wire.is_paused
+    was_paused = client.wire.is_paused
 
     assert await site.most_at_once(1_000) < 500
-    assert not client.wire.is_paused
+    assert (was_paused, client.wire.is_paused) == (True, False)
     assert not site.places.unfinished_bytes
 
 
