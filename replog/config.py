@@ -18,6 +18,7 @@ from replog.types import NodeId
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
+CALLER_BYTES_DEFAULT: Final = 3712 * MIB
 
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}|\[[0-9A-Fa-f:.]+(%[A-Za-z0-9._-]+)?\]")
@@ -253,6 +254,11 @@ class NodeConfig:
     """Snapshots that are kept. The second is the way back if the newest does not verify."""
     trailing_entries: int = 100_000
     """Entries kept behind a snapshot for slow followers, so that they need no snapshot."""
+    caller_bytes_max: int = CALLER_BYTES_DEFAULT
+    """Most bytes of requests and answers that are kept for all callers over the network.
+
+    Each kind has a fixed part (`replog.budgets`). Above it, callers get `Busy`.
+    """
     cache_bytes: int = 64 * MIB
     """Most memory for entries that a follower or a reader still needs. The log has the others."""
     append_bytes_max: int = MIB
@@ -316,6 +322,7 @@ class NodeConfig:
         ):
             check_whole(name, getattr(self, name), 0, 2**53)
         for name in (
+            "caller_bytes_max",
             "cache_bytes",
             "append_bytes_max",
             "append_entries_max",

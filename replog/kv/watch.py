@@ -20,6 +20,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from replog.budgets import bytes_for
+from replog.config import CALLER_BYTES_DEFAULT
 from replog.kv.store import KeyValueStore
 from replog.kv.versions import Place, Removal, Version, written_to
 from replog.kv.watchers import ByKey, Watchers
@@ -37,15 +39,12 @@ _FEW: Final = 256
 So those who watch little do not wait until thousands of others have got everything."""
 QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Of one queue."""
-KEYS_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Of what all watches ask for. One client has half."""
 WATCHES_MAX: Final = 1_000_000
 """Of all clients. One has half."""
 _PART_BYTES: Final = 64 * 1024
 """Of history at once, for one watch. Thousands of readers may ask for it and never take it."""
 _PART_BYTES_MAX: Final = 16 * 1024 * 1024
-_PARTS_BYTES_MAX: Final = 64 * 1024 * 1024
-"""A watch gets so much at once while few others do, and all of them together get so much."""
+"""A watch gets so much at once while few others do."""
 _VERSION_BYTES: Final = 200
 
 
@@ -81,7 +80,7 @@ _News = Iterator[tuple[dict[Watch, None], list[Version] | None]]
 class WatchHub:
     """Looks at what the store writes. All calls are on one event loop."""
 
-    def __init__(self, store: KeyValueStore) -> None:
+    def __init__(self, store: KeyValueStore, caller_bytes_max: int = CALLER_BYTES_DEFAULT) -> None:
         self.store = store
         self.delivered = store.revision
         """Every watch that is not behind has everything up to this revision when the round ends."""
@@ -91,12 +90,13 @@ class WatchHub:
         self._wait_for_round: set[WatchQueue] = set()
         self.watches = 0
         """How many there are, those that are behind included."""
-        self.room = Room("watches", WATCHES_MAX, "watched keys", KEYS_BYTES_MAX)
+        self.room = Room("watches", WATCHES_MAX, "watched keys", bytes_for("watched keys", caller_bytes_max))
         self.joined: Callable[[], None] = _nothing
         """Called when a watch begins, and `left` when it ends."""
         self.left: Callable[[], None] = _nothing
         self._ended: list[Watch] = []
         self._parts_bytes = 0
+        self._parts_bytes_max = bytes_for("history for watches", caller_bytes_max)
         self._is_due = False
         store.on_written = self.look
 
@@ -206,7 +206,7 @@ class WatchHub:
     @contextmanager
     def room_for_history(self) -> Iterator[int]:
         """How many bytes `catch_up` may return now. They count until the reader has them."""
-        bytes_max = max(_PART_BYTES, min(_PART_BYTES_MAX, (_PARTS_BYTES_MAX - self._parts_bytes) // 2))
+        bytes_max = max(_PART_BYTES, min(_PART_BYTES_MAX, (self._parts_bytes_max - self._parts_bytes) // 2))
         self._parts_bytes += bytes_max
         try:
             yield bytes_max

@@ -372,6 +372,8 @@ class Frames(asyncio.Protocol):
             self._silent_looks += 1
             if self._silent_looks >= _LOOKS - 1 and self._gives_up():
                 unread = f"; {waiting} bytes wait for it" if waiting else ""
+                if self._place is not None:
+                    self._place.was_late()
                 self.abort(TimeoutError(f"no sign of life for {self.silence_seconds_max:g} s{unread}"))
                 return
         if is_owed and not self.is_blocked:

@@ -188,6 +188,8 @@ class Listener:
         logger.debug("%s: no TLS: %s", place.peer, error)
         if isinstance(error, ssl.SSLError):
             self._audit.refused(place.peer, place.caller, "connect", f"no TLS: {error}")
+        elif isinstance(error, TimeoutError):
+            place.was_late()
 
 
 class _Greeter(asyncio.Protocol):
@@ -213,7 +215,7 @@ class _Greeter(asyncio.Protocol):
             if self._place is None:
                 self._transport.abort()
                 return
-        self._deadline = asyncio.get_running_loop().call_later(GREETING_SECONDS_MAX, self._transport.abort)
+        self._deadline = asyncio.get_running_loop().call_later(GREETING_SECONDS_MAX, self._place.cut_as_late)
 
     def data_received(self, data: bytes) -> None:
         if self._place is None or self._transport is None:

@@ -17,7 +17,8 @@ import resource
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from replog.config import MIB
+from replog.budgets import CONNECTION_PART, bytes_for
+from replog.config import CALLER_BYTES_DEFAULT
 from replog.errors import Busy
 from replog.net.shares import Shares
 from replog.net.slices import Cancellations, Slices, TaskTime
@@ -35,10 +36,6 @@ PLACES_MAX: Final = 65_536
 STRANGERS_MAX: Final = 256
 """Connections without a certificate, where one is wanted; not those that are in a handshake."""
 _SWEPT_MIN: Final = 64
-UNFINISHED_BYTES_MAX: Final = 512 * MIB
-"""Of messages of all connections that have not come whole yet, or have not left."""
-UNFINISHED_BYTES_OF_ONE_MAX: Final = 128 * MIB
-"""... and of one connection."""
 
 
 class Place:
@@ -94,10 +91,12 @@ class Place:
         if not places.has(self):
             return  # it is closed, and its bytes are forgotten
         if size > 0:
+            # Callers that have taken all room must not keep appends out.
+            reserve = places.unfinished_bytes_of_one_max if self.carries_raft else 0
             for whose, used, allowed in (
                 ("one connection", self.unfinished_bytes, places.unfinished_bytes_of_one_max),
-                ("one client", share.unfinished_bytes, share.unfinished_bytes_max),
-                ("all clients", places.unfinished_bytes, places.unfinished_bytes_max),
+                ("one client", share.unfinished_bytes, share.unfinished_bytes_max + reserve),
+                ("all clients", places.unfinished_bytes, places.unfinished_bytes_max + reserve),
             ):
                 if used + size > allowed:
                     places.requests_refused += 1
@@ -131,6 +130,14 @@ class Place:
     def had_no_room(self) -> None:
         """A request was refused, as too many are open."""
         self._places.requests_refused += 1
+
+    def was_late(self) -> None:
+        """The connection, or a request on it, is ended by a deadline."""
+        self._places.deadlines_missed += 1
+
+    def cut_as_late(self) -> None:
+        self.was_late()
+        self.transport.abort()
 
     def hold(self) -> None:
         """The connection works for somebody: it is not closed to make room.
@@ -174,7 +181,7 @@ class Place:
 class Places:
     """Invariant: at most `count_max` connections are open."""
 
-    def __init__(self, count_max: int | None = None) -> None:
+    def __init__(self, count_max: int | None = None, caller_bytes_max: int = CALLER_BYTES_DEFAULT) -> None:
         """`count_max`: by default what this process's limit of descriptors allows."""
         self.audit: AuditLog | None = None
         self.count_max = count_max if count_max is not None else places_allowed()
@@ -197,9 +204,10 @@ class Places:
         """Connections that were closed for want of room."""
         self.requests_refused = 0
         """Messages that were refused as `Busy`."""
+        self.deadlines_missed = 0
         self.unfinished_bytes = 0
-        self.unfinished_bytes_max = UNFINISHED_BYTES_MAX
-        self.unfinished_bytes_of_one_max = UNFINISHED_BYTES_OF_ONE_MAX
+        self.unfinished_bytes_max = bytes_for("unfinished messages", caller_bytes_max)
+        self.unfinished_bytes_of_one_max = self.unfinished_bytes_max // CONNECTION_PART
 
     def __len__(self) -> int:
         """Connections that are open."""

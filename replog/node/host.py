@@ -173,7 +173,7 @@ class Host:
                 upgrades=for_peers,
                 http2=None,
                 certificates=certificates,
-                places=Places(of_peers),
+                places=Places(of_peers, config.caller_bytes_max),
                 audit=audit,
             )
         self._listener = Listener(
@@ -181,7 +181,7 @@ class Host:
             upgrades=for_clients if config.peer_bind_address else {**for_peers, **for_clients},
             http2=lambda place: Http2(methods.serve, place, methods.find_small),
             certificates=certificates,
-            places=Places(allowed - of_peers),
+            places=Places(allowed - of_peers, config.caller_bytes_max),
             audit=audit,
         )
         self._registry = registry
@@ -330,6 +330,8 @@ class Host:
             connections_closed_for_room=sum(each.refused for each in places),
             unfinished_bytes=sum(each.unfinished_bytes for each in places),
             requests_refused_for_room=refused_for_room,
+            requests_refused_for_backlog=owner.inbox.refused,
+            deadlines_missed=sum(each.deadlines_missed for each in places) + self._client_service.deadlines_missed,
             status_pages=self._status_page.watchers,
             divergences=replica.state_repair.divergences,
             state_repairs=replica.state_repair.repaired,

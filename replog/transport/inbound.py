@@ -135,6 +135,7 @@ class _Inbound:
         self._all = all_of_them
         self._where = request.peer
         self._caller = request.caller
+        self._place = request.place
         self._source: NodeId | None = None
         self._gateway: Gateway | None = None
         """Of a peer that was accepted."""
@@ -154,6 +155,8 @@ class _Inbound:
         self.frames.close(status, text)
 
     def _too_late(self) -> None:
+        if self._place is not None:
+            self._place.was_late()
         self.close(streams.DEADLINE_EXCEEDED, f"no hello within {HELLO_SECONDS_MAX} s")
 
     def _ended(self, error: Exception | None) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Self
 
+from replog.budgets import check_fits
 from replog.config import KIB, MIB, ClusterConfig, NodeConfig, check_range
 
 ENVELOPE_BYTES_TARGET: Final = 2 * MIB
@@ -45,6 +46,7 @@ class WireLimits:
         return ENVELOPE_BYTES_TARGET + max(self.frames_bytes_max, self.chunk_bytes_max) + 128 * KIB
 
     def check(self, node: NodeConfig) -> None:
-        """Raise `ConfigError` when this node would send what the others refuse."""
+        """Raise `ConfigError` when this node would send what the others refuse, or the reverse."""
+        check_fits(self.envelope_bytes_max, node.caller_bytes_max)
         check_range("append_bytes_max", node.append_bytes_max, 1, self.frames_bytes_max)
         check_range("snapshot_chunk_bytes", node.snapshot_chunk_bytes, 1, self.chunk_bytes_max)

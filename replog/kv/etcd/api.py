@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
+from replog.budgets import bytes_for
 from replog.errors import Busy, ReplogError, Unavailable
 from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command, for_admins
 from replog.kv.commands import Answer as StoreAnswer
@@ -49,10 +50,6 @@ logger = named_logger("replog.etcd")
 
 CALLS_MAX: Final = 100_000
 """Calls under way on all connections. One client has half."""
-REQUESTS_BYTES_MAX: Final = 256 * 1024 * 1024
-"""... and the bytes of their requests."""
-ANSWERS_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Keys and values of answers that are not whole yet. With more, ranges are refused."""
 _LOOK_SECONDS: Final = 0.25
 _KNOWN_SECONDS_MAX: Final = 1.0
 """For a follower to learn of a write that was answered."""
@@ -72,7 +69,8 @@ class EtcdApi:
         self.node = node
         self.store = node.state_machine
         self.options = options if options is not None else EtcdOptions()
-        self.hub = WatchHub(self.store)
+        bytes_max = node.config.caller_bytes_max
+        self.hub = WatchHub(self.store, bytes_max)
         self.guard = Guard(self)
         self.cluster_number = number_of(node.cluster.cluster_id)
         self.member_number = number_of(node.config.node_id)
@@ -82,12 +80,15 @@ class EtcdApi:
         ).SerializeToString()
         """What all headers of answers have in common, encoded."""
         self.query_time = QueryTime()
-        self.answers = Budget("answers that are put together", ANSWERS_BYTES_MAX)
+        self.answers = Budget("answers that are put together", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
         self._tasks: set[asyncio.Task[None]] = set()
         self._streams: set[asyncio.Task[None]] = set()
         self._is_closing = False
-        self.rooms = {waits: Room("calls", CALLS_MAX, "requests", REQUESTS_BYTES_MAX) for waits in (False, True)}
+        self.rooms = {
+            waits: Room("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
+            for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
+        }
         """By `Method.waits`. Locks that wait must not keep out the call that unlocks."""
         self._message_bytes_max = self.options.message_bytes_max
         self._is_raising_alarm = False

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
+from replog.budgets import bytes_for
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.methods import NEEDS_LEADER, Method
 from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
@@ -33,14 +34,13 @@ if TYPE_CHECKING:
 logger = named_logger("replog.etcd")
 
 _pack_revision: Final = struct.Struct("<Q").pack
-_WAITING_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of puts that are under way here. With more, each of them waits by itself, and is counted."""
 
 
 class Together:
     def __init__(self, api: EtcdApi, put: Method, read: Method) -> None:
         """`put` and `read`: the methods for what is not plain."""
         self._api = api
+        self._waiting_bytes_max = bytes_for("etcd plain calls", api.node.config.caller_bytes_max)
         self._loop = asyncio.get_running_loop()
         self._plain_bytes_max = min(api.options.request_bytes_max, PUT_BYTES_MAX)
         self._put_method = put
@@ -108,7 +108,7 @@ class Together:
 
     def _has_room(self, size_bytes: int) -> bool:
         waiting_bytes = self._waiting_bytes + size_bytes
-        return waiting_bytes <= _WAITING_BYTES_MAX and self._api.has_room(waiting_bytes)
+        return waiting_bytes <= self._waiting_bytes_max and self._api.has_room(waiting_bytes)
 
     def _send_puts(self) -> None:
         """Where this node leads, a batch needs no task."""

@@ -382,6 +382,8 @@ class Http1(asyncio.Protocol):
     def _too_late(self) -> None:
         if self._transport is None:
             return
+        if self._is_blocked or not self._is_idle:  # an idle one owes nothing
+            self._place.was_late()
         if self._answering is None and not self._is_idle and not self._is_blocked:
             self._refuse(408, f"no whole request within {REQUEST_SECONDS_MAX:g} s")
         else:

@@ -75,8 +75,7 @@ class Http2(Windows):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        abort = transport.abort  # type: ignore[attr-defined]
-        self._deadline = asyncio.get_running_loop().call_later(_PREFACE_SECONDS_MAX, abort)
+        self._deadline = asyncio.get_running_loop().call_later(_PREFACE_SECONDS_MAX, self.place.cut_as_late)
         self.place.drain = self.drain
         widened = wire.U32.pack(CONNECTION_WINDOW - wire.WINDOW_FIRST)
         self.send(frame(wire.SETTINGS, 0, 0, _OURS) + frame(wire.WINDOW_UPDATE, 0, 0, widened))

@@ -173,6 +173,7 @@ class Stream:
             return
         self._late_looks += 1
         if self._late_looks > late_looks_max:
+            self.place.was_late()
             if is_unsent:
                 self.reset(Code.CANCEL)
             else:

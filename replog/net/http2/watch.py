@@ -56,6 +56,7 @@ class Watch:
             self._silent_looks += 1
             if self._silent_looks >= _SILENT_LOOKS_MAX:
                 logger.debug("%s: no sign of life, %d bytes are unread", connection.place.peer, unread)
+                connection.place.was_late()
                 transport.abort()
                 return
             if not connection.is_blocked:

@@ -42,6 +42,8 @@ class Counts:
     connections_closed_for_room: int
     unfinished_bytes: int
     requests_refused_for_room: int
+    requests_refused_for_backlog: int
+    deadlines_missed: int
     status_pages: int
     divergences: int
     state_repairs: int
@@ -160,6 +162,18 @@ METRICS: tuple[Metric, ...] = (
         "counter",
         "Requests refused as Busy, because clients have too many of them, or too many bytes, under way",
         lambda _, c: c.requests_refused_for_room,
+    ),
+    Metric(
+        "replog_requests_refused_for_backlog",
+        "counter",
+        "Requests refused as Busy by the log itself, also those of this process; a batch counts once",
+        lambda _, c: c.requests_refused_for_backlog,
+    ),
+    Metric(
+        "replog_deadlines_missed",
+        "counter",
+        "Connections to this node, and requests on them, that were ended as too slow or silent",
+        lambda _, c: c.deadlines_missed,
     ),
     Metric("replog_status_pages", "gauge", "Browsers that have this node's page open", lambda _, c: c.status_pages),
 )

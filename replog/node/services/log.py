@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from replog.config import MIB
+from replog.budgets import bytes_for
 from replog.errors import MalformedMessage
 from replog.log_lines import named_logger
 from replog.net import streams
@@ -37,10 +37,6 @@ SESSIONS_MAX: Final = 10_000
 """With one more, the oldest idle one ends."""
 SILENCE_SECONDS_MAX: Final = 60.0
 """A client that shows no sign of life for so long is gone."""
-PROPOSALS_BYTES_MAX: Final = 256 * MIB
-"""Bytes of proposals of all sessions under way."""
-ANSWERS_BYTES_MAX: Final = 512 * MIB
-"""Bytes of answers of all sessions that have not left. With more, queries are refused."""
 
 
 class ClientService:
@@ -51,9 +47,11 @@ class ClientService:
 
     def __init__(self, node: ServedForClients, roles: Roles | None = None) -> None:
         self.node_id = node.config.node_id
-        self.proposals = Budget("bytes of proposals", PROPOSALS_BYTES_MAX)
-        self.answers = Budget("bytes of answers that were not taken", ANSWERS_BYTES_MAX)
+        bytes_max = node.config.caller_bytes_max
+        self.proposals = Budget("bytes of proposals", bytes_for("proposals", bytes_max))
+        self.answers = Budget("bytes of answers that were not taken", bytes_for("answers", bytes_max))
         self.malformed = 0
+        self.deadlines_missed = 0
         self._sessions_refused = 0
         self.message_bytes_max = WireLimits.of(node.cluster).envelope_bytes_max
         self._shared = Shared(node, roles if roles is not None else Roles(), self.proposals, self.answers)
@@ -120,6 +118,9 @@ class ClientService:
             place.drain = session.stop_reading
         try:
             await session.run()
+        except Refused as refused:
+            self.deadlines_missed += refused.status == streams.DEADLINE_EXCEEDED
+            raise
         except MalformedMessage as error:
             self._shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
             self.malformed += 1

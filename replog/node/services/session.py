@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from google.protobuf.message import DecodeError
 
+from replog.budgets import bytes_for
 from replog.config import KIB, MIB
 from replog.errors import (
     Busy,
@@ -48,10 +49,6 @@ REQUEST_ITEMS_MAX: Final = 131_072
 """Commands or queries of one request."""
 SESSION_BYTES_MAX: Final = 32 * MIB
 """Bytes of the requests and answers of one session under way; one request may go over it alone."""
-MESSAGES_BYTES_MAX: Final = 512 * MIB
-"""Of large messages of all sessions whose requests have not all begun."""
-READS_BYTES_MAX: Final = 512 * MIB
-"""Of the requests of all sessions that wait for changes, and of their other reads."""
 _UNCOUNTED_READS_MAX: Final = 4
 """A small read is not counted while its session has fewer requests open."""
 _TASK_BYTES: Final = 8 * KIB
@@ -78,8 +75,9 @@ class Shared:
         self.answers = answers
         self.query_time = QueryTime()
         self.reading_time = TaskTime()
-        self.messages = Budget("bytes of requests that have not begun", MESSAGES_BYTES_MAX)
-        self.reads = Budget("bytes of reads that wait", READS_BYTES_MAX)
+        bytes_max = node.config.caller_bytes_max
+        self.messages = Budget("bytes of requests that have not begun", bytes_for("messages", bytes_max))
+        self.reads = Budget("bytes of reads that wait", bytes_for("reads", bytes_max))
         self.node_id = node.config.node_id
         self.cluster_id = cluster.cluster_id
         self.entry_bytes_max = cluster.entry_bytes_max

@@ -33,6 +33,8 @@ class Inbox:
         self.inputs = Inputs()
         """What the next turn takes. Call `wake` after adding to its lists."""
         self._proposals_max = proposals_max
+        self.refused = 0
+        """Requests that got `Busy`: here, or in their turn."""
         self.command_bytes_max = -1
         """Up to so many bytes a command may be added at once. -1: none may now.
 
@@ -61,6 +63,7 @@ class Inbox:
     def check_room(self) -> None:
         """Raise `Busy` when the inbox is full. For callers that cannot wait."""
         if self.is_full:
+            self.refused += 1
             raise Busy("proposals pending at the owner", len(self.inputs.payloads) + self._grouped, self._proposals_max)
 
     async def room(self) -> None:

@@ -16,6 +16,7 @@ from contextvars import copy_context
 from typing import Any, Final
 
 from replog.errors import (
+    Busy,
     NodeStopped,
     NotLeader,
     OutcomeUnknown,
@@ -349,6 +350,8 @@ class Owner:
                 raise AssertionError(effect)
 
     def _fail(self, effect: Fail) -> None:
+        if isinstance(effect.error, Busy):
+            self.inbox.refused += len(effect.waiters)
         if effect.commands and isinstance(effect.error, (NotLeader, Interrupted)):
             self.propose_again(effect.waiters, effect.commands, effect.error)
         else:

@@ -43,6 +43,17 @@ async def shown(tab: Browser, pattern: str, seconds: float = 20.0) -> re.Match[s
         raise AssertionError(f"{pattern!r} is not on the page:\n{text}") from None
 
 
+def too_wide_for_a_telephone(tab: Browser) -> list[str]:
+    """What reaches over the edge of a screen of 360 pixels, or out of its own box."""
+    tab.resize(360, 740)
+    return list(
+        tab.evaluate("""[...document.querySelectorAll('html, body *:not(svg *)')].filter(each => {
+            const box = each.getBoundingClientRect();
+            return box.left < 0 || box.right > 360 || each.scrollWidth > each.clientWidth + 1;
+        }).map(each => each.outerHTML.slice(0, 100))""")
+    )
+
+
 async def test_the_page_names_the_new_leader_when_the_old_one_is_killed(
     tab: Browser, make_cluster: Callable[..., LocalCluster]
 ) -> None:
@@ -60,10 +71,12 @@ async def test_the_page_names_the_new_leader_when_the_old_one_is_killed(
     new = (await shown(tab, rf"(?!{old})(n\d) leads\s+Term \d+\. 2 of 3 voters answer\."))[1]
     await shown(tab, rf"{old} at [\d.:]+: no answer for \d+ s: Connection refused")
     await shown(tab, rf"{new} leads in term \d+(?s:.*){old} leads in term \d+")
+    assert not too_wide_for_a_telephone(tab)
 
     # Now the node whose page this is.
     cluster.kill(watched)
     await shown(tab, rf"{watched} has not answered for \d+ s(?s:.*)Ask another member:")
+    assert not too_wide_for_a_telephone(tab)
     cluster.start(watched)
     await shown(tab, rf"n\d leads(?s:.*){watched} answers this page again")
 
@@ -90,5 +103,6 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
         assert text.count(evil) >= 3
         assert await asyncio.to_thread(tab.evaluate, "document.querySelectorAll('img, b, main script').length") == 0
         assert await asyncio.to_thread(tab.evaluate, "document.title") == f"(!) {evil} leads - {evil}"
+        assert not await asyncio.to_thread(too_wide_for_a_telephone, tab)
     finally:
         await door.stop(0.0)

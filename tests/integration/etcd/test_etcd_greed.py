@@ -12,11 +12,12 @@ import grpc.aio
 import pytest
 
 from replog import ReplogClient
+from replog.budgets import PARTS
 from replog.errors import PermissionDenied
 from replog.kv.commands import OPERATIONS_MAX, encode_put
 from replog.kv.commands.auth import AddUser, GrantRole, SetAuth
 from replog.kv.etcd.services import auth, keys
-from replog.kv.watch import KEYS_BYTES_MAX, WatchQueue
+from replog.kv.watch import WatchQueue
 from replog.node.services.budget import Budget, Room
 from replog.node.services.health import CHECK
 from replog.rpc import methods
@@ -176,7 +177,7 @@ async def test_locks_that_wait_have_room_of_their_own_and_one_client_has_half(et
 
     api, waits = etcd.api, asyncio.Event()
     api.rooms = {each: Room("calls", 2, "requests", 1_000) for each in api.rooms}
-    api.hub.room.take("readers", KEYS_BYTES_MAX)
+    api.hub.room.take("readers", PARTS["watched keys"])
     api.hub.joined, api.hub.left = waits.set, waits.clear
     held, second = await lock(), asyncio.ensure_future(lock())
     await asyncio.wait_for(waits.wait(), 10)

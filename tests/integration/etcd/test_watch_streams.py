@@ -9,7 +9,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from replog.kv.watch import KEYS_BYTES_MAX, WatchQueue
+from replog.budgets import PARTS
+from replog.kv.watch import WatchQueue
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.callers import STRANGER
 from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
@@ -96,7 +97,7 @@ async def test_previous_values_count_for_the_size_of_a_fragment() -> None:
 
 
 async def test_a_watch_whose_key_finds_no_room_is_refused_and_its_stream_goes_on(etcd: EtcdCaller) -> None:
-    etcd.api.hub.count_in("127.0.0.1", KEYS_BYTES_MAX // 2 - 1)
+    etcd.api.hub.count_in("127.0.0.1", PARTS["watched keys"] // 2 - 1)
     stream = etcd.watch()
     assert "watched keys" in (await stream.create(b"ab")).cancel_reason
     assert not (await stream.create(b"a")).canceled

@@ -10,7 +10,10 @@ from typing import Final
 
 import pytest
 
+from replog.budgets import PARTS
 from replog.config import MIB
+from replog.errors import Busy
+from replog.kv.commands import encode_put
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
@@ -34,7 +37,7 @@ def upgrade(protocol: str) -> bytes:
     return f"GET / HTTP/1.1\r\nHost: n1\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\r\n".encode()
 
 
-LIMITS: Final[dict[str, tuple[dict[str, int], bytes, bytes, str]]] = {
+LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
     "admin calls": (
         {"node.services.admin.CALLS_MAX": 0},
         HELLO + grpc(f"/{ADMIN_SERVICE}/Status", message(b"")),
@@ -48,7 +51,7 @@ LIMITS: Final[dict[str, tuple[dict[str, int], bytes, bytes, str]]] = {
         NO_ROOM,
     ),
     "bytes of calls of etcd's": (
-        {"kv.etcd.api.REQUESTS_BYTES_MAX": 1},
+        {"budgets.PARTS": {**PARTS, "etcd calls": 1}},
         HELLO + grpc("/etcdserverpb.KV/DeleteRange", message(pb.DeleteRangeRequest(key=b"k").SerializeToString())),
         b"too many requests",
         NO_ROOM,
@@ -116,5 +119,58 @@ def test_a_limit_is_named_and_counted_once(limit: str, monkeypatch: pytest.Monke
             metrics = (await answer_to(b"GET /metrics HTTP/1.0\r\n\r\n")).decode()
             counts = dict(re.findall(rf"^({NO_ROOM}|{REFUSED}) (\S+)", metrics, re.MULTILINE))
             assert counts == {NO_ROOM: "0.0", REFUSED: "0.0", metric: "1.0"}
+
+    run(main())
+
+
+async def counted(metric: str) -> float:
+    metrics = (await answer_to(b"GET /metrics HTTP/1.0\r\n\r\n")).decode()
+    return float(re.findall(rf"^{metric} (\S+)", metrics, re.MULTILINE)[0])
+
+
+DEADLINES: Final[dict[str, tuple[dict[str, int], bytes, int]]] = {
+    "the first bytes": ({}, b"", 1),
+    "a request of HTTP/1.1": ({}, b"GET / HT", 1),
+    "the settings of HTTP/2": ({}, HELLO[:24], 1),
+    "a request of HTTP/2": ({"net.http2.watch._LATE_LOOKS_MAX": 1}, HELLO + request(1, POST, end=False), 1),
+    "silence in HTTP/2": ({}, HELLO + request(1, POST, end=False), 1),
+    "the hello of a client": ({}, upgrade(CLIENT_PROTOCOL), 1),
+    "the hello of a peer": ({"transport.inbound.HELLO_SECONDS_MAX": 1}, upgrade(PEER_PROTOCOL), 1),
+    "silence in frames": ({"node.services.log.SILENCE_SECONDS_MAX": 1}, upgrade(CLIENT_PROTOCOL), 1),
+    "idling is none": ({"net.http1.connection.IDLE_SECONDS_MAX": 1}, b"GET /livez HTTP/1.1\r\nHost: n1\r\n\r\n", 0),
+}
+"""Limits that are lowered, all that is sent, and how many deadlines that misses."""
+
+
+@pytest.mark.parametrize("deadline", DEADLINES)
+def test_a_missed_deadline_is_counted_once(deadline: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    lowered, sent, missed = DEADLINES[deadline]
+    for name, value in lowered.items():
+        monkeypatch.setattr(f"replog.{name}", value)
+
+    async def main() -> None:
+        async with VirtualCluster(KeyValueStore, count=1, cluster_options={"tick_ms": 200}) as cluster:
+            _, writer = await asyncio.open_connection("n1", PORT)
+            writer.write(sent)
+            await cluster.advance(40)
+
+            assert await counted("replog_deadlines_missed_total") == missed
+            writer.close()
+
+    run(main())
+
+
+@pytest.mark.parametrize("limit", ["inbox_proposals_max", "uncommitted_bytes_max"])
+def test_busy_is_counted_for_callers_in_the_same_process(limit: str) -> None:
+    async def main() -> None:
+        async with VirtualCluster(KeyValueStore, count=1, node_options={limit: 1, "append_bytes_max": 1}) as cluster:
+            node = cluster.nodes[await cluster.leader()]
+            await cluster.advance(1)
+            with cluster.machine("n1"):
+                proposed = [node.propose_local([encode_put(b"k", b"v")]) for _ in range(3)]
+            results = await asyncio.gather(*proposed, return_exceptions=True)
+
+            assert [type(result) for result in results] == [list, Busy, Busy]
+            assert await counted("replog_requests_refused_for_backlog_total") == 2
 
     run(main())

@@ -45,7 +45,7 @@ def test_a_link_that_swallows_bytes_is_noticed_within_an_election_timeout_and_re
             assert [peer.node for peer in node.status().peers if not peer.recently_active] == [follower]
 
             await cluster.advance(1.5 * timeout / 1000)
-            assert cluster.nodes[follower].status().last_index == node.status().last_index
+            assert cluster.nodes[follower].status().last_index == node.status().last_index, "the follower stays behind"
             assert node.term == term
 
     run(main())
@@ -72,7 +72,7 @@ def test_a_follower_that_is_down_costs_less_than_one_that_runs_and_is_taken_back
             with_all = await work()
             cluster.kill(follower)
             await cluster.advance(seconds)
-            assert await work() < with_all
+            assert await work() < with_all, "the leader works in vain"
 
             await cluster.start(follower)
             await cluster.advance(2)
@@ -89,7 +89,7 @@ def test_a_batch_that_is_larger_than_any_append_reaches_the_followers_in_parts()
             node = cluster.nodes[leader]
             term = node.term
 
-            assert await node.propose_many([bytes(7 * MIB)] * 3 + [b"x"] * 40_000) == [b""] * 40_003
+            assert await node.propose_many([bytes(7 * MIB)] * 3 + [b"x"] * 40_000, timeout=0.5) == [b""] * 40_003
 
             await cluster.advance(1)
             assert cluster.nodes[follower].status().last_index == node.status().last_index

@@ -14,6 +14,7 @@ import grpc
 import grpc.aio
 import pytest
 
+from replog.budgets import PARTS
 from replog.errors import Busy
 from replog.node.services import log, session
 from replog.rpc import client_pb2 as cpb
@@ -226,7 +227,7 @@ async def test_where_every_session_is_at_work_one_more_is_refused(monkeypatch: p
 
 
 async def test_proposals_of_all_clients_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log, "PROPOSALS_BYTES_MAX", 1_000)
+    monkeypatch.setitem(PARTS, "proposals", 1_000)
     node = ServedNode("a")
     node.hold = asyncio.Event()
     async with served(node) as client:
@@ -289,7 +290,7 @@ async def test_a_request_of_too_many_items_ends_its_session_alone(
 async def test_answers_that_nobody_takes_are_bounded_for_all_sessions_of_a_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(log, "ANSWERS_BYTES_MAX", 1_000)
+    monkeypatch.setitem(PARTS, "answers", 1_000)
     node = ServedNode("a")
     async with served(node) as client:
         node.service.answers.add("127.0.0.1", 501)  # another connection of this client does not read

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 from grpc_health.v1 import health_pb2
 
+from replog.budgets import PARTS
 from replog.net.streams import Refused, Stream
 from replog.node.services import log, session
 from replog.node.services.health import HealthService
@@ -103,7 +104,7 @@ async def test_queries_that_have_waited_for_time_look_for_room(monkeypatch: pyte
 
 
 async def test_follows_of_all_sessions_are_counted_until_they_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session, "READS_BYTES_MAX", 170_000)
+    monkeypatch.setitem(PARTS, "reads", 170_000)
     serve, follow = service().converse, pb.Request(follow=pb.Follow(since=1, wait_ms=30_000))
 
     for _ in range(2):
@@ -113,7 +114,7 @@ async def test_follows_of_all_sessions_are_counted_until_they_end(monkeypatch: p
 
 
 async def test_large_messages_of_all_sessions_are_counted_until_they_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session, "MESSAGES_BYTES_MAX", 200_000)
+    monkeypatch.setitem(PARTS, "messages", 200_000)
     monkeypatch.setattr(session, "SESSION_REQUESTS_MAX", 5)
     serve, large = service().converse, requests(HELLO) + requests(pb.Request(barrier=pb.Barrier())) * 20_000
 
@@ -171,7 +172,7 @@ def test_a_very_large_request_is_counted_with_pauses_and_its_commands_are_not_lo
 async def test_small_reads_of_all_sessions_of_a_client_are_counted_until_they_end(
     read: pb.Request, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(session, "READS_BYTES_MAX", 170_000)  # ten for one client
+    monkeypatch.setitem(PARTS, "reads", 170_000)  # ten for one client
     node = ServedNode("a")
     node.confirms_reads = False
     serve = log.ClientService(node).converse

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from replog.budgets import PARTS
 from replog.errors import Busy
 from replog.kv import watch
 from replog.kv.commands import (
@@ -307,11 +308,9 @@ async def test_a_key_that_is_shorter_than_somebody_elses_prefix_is_told_once() -
     assert [shown(version) for version in queue.take()[short]] == [(2, b"a", b"1", 1)]
 
 
-@pytest.mark.parametrize(
-    ("limit", "value", "what"), [("KEYS_BYTES_MAX", 8, "watched keys"), ("WATCHES_MAX", 4, "watches")]
-)
-def test_one_client_has_half_of_the_room_for_watches(limit: str, value: int, what: str) -> None:
-    with patch.object(watch, limit, value):
+@pytest.mark.parametrize(("keys_bytes", "count", "what"), [(8, 100, "watched keys"), (100, 4, "watches")])
+def test_one_client_has_half_of_the_room_for_watches(keys_bytes: int, count: int, what: str) -> None:
+    with patch.dict(PARTS, {"watched keys": keys_bytes}), patch.object(watch, "WATCHES_MAX", count):
         hub = WatchHub(KeyValueStore())
 
     def begin(client: str) -> watch.Watch:

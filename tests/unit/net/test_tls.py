@@ -196,6 +196,20 @@ async def test_rubbish_in_the_handshake_ends_it(
     assert not caplog.records
 
 
+async def test_a_handshake_that_takes_too_long_is_counted(
+    certificates: Certificates, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tls, "HANDSHAKE_SECONDS_MAX", 0.01)
+    async with serving(certificates) as site:
+        reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
+        writer.write(b"\x16")
+        with contextlib.suppress(ConnectionError):
+            await reader.read()
+        writer.close()
+
+        assert site.places.deadlines_missed == 1
+
+
 async def test_nobody_keeps_a_handshake_open_by_sending_it_byte_by_byte(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
