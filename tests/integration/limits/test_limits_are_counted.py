@@ -37,6 +37,9 @@ def upgrade(protocol: str) -> bytes:
     return f"GET / HTTP/1.1\r\nHost: n1\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\r\n".encode()
 
 
+DELETE: Final = message(pb.DeleteRangeRequest(key=b"k").SerializeToString())
+TWO_CALLS: Final = HELLO + b"".join(grpc("/etcdserverpb.KV/DeleteRange", DELETE, stream) for stream in (1, 3))
+"""One that is alone may go over the limits."""
 LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
     "admin calls": (
         {"node.services.admin.CALLS_MAX": 0},
@@ -46,13 +49,13 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
     ),
     "calls of etcd's": (
         {"kv.etcd.api.CALLS_MAX": 0},
-        HELLO + grpc("/etcdserverpb.KV/Txn", message(b"")),
+        TWO_CALLS,
         b"too many requests",
         NO_ROOM,
     ),
     "bytes of calls of etcd's": (
         {"budgets.PARTS": {**PARTS, "etcd calls": 1}},
-        HELLO + grpc("/etcdserverpb.KV/DeleteRange", message(pb.DeleteRangeRequest(key=b"k").SerializeToString())),
+        TWO_CALLS,
         b"too many requests",
         NO_ROOM,
     ),
