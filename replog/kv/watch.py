@@ -264,7 +264,7 @@ class WatchQueue:
         self._queued: dict[Watch, list[Version]] = {}
         self.queued_bytes = 0
         self._news = asyncio.Event()
-        self.on_news: Callable[[], None] = self.wake
+        self.on_news: Callable[[], None] = self._news.set  # as `wake`, without a cycle
         """Called when the hub has queued something. A reader may take it there and then."""
 
     def __bool__(self) -> bool:

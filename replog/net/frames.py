@@ -200,6 +200,7 @@ class Frames(asyncio.Protocol):
             self._watch = None
         self._partial = bytearray()
         self._count()
+        self._deliver, self._writable = lambda _: None, lambda: None  # their owner has this: a cycle
         ended, self._ended = self._ended, None
         if ended is not None:
             ended(self._error or error)

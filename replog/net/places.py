@@ -113,6 +113,10 @@ class Place:
         """`task` works for a client that is gone. Of very many, some go on for a moment."""
         self._places.cancellations.add(task)
 
+    def drained(self) -> None:
+        """Nothing is left to answer. Whoever has set `drain` is not kept in memory by it."""
+        self.drain = _nothing
+
     def end(self, grace_seconds: float) -> None:
         """Close the connection: in order if it can, and in `grace_seconds` in any case."""
         if self.drain is None:
@@ -274,6 +278,10 @@ class Places:
         self.idle.pop(place, None)
         self._strangers.pop(place, None)
         place.closed()
+
+
+def _nothing() -> None:
+    pass
 
 
 def places_allowed() -> int:

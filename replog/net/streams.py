@@ -154,6 +154,7 @@ class FrameStream:
 
     def close(self, status: int = OK, text: str = "") -> None:
         """End the connection; with a status other than `OK`, the other side is told why."""
+        self.take_at_once = lambda _: False  # its owner has this stream: a cycle
         self.frames.close(status, text)
 
     def _deliver(self, payloads: list[bytes]) -> None:
@@ -197,6 +198,14 @@ class FrameStream:
         _wake(self._writer)
 
 
+def forget_frames(error: Refused | StreamBroken) -> None:
+    """`error` has ended a stream. Its frames refer to tasks, and those to `error`.
+
+    Only the garbage collector frees such a cycle. For thousands of streams it holds up heartbeats.
+    """
+    error.__traceback__ = error.__context__ = None
+
+
 def _wake(waiter: asyncio.Future[None] | None) -> None:
     if waiter is not None and not waiter.done():
         waiter.set_result(None)
@@ -224,4 +233,5 @@ __all__ = [
     "Refused",
     "Stream",
     "StreamBroken",
+    "forget_frames",
 ]

@@ -11,7 +11,7 @@ from replog.net import streams
 from replog.net.grpc.messages import PREFIX, Messages
 from replog.net.grpc.status import HEAD, seconds_of, status_block
 from replog.net.http2.streams import Stream
-from replog.net.streams import Refused, StreamBroken
+from replog.net.streams import Refused, StreamBroken, forget_frames
 
 logger = named_logger("replog.net")
 
@@ -53,7 +53,9 @@ class Conversation:
                 await converse(self)
         except Refused as refused:
             status, text = refused.status, refused.text
-        except StreamBroken:
+            forget_frames(refused)
+        except StreamBroken as broken:
+            forget_frames(broken)
             return
         except Exception:
             if deadline.expired():
@@ -61,6 +63,8 @@ class Conversation:
             else:
                 logger.exception("a mistake of ours: %s", self._stream.head.path[:100])
                 status, text = streams.INTERNAL, "a mistake of this node's; its log has more"
+        finally:
+            del deadline  # it has the task, which keeps this frame if it is cancelled
         self._task = None
         self._messages.clear()
         if self._is_gone:
@@ -140,6 +144,7 @@ class Conversation:
         self._messages.clear()
         if self._task is not None:
             self._stream.place.cancel(self._task)  # it may wait for something else than the client
+            self._task = None
 
     def writable(self) -> None:
         _wake(self._writer)

@@ -81,6 +81,7 @@ class Http1(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:  # noqa: ARG002 - asyncio's interface
         self._transport = None
+        self._place.drained()
         self._end_within(None)
         self._forget_body()
         if self._answering is not None:

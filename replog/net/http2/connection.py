@@ -84,6 +84,7 @@ class Http2(Windows):
         super().connection_lost(error)
         if self._deadline is not None:
             self._deadline.cancel()
+        self.place.drained()
         self._watch.end()
         self._turns.clear()
         self._allowance.give_back()

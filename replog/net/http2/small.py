@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from replog.net.http2 import wire
 from replog.net.http2.headers import Head
-from replog.net.http2.streams import Stream
+from replog.net.http2.streams import NOBODY, Stream
 from replog.security.callers import Caller
 
 if TYPE_CHECKING:
@@ -121,7 +121,7 @@ class SmallRequest(Struct, eq=False):
         stream = Stream(connection, self.number, self.head, self.timeout)
         stream.window = self.window
         stream.is_received = True
-        stream.receiver = _NOBODY
+        stream.receiver = NOBODY
         connection.streams[self.number] = stream
         return stream
 
@@ -142,28 +142,6 @@ class SmallRequest(Struct, eq=False):
             self.connection.as_stream(self).look(late_looks_max)
 
 
-class _Nobody:
-    """The receiver of what was received before."""
-
-    is_patient = False
-
-    def data(self, data: bytes) -> None:
-        """Nothing more comes."""
-
-    def end(self) -> None:
-        """It was seen before."""
-
-    def late(self) -> None:
-        """It was not."""
-
-    def gone(self, code: int) -> None:
-        """The answer is given, and nobody else waits."""
-
-    def writable(self) -> None:
-        """The answer has left."""
-
-
-_NOBODY = _Nobody()
 MakeSmall = tuple[type[SmallRequest], Any]
 """The class of a request, and its `method`."""
 FindSmall = Callable[[Head], MakeSmall | None]

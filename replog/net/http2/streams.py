@@ -51,6 +51,30 @@ class Receiver(Protocol):
         ...
 
 
+class _Nobody:
+    """The receiver of what was received before, or given up."""
+
+    is_patient = False
+
+    def data(self, data: bytes) -> None:
+        """Nothing more comes."""
+
+    def end(self) -> None:
+        """It was seen before."""
+
+    def late(self) -> None:
+        """It was not."""
+
+    def gone(self, code: int) -> None:
+        """The answer is given, and nobody else waits."""
+
+    def writable(self) -> None:
+        """The answer has left."""
+
+
+NOBODY: Final = _Nobody()
+
+
 class Stream:
     """What its `receiver` answers on: `answer` alone, or `begin`, `write` and `finish`."""
 
@@ -148,6 +172,7 @@ class Stream:
             self._count_waiting()
         self.is_sent = True
         self.receiver.gone(code)
+        self.receiver = NOBODY  # no cycle is left
 
     def unconsumed(self) -> int:
         """Bytes of the body that nobody has taken, and now nobody will."""

@@ -6,6 +6,7 @@ So a small answer passes a large one, and a large one is cut where the loop has 
 from __future__ import annotations
 
 import asyncio
+import weakref
 from typing import TYPE_CHECKING, Final
 
 from replog.net.http2.small import SmallRequest
@@ -22,7 +23,7 @@ class Turns:
     """Invariant: it has the streams that could send, if the connection took more."""
 
     def __init__(self, connection: Windows) -> None:
-        self._connection = connection
+        self._connection = weakref.ref(connection)  # which has this: no cycle
         self._waiting: dict[Stream, None] = {}
         """In the order of their turns."""
         self._is_going_on_later = False
@@ -45,7 +46,9 @@ class Turns:
 
     def _go_on(self) -> None:
         self._is_going_on_later = False
-        connection, waiting, left = self._connection, self._waiting, _SENT_AT_ONCE_BYTES
+        connection, waiting, left = self._connection(), self._waiting, _SENT_AT_ONCE_BYTES
+        if connection is None:
+            return
         while waiting and connection.send_window > 0 and not connection.is_blocked:
             if left <= 0:
                 self._is_going_on_later = True

@@ -7,6 +7,7 @@ is asked for a sign of life by a ping.
 from __future__ import annotations
 
 import asyncio
+import weakref
 from typing import TYPE_CHECKING, Final
 
 from replog.log_lines import named_logger
@@ -26,7 +27,7 @@ _LATE_LOOKS_MAX: Final = 6
 
 class Watch:
     def __init__(self, connection: Http2) -> None:
-        self._connection = connection
+        self._connection = weakref.ref(connection)  # which has this: no cycle
         self._timer: asyncio.TimerHandle | None = None
         self._silent_looks = 0
         self._unread_bytes = 0
@@ -44,7 +45,9 @@ class Watch:
 
     def _look(self) -> None:
         self._timer = None
-        connection = self._connection
+        connection = self._connection()
+        if connection is None:
+            return
         transport = connection.transport
         if transport is None or not (connection.streams or connection.is_blocked):
             return  # nobody waits for anything; the next request looks again

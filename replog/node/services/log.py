@@ -96,10 +96,12 @@ class ClientService:
             await self.converse(stream, place)
         except Refused as refused:
             stream.close(refused.status, refused.text)
+            streams.forget_frames(refused)
         except StreamBroken as error:
             if isinstance(error.__cause__, MalformedMessage):
                 self._shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
             logger.debug("session of %s: %s", stream.peer, error)
+            streams.forget_frames(error)
         finally:
             stream.close()
 
@@ -128,6 +130,8 @@ class ClientService:
             raise Refused(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}") from None
         finally:
             self._sessions.pop(session, None)
+            if place is not None:
+                place.drained()
 
     def _make_room(self) -> None:
         """End the oldest session that has nothing under way. Raises `Refused` where all have."""

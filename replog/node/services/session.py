@@ -142,6 +142,9 @@ class Session:
             for task in (reading, writing):
                 if not task.cancelled() and task.exception() is not None:
                     logger.debug("session of %s: %r", self._stream.peer, task.exception())
+            # These refer to the session or to this frame. Cycles would wait for the collector.
+            self._reading = broken = None
+            del self._queries, self._followers, reading, writing, leftover, task
 
     @property
     def is_idle(self) -> bool:

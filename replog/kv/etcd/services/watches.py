@@ -69,10 +69,7 @@ class WatchService:
             await self._api.read()
         watching = _Watching(self._api, stream, call, self._header)
         try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(watching.write())
-                tasks.create_task(watching.tell_progress())
-                await watching.read()
+            await watching.run()
         except* Refused as refused:
             raise refused.exceptions[0] from None
         except* streams.StreamBroken as broken:
@@ -121,6 +118,16 @@ class _Watching:
         self._wants_progress = False
         self._is_time = False
         """To tell quiet watches how far they are."""
+
+    async def run(self) -> None:
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self.write())
+                tasks.create_task(self.tell_progress())
+                await self.read()
+        except (asyncio.CancelledError, ExceptionGroup) as error:
+            error.__traceback__ = None  # in Python 3.11 the group's frame has the error: a cycle
+            raise
 
     def close(self) -> None:
         self._queue.hub.forget_all(self._by_watch)
@@ -227,11 +234,11 @@ class _Watching:
                 self._is_time = False
                 await self._tell_quiet_ones()
             else:
-                queue.on_news = self._take_news
+                wake, queue.on_news = queue.on_news, self._take_news
                 try:
                     await queue.wait()
                 finally:
-                    queue.on_news = queue.wake
+                    queue.on_news = wake
 
     def _take_news(self) -> None:
         """In place of `write`, while that waits."""
