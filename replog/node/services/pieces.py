@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
+from google.protobuf.message import DecodeError
+
 from replog.config import KIB, MIB
 from replog.errors import MalformedMessage
 from replog.rpc import client_pb2 as pb
@@ -26,6 +28,14 @@ _NUMBER: Final = 0
 _WITH_LENGTH: Final = 2
 _FIXED_BYTES: Final = {1: 8, 5: 4}
 """By the type of a field on the wire."""
+
+
+def parse(data: bytes) -> pb.Requests:
+    """A small message, or a piece. Raises `MalformedMessage`."""
+    try:
+        return pb.Requests.FromString(data)
+    except DecodeError:
+        raise MalformedMessage(f"requests of {len(data)} bytes do not parse as protobuf") from None
 
 
 def pieces_of(data: bytes, items_max: int) -> Iterator[bytes]:

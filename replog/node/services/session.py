@@ -13,8 +13,6 @@ from collections.abc import Coroutine, Sized
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from google.protobuf.message import DecodeError
-
 from replog.budgets import bytes_for
 from replog.config import KIB, MIB
 from replog.errors import (
@@ -30,7 +28,7 @@ from replog.node.services import replies
 from replog.node.services.budget import Budget
 from replog.node.services.following import WAITING_BYTES_MAX, Followers
 from replog.node.services.interfaces import ServedForClients
-from replog.node.services.pieces import PIECE_BYTES_TARGET, pieces_of
+from replog.node.services.pieces import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.proposals import Proposals
 from replog.node.services.queries import Queries, QueryTime
 from replog.node.services.replies import REPLIES_BYTES_TARGET
@@ -185,7 +183,7 @@ class Session:
             shared.messages.add(self._client, -len(data))
 
     async def _begin_all(self, data: bytes) -> None:
-        requests = _parse(data).requests
+        requests = parse(data).requests
         share = len(data) // (len(requests) or 1)
         if not self._is_greeted:
             self._greet(requests.pop(0) if requests else pb.Request())
@@ -209,7 +207,7 @@ class Session:
         if self._replies.requests_open or self._replies.ended or len(data) > _ALONE_BYTES_MAX:
             return False
         try:
-            requests = _parse(data).requests
+            requests = parse(data).requests
             if len(requests) != 1 or len(requests[0].propose.commands) != 1:
                 return False
             self._begin(requests[0])
@@ -378,13 +376,6 @@ class Session:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._replies.fail(request_id, error, 0)
-
-
-def _parse(data: bytes) -> pb.Requests:
-    try:
-        return pb.Requests.FromString(data)
-    except DecodeError:
-        raise MalformedMessage(f"requests of {len(data)} bytes do not parse as protobuf") from None
 
 
 def _count(items: Sized, name: str) -> int:

@@ -151,7 +151,7 @@ async def test_a_request_of_millions_of_fields_is_refused_unparsed(
     number: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session, "REQUEST_ITEMS_MAX", 1_000)
-    monkeypatch.delattr(session, "_parse")
+    monkeypatch.delattr(session, "parse")
     many = (field(1, b"") + field(3, b"")) * 1_000_000
 
     with pytest.raises(Refused, match="more than 1000 items"):
