@@ -130,3 +130,21 @@ async def test_a_watch_does_not_keep_filters_that_mean_nothing(etcd: EtcdCaller)
     tracemalloc.stop()
 
     assert kept < 1_000_000
+
+
+async def test_the_header_of_events_does_not_pass_those_of_a_long_round(
+    etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replog.kv.watch._WORK_MAX", 1)
+    others = WatchQueue(etcd.api.hub)
+    for _ in range(1_000):
+        others.watch(b"b", b"", 0)
+    async with watching(etcd, pb.WatchCreateRequest(key=b"a", range_end=b"c")) as client:
+        first = (await etcd.put(b"a", b"")).header.revision
+        putting = asyncio.ensure_future(etcd.put(b"b", b""))
+        await others.wait()  # the round has begun
+
+        for revision in (first, first + 1):
+            answer = await client.next()
+            assert [answer.header.revision] == [event.kv.mod_revision for event in answer.events] == [revision]
+        await putting

@@ -218,9 +218,10 @@ class _Watching:
                 await self._send(self._said.popleft())
                 self._has_said.set()
             if queue or queue.behind:
-                revision = self._api.hub.delivered
+                # Some clients go on behind a header's revision. A round may have more up to there.
+                revision = queue.hub.delivered if queue.hub.has_handed_on(queue) else 0
                 for watch, versions in queue.take().items():
-                    await self._send_events(watch, versions, revision)
+                    await self._send_events(watch, versions, revision or versions[-1].revision)
                 if queue.behind:
                     await self._api.query_time.wait()  # thousands of streams may be behind
                 if queue.behind and not self._said:
