@@ -21,6 +21,7 @@ class FakeNode:
 
     is_leader = True
     term = 1
+    config = SimpleNamespace(caller_bytes_max=2**32)
 
     def __init__(self) -> None:
         self.batches: list[Any] = []
@@ -47,6 +48,7 @@ class FakeNode:
 class FakeApi:
     header_begins = b""
     options = SimpleNamespace(request_bytes_max=1_000, lease_reads=False)
+    guard = SimpleNamespace(knows_rights=True)
     has_leader = True
     holds_lease = False
     request_seconds_max = 5.0
