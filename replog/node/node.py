@@ -287,12 +287,13 @@ class Node(WithChanges, ForOperators):
         """
         return await self._group.read_barrier(timeout=timeout)
 
-    def read_for(self, waiter: WaitsFor[Index], *, by_lease: bool = False) -> None:
+    def read_for(self, waiter: WaitsFor[Index], *, by_lease: bool = False) -> Index | None:
         """As `read_barrier` or `lease_read`, for who needs no future. It waits for no leader.
 
-        `waiter`: as for `propose_for`.
+        `waiter`: as for `propose_for`. Returns the state's index if it may be read now, while the
+        others are asked. What is found then counts once `waiter` gets an index that is no higher.
         """
-        read_for(self._group, waiter, by_lease=by_lease)
+        return read_for(self._group, waiter, by_lease=by_lease)
 
     async def lease_read(self, *, timeout: float | None = None) -> Index:
         """As `read_barrier`, by the leader's lease and without a round of messages.

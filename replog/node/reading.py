@@ -57,18 +57,18 @@ async def lease_read(group: Group, timeout: float | None) -> Index:
     return await group.request(int, None, lambda inputs, waiter: inputs.lease_reads.append(waiter))
 
 
-def read_for(group: Group, waiter: Waiter, *, by_lease: bool) -> None:
+def read_for(group: Group, waiter: Waiter, *, by_lease: bool) -> Index | None:
     """See `replog.node.node.Node.read_for`."""
     try:
         owner = group.writable()
     except ReplogError as error:
         waiter.set_exception(error)
-        return
+        return None
     if by_lease:
         owner.inbox.inputs.lease_reads.append(waiter)
         owner.inbox.wake()
-    else:
-        owner.read(waiter)
+        return None
+    return owner.replica.applied_index if owner.read(waiter) else None
 
 
 def has_newest_state(group: Group) -> bool:

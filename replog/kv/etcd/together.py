@@ -212,7 +212,9 @@ class Together:
             self.answer_reads(batch)
         else:
             self._begin(batch)
-            api.node.read_for(batch, by_lease=api.options.lease_reads)
+            applied_index = api.node.read_for(batch, by_lease=api.options.lease_reads)
+            if applied_index is not None:  # the node would only wait for its follower now
+                batch.answers, batch.answers_index = self._answers_to(batch.asked), applied_index
         self._wait_if_answered()
 
     async def _read_later(self, batch: _Reads) -> None:
@@ -232,18 +234,19 @@ class Together:
 
     def answer_reads(self, batch: _Reads) -> None:
         """The store has everything that was written before they came, and is not in doubt."""
+        batch.reply(self._answers_to(batch.asked))
+
+    def _answers_to(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """By key: many callers may ask for the same one."""
         api = self._api
         find = api.store.versions.quick_find
         header = self._headers.answer(api.store.revision, api.node.term)
-        answers: dict[bytes, bytes] = {}  # by key: many callers may ask for the same one
-        for position, call in enumerate(batch.calls):
-            key = batch.asked[position]
-            answer = answers.get(key)
-            if answer is None:
+        answers: dict[bytes, bytes] = {}
+        for key in keys:
+            if key not in answers:
                 found = find(key)
-                answer = found_one(header, found) if found is not None and found.version else header
-                answers[key] = answer
-            call.reply(answer)
+                answers[key] = found_one(header, found) if found is not None and found.version else header
+        return answers
 
 
 class _Batch(Struct, eq=False):
@@ -292,8 +295,19 @@ class _Puts(_Batch):
 
 
 class _Reads(_Batch):
-    def succeed(self, result: Index) -> None:  # noqa: ARG002 - the state has it
-        self.together.answer_reads(self)
+    answers: dict[bytes, bytes] | None = None
+    """Made ahead, of the state at `answers_index`."""
+    answers_index: Index = 0
+
+    def succeed(self, result: Index) -> None:
+        if self.answers is not None and result <= self.answers_index:
+            self.reply(self.answers)
+        else:
+            self.together.answer_reads(self)
+
+    def reply(self, answers: dict[bytes, bytes]) -> None:
+        for position, call in enumerate(self.calls):
+            call.reply(answers[self.asked[position]])
 
     def fail(self, error: BaseException) -> None:
         self.together.not_read(self, error)

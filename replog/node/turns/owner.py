@@ -153,12 +153,14 @@ class Owner:
                     self.inbox.wake()
                 return
 
-    def read(self, waiter: Waiter) -> None:
-        """Take a linearizable read that expects no company."""
+    def read(self, waiter: Waiter) -> bool:
+        """Take a linearizable read that expects no company. True: its round has begun."""
         is_alone = self._is_idle and self.inbox.waiter is not None
-        if not (is_alone and self._step(self.replica.read_rounds.begin, waiter)):
-            self.inbox.inputs.reads.append(waiter)
-            self.inbox.wake()
+        if is_alone and self._step(self.replica.read_rounds.begin, waiter):
+            return True
+        self.inbox.inputs.reads.append(waiter)
+        self.inbox.wake()
+        return False
 
     def peer_lost(self, peer: NodeId) -> None:
         self.windows.lost(peer)

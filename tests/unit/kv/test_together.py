@@ -6,7 +6,10 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from replog.errors import NotLeader
+from replog.kv.commands import encode_put
 from replog.kv.etcd.errors import refused
 from replog.kv.etcd.together import Together
 from replog.kv.store import KeyValueStore
@@ -21,6 +24,7 @@ class FakeNode:
 
     is_leader = True
     term = 1
+    readable_index: int | None = None
     config = SimpleNamespace(caller_bytes_max=2**32)
 
     def __init__(self) -> None:
@@ -36,9 +40,10 @@ class FakeNode:
         if self.at_once:
             waiter.set_result(self.at_once)
 
-    def read_for(self, waiter: Any, *, by_lease: bool) -> None:
+    def read_for(self, waiter: Any, *, by_lease: bool) -> int | None:
         self.batches.append(waiter)
         self.asks_by_lease.append(by_lease)
+        return self.readable_index
 
     async def propose_many(self, commands: Any) -> list[bytes]:
         self.proposed_later += commands
@@ -114,6 +119,21 @@ async def test_calls_of_one_iteration_share_a_batch() -> None:
 
     assert [len(call.ends) for call in calls] == [1, 1, 1]
     assert len({call.ends[0] for call in calls}) == 3
+
+
+@pytest.mark.parametrize(("confirmed_index", "value"), [(1, b"old"), (2, b"new")])
+async def test_an_answer_that_was_made_ahead_counts_if_it_is_new_enough(confirmed_index: int, value: bytes) -> None:
+    (api, together), call = make(), FakeCall()
+    api.store.apply_batch(1, 1, 0, [encode_put(b"k", b"old")])
+    api.node.readable_index = 1
+    together.range(call, READ)  # type: ignore[arg-type]
+    await asyncio.sleep(0)
+    assert not call.ends
+
+    api.store.apply_batch(2, 1, 0, [encode_put(b"k", b"new")])
+    api.node.batches[0].set_result(confirmed_index)
+
+    assert [pb.RangeResponse.FromString(end).kvs[0].value for end in call.ends] == [value]
 
 
 async def test_who_comes_alone_again_does_not_wait_for_company() -> None:
