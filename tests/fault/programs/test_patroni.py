@@ -37,6 +37,10 @@ def until(condition: Callable[[], bool], made: list[Server]) -> None:
 
 def has_standby(made: list[Server]) -> bool:
     """Whether a standby has all that was acknowledged, so that the primary may die."""
+    # Patroni writes its name to the store two seconds after PostgreSQL has it. Until then it would
+    # let nobody take over.
+    if not any(server.status().get("sync_standby") for server in made):
+        return False
     for server in made:
         members = server.status().get("replication", [])
         if any(member["sync_state"] in ("sync", "quorum") for member in members):
@@ -92,6 +96,7 @@ def kill_everybody_once(cluster: LocalCluster) -> None:
         for kill in (Server.kill, Server.kill_postgres):
             until(lambda: has_standby(made), made)
             write(inserting, 200, made)
+            until(lambda: has_standby(made), made)  # the primary may have begun anew meanwhile
             (primary,) = [server for server in made if server.is_primary]
 
             kill(primary)
