@@ -32,6 +32,8 @@ _CLOSE_SECONDS_MAX: Final = 1.0
 """For the reason of a failure to get through."""
 _RECORD_BYTES_MAX: Final = 16 * 1024
 """Plain bytes of a TLS record. A read gives one record at most."""
+_SENT_BYTES_MAX: Final = 128 * 1024
+"""Encrypted in one go. The other end works on it meanwhile, and OpenSSL's buffer stays small."""
 _PLAIN_BYTES_MAX: Final = 256 * 1024
 """Decrypted in one go. What is left waits for the next iteration of the loop."""
 
@@ -284,6 +286,10 @@ class TlsProtocol(asyncio.Protocol):
         """Send `data`."""
         below = self._below
         if below is None or below.is_closing() or self._has_said_goodbye or not data:
+            return
+        if len(data) > _SENT_BYTES_MAX:
+            for at in range(0, len(data), _SENT_BYTES_MAX):
+                self.encrypt(memoryview(data)[at : at + _SENT_BYTES_MAX])
             return
         try:
             self.tls.write(data)
