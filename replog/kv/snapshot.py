@@ -15,7 +15,7 @@ import struct
 from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import accumulate
-from time import sleep
+from time import sleep, thread_time
 from typing import BinaryIO, Final, TypeVar
 
 import msgspec
@@ -35,7 +35,7 @@ _MAGIC: Final = b"RKV2"
 _LENGTH = struct.Struct("<I")
 _BLOCK_BYTES: Final = 64 * 1024
 """Keys and values of a block, or a single item that is larger."""
-_PAUSE_SECONDS: Final = 100e-6
+_PAUSE_SECONDS_MIN: Final = 100e-6
 """Behind each block. Without it, this thread is the next one that has the interpreter, too."""
 _encoder = msgspec.msgpack.Encoder()
 
@@ -97,7 +97,12 @@ class StoreSnapshot:
         sink.write(_LENGTH.pack(0))
 
     def parts(self) -> Iterator[list[Version]]:
-        """All versions in their order, some at a time. Raises `SnapshotDamaged`, as `write`."""
+        """All versions in their order, some at a time. Raises `SnapshotDamaged`, as `write`.
+
+        Behind each part the thread rests for as long as it has worked on it. So the node's loop
+        has the interpreter for half of the time at least.
+        """
+        began = thread_time()
         for versions, marks in self._versions.blocks():
             ends = [0, *accumulate([len(version.put or version.key) for version in versions])]
             start = 0
@@ -106,7 +111,8 @@ class StoreSnapshot:
                 self._check(versions[start:end], marks[start:end])
                 yield versions[start:end]
                 start = end
-                sleep(_PAUSE_SECONDS)
+                sleep(max(_PAUSE_SECONDS_MIN, thread_time() - began))
+                began = thread_time()
 
     def _check(self, versions: list[Version], marks: list[int]) -> None:
         found = marks_of(versions)

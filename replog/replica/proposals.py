@@ -59,6 +59,8 @@ class Proposals:
         """The entry that tells it; 0: there is none under way."""
         self._kept = 0
         """Results that were kept when the last one was applied."""
+        self._untold_batches = 0
+        """Batches of commands that were appended since."""
         self._woken: Index = 0
         """The newest entry whose only purpose is that the time passes."""
 
@@ -159,6 +161,7 @@ class Proposals:
             core.propose(count=frames.count, size_bytes=frames.size_bytes, frames=frames)
         except ReplogError as error:
             return error
+        self._untold_batches += kind is EntryKind.COMMAND
         return None
 
     def announce(self, versions: bytes) -> EntryId:
@@ -182,8 +185,9 @@ class Proposals:
             self._told, self._kept = 0, sessions.result_count
         self._kept = min(self._kept, sessions.result_count)
         has_many = sessions.result_count > self._kept + sessions.limits.untold_results
-        if self._told or not (has_many or len(self._settled) > sessions.limits.untold_sessions):
+        if self._told or not (has_many or self._untold_batches > sessions.limits.untold_batches):
             return
+        self._untold_batches = 0
         session, unused, *_ = self._own
         if session and session == self._core.term:  # those of an earlier term may be proposed again
             self._settled[session] = (applier.pending.first_number(session) or unused) - 1

@@ -65,8 +65,10 @@ class Limits(NamedTuple):
     """Ranges of missing numbers of one session. The lowest are then taken as applied."""
     untold_results: int = 32_768
     """With so many new results, a leader tells the log which of them may be forgotten."""
-    untold_sessions: int = 4_096
-    """The same for so many sessions."""
+    untold_batches: int = 2_048
+    """The same for so many batches of commands. Each keeps its results in a list of its own, and
+    to collect, forget or write 30,000 lists stops every node for 25 ms or more.
+    """
 
 
 _first: Final = itemgetter(0)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import io
 import zlib
+from contextlib import suppress
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 from replog.errors import DiskFull, SnapshotDamaged, StorageError, StorageFailed
@@ -67,6 +68,10 @@ class BodySink(io.RawIOBase):
         if self._unsynced_bytes >= _OWN_SYNC_BYTES:
             self._file.sync()
             self._unsynced_bytes = 0
+            # The next part gets this memory. Else the snapshot pushes the application's files out
+            # of the cache, and fresh pages cost a virtual machine up to 20 ms for each MiB.
+            with suppress(OSError):  # only a hint
+                self._file.drop_cache()
         return len(view)
 
 

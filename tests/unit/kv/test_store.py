@@ -5,6 +5,7 @@ import io
 import threading
 import tracemalloc
 from collections.abc import Sequence
+from time import perf_counter, thread_time
 
 import msgspec
 import pytest
@@ -262,6 +263,16 @@ def test_the_garbage_collector_has_nearly_nothing_to_look_at_in_a_large_store() 
     new = [each for each in gc.get_objects() if id(each) not in known and isinstance(each, list | dict)]
 
     assert sum(map(len, new)) < 1_000
+
+
+@pytest.mark.slow
+def test_the_thread_that_writes_a_snapshot_leaves_half_of_the_time_to_the_node() -> None:
+    snapshot = filled(50_000).snapshot()
+
+    began, worked = perf_counter(), thread_time()
+    snapshot.write(io.BytesIO())
+
+    assert thread_time() - worked < 0.6 * (perf_counter() - began)
 
 
 @pytest.mark.parametrize(("is_full", "waits"), [(False, True), (True, False)])

@@ -145,6 +145,22 @@ def test_the_log_is_told_which_results_may_be_forgotten(own: bool) -> None:
     assert all(node.replica.application.sessions.result_count < 8_000 for node in cluster.nodes.values())
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("own", [True, False], ids=["proposed on the leader", "by a client"])
+def test_results_of_lone_commands_do_not_pile_up(own: bool) -> None:
+    """Each is a list of its own. Tens of thousands would stop all nodes at the same moment."""
+    cluster = LocalCluster(1)
+    sessions = cluster.elect().replica.application.sessions
+
+    for number in range(1, 3_001):
+        numbers = None if own else Numbers(CLIENT, number, opens=number == 1, settled=number - 1)
+        propose(cluster, "n1", numbers, b"x")
+        if not number % 100:
+            cluster.tick()
+
+    assert sessions.result_count < 1_000
+
+
 class Timed(Register):
     """Notes the time of each command, and wants to be woken."""
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import shutil
+import subprocess
 import tracemalloc
 import zlib
 from pathlib import Path
@@ -166,6 +168,28 @@ def test_memory_stays_flat_over_a_large_state(tmp_path: Path) -> None:
     assert meta.size_bytes == len(piece) * pieces
     assert other.install(meta) == meta
     assert peak < 8 << 20
+
+
+@pytest.mark.slow
+def test_a_snapshot_that_is_written_does_not_fill_the_systems_cache(tmp_path: Path) -> None:
+    def cached_bytes(path: Path) -> int:
+        return int(subprocess.check_output(["fincore", "--bytes", "--noheadings", "--output", "RES", path]))
+
+    other = OS_FILE_SYSTEM.create(str(tmp_path / "other"))
+    other.pwrite(b"x", 0)
+    other.sync()
+    other.drop_cache()
+    other.close()
+    if shutil.which("fincore") is None or cached_bytes(tmp_path / "other"):
+        pytest.skip("needs fincore, and files on a disk")
+
+    class Large:
+        def write(self, sink: BinaryIO) -> None:
+            sink.writelines(bytes(1 << 16) for _ in range(256))
+
+    SnapshotStore.open(OS_FILE_SYSTEM, str(tmp_path), 2).write(meta_of(10), Large())
+
+    assert cached_bytes(tmp_path / snapshot_name(10, 1)) < 8 << 20
 
 
 def test_a_snapshot_that_the_disk_cannot_read_is_passed_over_and_left_alone() -> None:
