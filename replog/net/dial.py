@@ -20,7 +20,8 @@ from replog.errors import ReplogError
 from replog.net.certificates import Certificates
 from replog.net.distrust import distrust, needs_certificate
 from replog.net.frames import Frames
-from replog.net.tls import Handshakes, TlsProtocol, TlsTransport
+from replog.net.slices import Handshakes
+from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import Credential, Trust, read_shown
 from replog.types import NodeId

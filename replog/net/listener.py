@@ -24,7 +24,8 @@ from replog.net.certificates import HTTP1, HTTP2, Certificates
 from replog.net.http1 import Handle, Http1, Upgrade
 from replog.net.http2.wire import PREFACE
 from replog.net.places import Place, Places
-from replog.net.tls import Handshakes, TlsProtocol, TlsTransport
+from replog.net.slices import Handshakes
+from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER, TRUSTED
 from replog.security.trust import Trust

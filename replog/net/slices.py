@@ -1,7 +1,8 @@
 """The time that all connections together have in one iteration of the loop.
 
 A slice for each connection is not enough: hundreds of slices are longer than an election timeout.
-`Slices` is for protocols, which decode in callbacks. `TaskTime` is for tasks.
+`Slices` is for protocols, which decode in callbacks. `TaskTime` is for tasks, and `Handshakes` for
+the beginning of TLS.
 """
 
 from __future__ import annotations
@@ -29,6 +30,10 @@ TASKS_SECONDS_MAX: Final = 0.005
 """So long the tasks that share a `TaskTime` may hold the loop at a time."""
 _LOOKING_MAX: Final = 64
 """Of tasks that wait for time, so many look for it in each iteration. The others follow."""
+HANDSHAKES_SECONDS_MAX: Final = 0.002
+"""So long handshakes may hold the loop in one iteration."""
+_PAUSE_SECONDS: Final = 0.002
+"""So long the loop is free for others, behind an iteration that used all of it."""
 
 
 class Slices:
@@ -137,6 +142,44 @@ class TaskTime:
 
     def _begin_anew(self) -> None:
         self._ends = 0.0
+
+
+class Handshakes:
+    """Who waits for a step of its TLS handshake. One for a process.
+
+    The one that waits longest and the newest one take turns. So a probe is answered in time,
+    whether it comes shortly before a thousand clients or behind them.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: deque[Callable[[], None]] = deque()
+        self._is_newest_next = False
+        self._is_scheduled = False
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def add(self, step: Callable[[], None]) -> None:
+        """Have `step` called soon. It must not raise."""
+        self._waiting.append(step)
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._work)
+
+    def _work(self) -> None:
+        loop = asyncio.get_running_loop()
+        until = loop.time() + HANDSHAKES_SECONDS_MAX
+        try:
+            while self._waiting:
+                step = self._waiting.pop() if self._is_newest_next else self._waiting.popleft()
+                self._is_newest_next = not self._is_newest_next
+                step()
+                if loop.time() >= until:
+                    break
+        finally:
+            self._is_scheduled = bool(self._waiting)
+            if self._is_scheduled:
+                loop.call_later(_PAUSE_SECONDS, self._work)
 
 
 class Cancellations:

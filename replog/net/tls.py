@@ -14,66 +14,26 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, cast
 
 from replog.net.farewell import close_gently, has_left
+from replog.net.slices import Handshakes
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 """So long we wait for the other end within one handshake, all in all. It may wait longer for us."""
 _STEP_SECONDS_MIN: Final = 0.01
 """Each step counts as so long a wait at least. Nobody gets on for ever by single bytes."""
-TURN_SECONDS_MAX: Final = 0.002
-"""So long handshakes may hold the loop in one iteration."""
-_PAUSE_SECONDS: Final = 0.002
-"""So long the loop is free for others, behind an iteration that used all of it."""
 _CLOSE_SECONDS_MAX: Final = 1.0
 """For the reason of a failure to get through."""
+_RECORD_HEAD_BYTES: Final = 5
+"""Its last two are the length of the rest."""
 _RECORD_BYTES_MAX: Final = 16 * 1024
 """Plain bytes of a TLS record. A read gives one record at most."""
 _SENT_BYTES_MAX: Final = 128 * 1024
 """Encrypted in one go. The other end works on it meanwhile, and OpenSSL's buffer stays small."""
 _PLAIN_BYTES_MAX: Final = 256 * 1024
 """Decrypted in one go. What is left waits for the next iteration of the loop."""
-
-
-class Handshakes:
-    """Who waits for a step of its handshake. One for a process.
-
-    The one that waits longest and the newest one take turns. So a probe is answered in time,
-    whether it comes shortly before a thousand clients or behind them.
-    """
-
-    def __init__(self) -> None:
-        self._waiting: deque[Callable[[], None]] = deque()
-        self._is_newest_next = False
-        self._is_scheduled = False
-
-    def __len__(self) -> int:
-        return len(self._waiting)
-
-    def add(self, step: Callable[[], None]) -> None:
-        """Have `step` called soon. It must not raise."""
-        self._waiting.append(step)
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._work)
-
-    def _work(self) -> None:
-        loop = asyncio.get_running_loop()
-        until = loop.time() + TURN_SECONDS_MAX
-        try:
-            while self._waiting:
-                step = self._waiting.pop() if self._is_newest_next else self._waiting.popleft()
-                self._is_newest_next = not self._is_newest_next
-                step()
-                if loop.time() >= until:
-                    break
-        finally:
-            self._is_scheduled = bool(self._waiting)
-            if self._is_scheduled:
-                loop.call_later(_PAUSE_SECONDS, self._work)
 
 
 class TlsTransport(asyncio.Transport):
@@ -161,6 +121,11 @@ class TlsProtocol(asyncio.Protocol):
         self.tls = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server_side, server_hostname=server_hostname
         )
+        inner = getattr(self.tls, "_sslobj", self.tls)  # the methods of `tls` only call these
+        self._read: Callable[[int], bytes] = inner.read
+        self._write = inner.write
+        self._is_between_records = False
+        """All that has come was handed on, and the protocol above takes more."""
         self.above: asyncio.Protocol | None = None
         self.is_paused = False
         self._handshakes = handshakes
@@ -196,7 +161,22 @@ class TlsProtocol(asyncio.Protocol):
         if self._has_said_goodbye:
             return
         self._incoming.write(data)
-        if self._is_open:
+        size = len(data) - _RECORD_HEAD_BYTES
+        if self._is_between_records and size > 0 and size == data[3] << 8 | data[4]:
+            # One whole record, as nearly always. Nothing is left behind it, so OpenSSL is not asked
+            # for that: each call of it makes a lone command some microseconds later.
+            try:
+                data = self._read(size)
+            except ssl.SSLError as error:
+                self._not_read(error)
+            else:
+                if data:
+                    self.above.data_received(data)  # type: ignore[union-attr]  # it has had records
+                    return
+                self._has_ended = self._is_deaf = True
+            self._is_between_records = False
+            self._hand_on(b"")
+        elif self._is_open:
             self._decrypt()
         else:
             self._step_later()
@@ -292,7 +272,7 @@ class TlsProtocol(asyncio.Protocol):
                 self.encrypt(memoryview(data)[at : at + _SENT_BYTES_MAX])
             return
         try:
-            self.tls.write(data)
+            self._write(data)
         except ssl.SSLError as error:
             self._break(error)
             return
@@ -308,7 +288,7 @@ class TlsProtocol(asyncio.Protocol):
         self._flush()
 
     def pause(self) -> None:
-        self.is_paused = True
+        self.is_paused, self._is_between_records = True, False
         if self._below is not None and not self._below.is_closing():
             self._below.pause_reading()
 
@@ -328,25 +308,33 @@ class TlsProtocol(asyncio.Protocol):
         self._decrypt()
 
     def _decrypt(self) -> bool:
-        """Hand what is whole to the protocol above; says whether there may be more.
-
-        A small record costs less than what Python does about it. So this is short where one record
-        has come, and it is whole, as nearly always.
-        """
-        above, incoming = self.above, self._incoming
-        if above is None or self.is_paused or self._is_deaf:
+        """Hand what is whole to the protocol above; says whether there may be more."""
+        self._is_between_records = False
+        if self.above is None or self.is_paused or self._is_deaf:
             return False
-        is_more = False
+        pieces, size, is_more = [], 0, False
         try:
-            data = self.tls.read(_RECORD_BYTES_MAX)
+            while data := self._read(_RECORD_BYTES_MAX):
+                pieces.append(data)
+                size += len(data)
+                if not self._incoming.pending and not self._incoming.eof:
+                    self._is_between_records = True
+                    break  # another read would only raise
+                if is_more := size >= _PLAIN_BYTES_MAX:
+                    self._decrypt_later()
+                    break
+            else:
+                self._has_ended = self._is_deaf = True
         except ssl.SSLError as error:
-            data = b""
             self._not_read(error)
-        else:
-            if incoming.pending or incoming.eof or not data:
-                data, is_more = self._read_on(data)
-        if self._outgoing.pending:
-            self._flush()  # an answer of TLS itself, such as to a key update
+        self._hand_on(b"".join(pieces))
+        return is_more and not self._is_deaf
+
+    def _hand_on(self, data: bytes) -> None:
+        """Tell the protocol above what was read: `data`, and an end or error behind it."""
+        above = self.above
+        assert above is not None
+        self._flush()  # an answer of TLS itself, such as to a key update
         if data:
             above.data_received(data)
         if self._error is not None:
@@ -355,25 +343,6 @@ class TlsProtocol(asyncio.Protocol):
             self._is_kept_open = bool(above.eof_received())
             if not self._is_kept_open and self._below is not None:
                 self._below.close()
-        return is_more and not self._is_deaf
-
-    def _read_on(self, data: bytes) -> tuple[bytes, bool]:
-        """`data` with what follows it, and whether there may be more."""
-        pieces, size = [data], len(data)
-        try:
-            while data:
-                if not self._incoming.pending and not self._incoming.eof:
-                    return b"".join(pieces), False  # another read would only raise
-                if size >= _PLAIN_BYTES_MAX:
-                    self._decrypt_later()
-                    return b"".join(pieces), True
-                data = self.tls.read(_RECORD_BYTES_MAX)
-                pieces.append(data)
-                size += len(data)
-            self._has_ended = self._is_deaf = True
-        except ssl.SSLError as error:
-            self._not_read(error)
-        return b"".join(pieces), False
 
     def _not_read(self, error: ssl.SSLError) -> None:
         """There is no whole record, or there will be none any more."""
@@ -391,6 +360,6 @@ class TlsProtocol(asyncio.Protocol):
 
     def _break(self, error: Exception) -> None:
         """What comes is no TLS any more, or the other end refuses us: the connection is over."""
-        self._error, self._is_deaf = error, True
+        self._error, self._is_deaf, self._is_between_records = error, True, False
         if self._below is not None:
             self._below.abort()  # the protocol above hears of it in the next iteration

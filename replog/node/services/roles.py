@@ -9,7 +9,7 @@ Whoever is refused learns nothing about the cluster.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Final, Literal
 
 from replog.config import is_loopback
@@ -59,6 +59,7 @@ NEEDS: Final[Mapping[str, Need]] = {
     admin_method(methods.SNAPSHOT_TAKE): Role.ADMIN,
 }
 """A call or request that is not named here needs an admin."""
+_READS: Final = ("query", "barrier", "follow")
 NO_CERTIFICATE: Final = "this needs a certificate; without one only /livez and /readyz answer"
 _FROM_WEB_PAGE: Final = "web pages may not send this: the request has the header Origin"
 
@@ -101,6 +102,18 @@ class Roles:
         if reason:
             self.audit.refused(address, caller, method, reason)
         return reason
+
+    def always_allowed(self, caller: Caller) -> Container[str]:
+        """The requests in a session for which `caller` need not be judged each time.
+
+        A role stays as it is. Rights in the state may change, and a node may be removed.
+        """
+        requests = _READS if self.is_bound(caller) else ("propose", *_READS)
+        if caller.is_trusted:
+            return requests
+        if caller.identity is None or caller.identity.role is None:
+            return ()
+        return [each for each in requests if not self._reason(caller, self._needs[in_session(each)], is_here=False)]
 
     def is_bound(self, caller: Caller) -> bool:
         """Whether rights in the state count for `caller`, beside its role."""

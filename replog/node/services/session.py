@@ -109,6 +109,7 @@ class Session:
         self._queries_bytes = 0
         """Of queries under way. They are kept until a majority has confirmed them."""
         self._is_bound = shared.roles.is_bound(stream.caller)
+        self._always_allowed = shared.roles.always_allowed(stream.caller)
         self._is_greeted = False
         self._begun = 0
         self._reading: asyncio.Task[None] | None = None
@@ -255,7 +256,7 @@ class Session:
     def _begin(self, request: pb.Request, size: int = 0) -> None:
         """Start one request of about `size` bytes; nothing here waits."""
         content, caller = request.WhichOneof("content"), self._stream.caller
-        if content is not None and not caller.is_trusted:
+        if content is not None and content not in self._always_allowed:
             refusal = self._shared.roles.refusal(caller, self._stream.peer, in_session(content))
             if self._is_bound and not refusal and content == "propose":
                 refusal = self._shared.roles.refusal_by_state(caller, self._stream.peer, "propose")

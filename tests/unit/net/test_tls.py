@@ -20,7 +20,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from replog.net import tls
+from replog.net import slices, tls
 from replog.net.certificates import Certificates
 from replog.net.dial import why_distrusted
 from tests.certificates import EXPIRED, Authority
@@ -291,8 +291,8 @@ async def test_who_ends_its_half_still_gets_the_answer(authority: Authority, cer
 
 
 async def test_a_probe_passes_a_crowd_whether_it_comes_before_or_behind_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tls, "TURN_SECONDS_MAX", 0.0)  # one step in each iteration
-    handshakes, done = tls.Handshakes(), list[str]()
+    monkeypatch.setattr(slices, "HANDSHAKES_SECONDS_MAX", 0.0)  # one step in each iteration
+    handshakes, done = slices.Handshakes(), list[str]()
     for name in ("before", *["crowd"] * 1_000, "behind"):
         handshakes.add(partial(done.append, name))
     while len(done) < 4:
