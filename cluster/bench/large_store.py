@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from typing import Final
 
-from cluster.bench.processes import rss_bytes
+from cluster.bench.processes import Stolen, rss_bytes
 from replog.client.admin import AdminClient
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Delete, end_of
@@ -25,6 +26,8 @@ ADDED_MB_MAX: Final = 550
 """What is wanted of a million keys of 32 bytes with values of 100, in millions of bytes."""
 PAUSE_MS_MAX: Final = 50.0
 """... and of the longest call."""
+SNAPSHOTS: Final = 5
+"""So often all nodes write one. From the third on, they also remove an old one."""
 _PUT_AT_ONCE: Final = 1_000
 _PUTTING: Final = 8
 _SETTLE_SECONDS: Final = 3.0
@@ -78,7 +81,8 @@ async def large_store(where: str, *, keys: int) -> AsyncIterator[str]:
         await asyncio.sleep(_SETTLE_SECONDS)
         before = _memory(local)
         quieten_garbage_collection()
-        async with KeyValueClient(local.client()) as store:
+        async with KeyValueClient(local.client()) as store, AsyncExitStack() as opened:
+            nodes = [await opened.enter_async_context(AdminClient(at, timeout=120.0)) for at in local.addresses]
             await _fill(store, keys)
             await asyncio.sleep(_SETTLE_SECONDS)
             leader = await local.wait_leader()
@@ -89,11 +93,13 @@ async def large_store(where: str, *, keys: int) -> AsyncIterator[str]:
             holds = "yes" if max(added.values()) <= ADDED_MB_MAX * keys / 1e6 else "NO"
             yield f"| {keys:,} | {added[leader]:.0f} | {most:.0f} | at most {ADDED_MB_MAX * keys / 1e6:.0f}: {holds} |"
             yield ""
-            yield "| meanwhile | it takes s | puts | longest put, ms | reads | longest read, ms | wanted |"
-            yield "|---|---:|---:|---:|---:|---:|---|"
+            yield "| meanwhile | it takes s | puts | longest put, ms | reads | longest read, ms | stolen | wanted |"
+            yield "|---|---:|---:|---:|---:|---:|---:|---|"
+            await _snapshots(nodes)  # this waits for those that they have begun by themselves
             probe = Probe(store)
-            for name, work in _tasks(local, store).items():
-                yield _row(name, await probe.during(work), probe)
+            for name, work in _tasks(nodes, store):
+                stolen = Stolen()
+                yield _row(name, await probe.during(work), probe, stolen.share())
         await asyncio.to_thread(local.stop_all)
         await local.disconnect()
 
@@ -114,33 +120,30 @@ async def _fill(store: KeyValueClient, keys: int) -> None:
     await asyncio.gather(*(put() for _ in range(_PUTTING)))
 
 
-def _tasks(local: LocalCluster, store: KeyValueClient) -> dict[str, Callable[[], Awaitable[object]]]:
+async def _snapshots(nodes: list[AdminClient]) -> None:
+    await asyncio.gather(*(node.take_snapshot() for node in nodes))
+
+
+def _tasks(nodes: list[AdminClient], store: KeyValueClient) -> list[tuple[str, Callable[[], Awaitable[object]]]]:
     """What the nodes are given to do, in this order."""
-
-    async def snapshots() -> None:
-        async def take(address: str) -> None:
-            async with AdminClient(address, timeout=120.0) as node:
-                await node.take_snapshot()
-
-        await asyncio.gather(*map(take, local.addresses))
 
     async def compact() -> None:
         await store.compact(await store.put(b"probe", b"v"))
         await asyncio.sleep(KEPT_MS / 1000)  # the memory is freed then
 
-    return {
-        "nothing else": lambda: asyncio.sleep(1.0),
-        "all nodes write a snapshot": snapshots,
-        "every key is deleted": lambda: store.ask(Delete(_PREFIX, end_of(_PREFIX)), timeout=60.0),
-        "all of that is compacted": compact,
-    }
+    return [
+        ("nothing else", lambda: asyncio.sleep(_SETTLE_SECONDS)),
+        *[("all nodes write a snapshot", lambda: _snapshots(nodes))] * SNAPSHOTS,
+        ("every key is deleted", lambda: store.ask(Delete(_PREFIX, end_of(_PREFIX)), timeout=60.0)),
+        ("all of that is compacted", compact),
+    ]
 
 
-def _row(name: str, took: float, probe: Probe) -> str:
+def _row(name: str, took: float, probe: Probe, stolen: float) -> str:
     puts, reads = probe.put_seconds, probe.read_seconds
     longest = max(*puts, *reads) * 1e3
     verdict = f"at most {PAUSE_MS_MAX:.0f}: {'yes' if longest <= PAUSE_MS_MAX else 'NO'}"
     return (
         f"| {name} | {took:.2f} | {len(puts):,} | {max(puts) * 1e3:.1f} | {len(reads):,} | {max(reads) * 1e3:.1f} "
-        f"| {verdict} |"
+        f"| {stolen:.0%} | {verdict} |"
     )

@@ -73,7 +73,7 @@ class BenchOptions:
     def __post_init__(self) -> None:
         check_range("in_flight", self.in_flight, 1, 1_000_000)
         check_range("payload", self.payload_bytes, 0, 64 * 1024 * 1024)
-        check_range("seconds", self.seconds, 0.1, 86_400)
+        check_range("seconds", self.seconds, 0.02, 86_400)
         check_range("batch", self.batch, 1, 100_000)
         check_choice("via", self.via, VIAS)
         check_choice("app", self.app, tuple(APPS))
@@ -169,6 +169,24 @@ def answer_on_stdout(local: LocalCluster) -> None:
     local.stdout = subprocess.PIPE
 
 
+def bench_cluster(
+    directory: str,
+    app: str,
+    *,
+    nodes: int = 3,
+    cluster: dict[str, object] | None = None,
+    node: dict[str, object] | None = None,
+    tls: bool = False,
+) -> LocalCluster:
+    """Nodes that `embedded` can talk to. They are not started yet."""
+    process = {"app": APPS[app], "log_level": "warning"}
+    local = LocalCluster.create(
+        directory, nodes, cluster_id="bench", cluster=cluster, node=node, process=process, secure=tls
+    )
+    answer_on_stdout(local)
+    return local
+
+
 async def run_bench(
     directory: str,
     runs: Sequence[BenchOptions],
@@ -177,7 +195,6 @@ async def run_bench(
     cluster: dict[str, object] | None = None,
     node: dict[str, object] | None = None,
     tls: bool = False,
-    settle_seconds: float = _SETTLE_SECONDS,
 ) -> AsyncIterator[dict[str, Any]]:
     """Start `nodes` nodes under `directory`, and yield one row for each of `runs`.
 
@@ -185,22 +202,12 @@ async def run_bench(
     """
     app = runs[0].app
     assert all(run.app == app for run in runs), "one cluster runs one state machine"
-    local = LocalCluster.create(
-        directory,
-        nodes,
-        cluster_id="bench",
-        cluster=cluster,
-        node=node,
-        process={"app": APPS[app], "log_level": "warning"},
-        secure=tls,
-    )
-    answer_on_stdout(local)
-    with local:
+    with bench_cluster(directory, app, nodes=nodes, cluster=cluster, node=node, tls=tls) as local:
         local.start_all()
         await local.wait_serving()
         for run in runs:
             leader = await local.wait_leader()
-            await asyncio.sleep(settle_seconds)
+            await asyncio.sleep(_SETTLE_SECONDS)
             before = {name: cpu_seconds(local.process(name).pid) for name in local.nodes}
             found = await (embedded(local, leader, run) if run.via == "embedded" else _via_client(local, run))
             used = {name: cpu_seconds(local.process(name).pid) - before[name] for name in local.nodes}

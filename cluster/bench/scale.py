@@ -14,11 +14,10 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
-from math import sqrt
-from pathlib import Path
-from statistics import mean, median, stdev
+from statistics import median
 from typing import Any, Final
 
+from cluster.bench.certificates import certificates
 from cluster.bench.compare import machine
 from cluster.bench.endurance import failover, memory, startup
 from cluster.bench.large_store import large_store
@@ -35,7 +34,6 @@ SIZES: Final = (1, 3, 5)
 KEYS_MAX: Final = 1_000_000
 """Of the large key-value store."""
 SESSION_RUNS: Final = 16
-CERTIFICATE_PAIRS: Final = 200
 LARGE_SHARE_MIN: Final = 1 / 6
 """The target for values of 1 MiB, as a share of what one process can write and sync."""
 _BARE_BYTES_MIN, _BARE_BYTES_MAX = 64 * MIB, 1024 * MIB
@@ -190,25 +188,9 @@ async def sessions(options: ScaleOptions, where: str) -> Lines:
         yield f"| {'with' if has_sessions else 'without'} | {rate:,.0f} | {leader:.2f} | {follower:.2f} |"
 
 
-async def certificates(options: ScaleOptions, where: str) -> Lines:
-    """How much later a lone command is done with TLS.
-
-    Nodes with and without it run side by side and are asked in short turns, as one second differs
-    from the next by more.
-    """
-    runs = [BenchOptions(in_flight=1, seconds=max(0.1, options.seconds / 50), app="counter")] * CERTIFICATE_PAIRS
-    plain, secure = (
-        run_bench(str(Path(where) / str(tls)), runs, tls=tls, settle_seconds=0.02) for tls in (False, True)
-    )
-    found = [((await anext(plain))["p50_ms"], (await anext(secure))["p50_ms"]) for _ in runs]
-    for rows in (plain, secure):
-        assert [row async for row in rows] == []  # its nodes stop
-    later = [with_tls - without for without, with_tls in found]
-    yield "| plain text, median us | with TLS | later, median of the differences | mean |"
-    yield "|---:|---:|---:|---:|"
-    error = stdev(later) / sqrt(len(later))
-    medians = [median(each) * 1000 for each in (*zip(*found, strict=True), later)]
-    yield f"| {' | '.join(f'{each:.0f}' for each in medians)} | {mean(later) * 1000:.0f} +- {error * 1000:.0f} |"
+async def _certificates(options: ScaleOptions, where: str) -> Lines:
+    async for line in certificates(where, seconds=options.seconds):
+        yield line
 
 
 async def _memory(options: ScaleOptions, where: str) -> Lines:
@@ -241,7 +223,7 @@ MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "payload": payload,
     "nodes": nodes,
     "sessions": sessions,
-    "certificates": certificates,
+    "certificates": _certificates,
     "memory": _memory,
     "startup": _startup,
     "failover": _failover,
