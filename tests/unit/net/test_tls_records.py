@@ -120,12 +120,12 @@ async def test_a_record_is_handed_on_as_soon_as_it_is_whole(connection: Connecti
 async def test_records_that_come_in_a_pause_wait_for_its_end(connection: Connection) -> None:
     connection.transport.pause_reading()
     connection.layer.data_received(connection.record(b"first"))
-    assert not connection.received
+    in_the_pause = connection.received
 
     connection.transport.resume_reading()
     connection.layer.data_received(connection.record(b"second"))
 
-    assert connection.received == b"firstsecond"
+    assert (in_the_pause, connection.received) == (b"", b"firstsecond")
 
 
 async def test_a_goodbye_that_comes_alone_ends_the_connection_in_order(connection: Connection) -> None:

@@ -153,8 +153,10 @@ def test_results_of_lone_commands_do_not_pile_up(own: bool) -> None:
     sessions = cluster.elect().replica.application.sessions
 
     for number in range(1, 3_001):
-        numbers = None if own else Numbers(CLIENT, number, opens=number == 1, settled=number - 1)
-        propose(cluster, "n1", numbers, b"x")
+        if own:
+            cluster.propose("n1", b"x")
+        else:
+            propose(cluster, "n1", Numbers(CLIENT, number, opens=number == 1, settled=number - 1), b"x")
         if not number % 100:
             cluster.tick()
 
