@@ -66,7 +66,7 @@ from replog.wal.format.checksum import crc32
 _DIGEST_MODULUS: Final = 2**64
 _ABSENT: Final = bytes(8)
 _IDLE_WRITES: Final = 2048
-"""`advance` frees as much memory as a batch of so many writes."""
+"""While nobody writes, `advance` frees as much memory as a batch of so many writes."""
 _AHEAD_MAX: Final = 256
 """Commands that are tried as plain puts behind another one. To copy all would be quadratic."""
 _pack_revision = Struct("<Q").pack
@@ -98,6 +98,7 @@ class KeyValueStore(StateMachine):
         """Held while a snapshot takes the place of the state, in another thread than the node's."""
         self._transactions = Transactions(self.versions, self.leases)
         self._damage = Damage()
+        self._is_idle = True
 
     def __len__(self) -> int:
         return len(self.versions)
@@ -132,7 +133,7 @@ class KeyValueStore(StateMachine):
     ) -> tuple[list[bytes | Exception], bool]:
         """The results, and whether all are bytes."""
         versions = self.versions
-        self.time = time
+        self.time, self._is_idle = time, False
         versions.clean(len(payloads))
         log = versions.log
         before, first_revision = len(log), self.revision
@@ -243,7 +244,9 @@ class KeyValueStore(StateMachine):
         versions.compacted, versions.kept = max(versions.compacted, forgotten), max(versions.kept, forgotten)
         if versions.kept < versions.compacted:
             versions.forget(time, at_once=bool(self.alarms))
-        versions.clean(_IDLE_WRITES)
+        if self._is_idle:  # else each batch frees its share, and no caller waits for more
+            versions.clean(_IDLE_WRITES)
+        self._is_idle = True
         if self.revision != revision:
             self.on_written()
 

@@ -275,6 +275,24 @@ def test_the_thread_that_writes_a_snapshot_leaves_half_of_the_time_to_the_node()
     assert thread_time() - worked < 0.6 * (perf_counter() - began)
 
 
+@pytest.mark.slow
+def test_a_lone_put_waits_for_less_freeing_than_an_idle_store_does_at_a_time() -> None:
+    def steps_until_free(*, puts: bool) -> int:
+        store = filled(20_000)
+        store.apply_batch(1, 1, 0, [encode_put(b"k%05d" % number, b"w") for number in range(20_000)])
+        ask(store, Compact(store.revision))
+        store.advance(1)
+        steps = 0
+        while store.wakes_at() is not None:
+            steps += 1
+            store.advance(KEPT_MS + steps)
+            if puts:
+                put(store, b"k00000", b"x")
+        return steps
+
+    assert steps_until_free(puts=True) > 2 * steps_until_free(puts=False)
+
+
 @pytest.mark.parametrize(("is_full", "waits"), [(False, True), (True, False)])
 def test_memory_is_freed_though_nobody_writes_and_at_once_if_there_is_too_little(is_full: bool, waits: bool) -> None:
     store = filled(100)
