@@ -5,7 +5,7 @@ import io
 import threading
 import tracemalloc
 from collections.abc import Sequence
-from time import perf_counter, thread_time
+from time import thread_time
 
 import msgspec
 import pytest
@@ -266,13 +266,14 @@ def test_the_garbage_collector_has_nearly_nothing_to_look_at_in_a_large_store() 
 
 
 @pytest.mark.slow
-def test_the_thread_that_writes_a_snapshot_leaves_half_of_the_time_to_the_node() -> None:
-    snapshot = filled(50_000).snapshot()
+def test_the_thread_that_writes_a_snapshot_rests_as_long_as_it_works(monkeypatch: pytest.MonkeyPatch) -> None:
+    snapshot, pauses = filled(50_000).snapshot(), list[float]()
+    monkeypatch.setattr("replog.kv.snapshot.sleep", pauses.append)
 
-    began, worked = perf_counter(), thread_time()
+    began = thread_time()
     snapshot.write(io.BytesIO())
 
-    assert thread_time() - worked < 0.6 * (perf_counter() - began)
+    assert 0.5 < sum(pauses) / (thread_time() - began) < 3
 
 
 @pytest.mark.slow

@@ -5,10 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+import struct
+from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.hashes import SHA384
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from replog.net.certificates import Certificates
 from replog.net.slices import Handshakes
@@ -117,6 +122,38 @@ async def test_a_record_is_handed_on_as_soon_as_it_is_whole(connection: Connecti
         assert connection.received == b"".join(messages[:whole])
 
 
+async def test_much_that_comes_at_once_is_handed_on_in_several_iterations(connection: Connection) -> None:
+    sent = Random(0).randbytes(600_000)
+
+    connection.layer.data_received(connection.record(sent))
+    at_once = len(connection.received)
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+    assert at_once < len(sent)
+    assert connection.received == sent
+
+
+async def test_a_record_without_data_changes_nothing(tmp_path: Path) -> None:
+    """Python writes none, so the test seals them (RFC 8446, sections 5.2 and 7.3)."""
+    certificates = Certificates(Authority(tmp_path).node("node"))
+    certificates.for_client().keylog_filename = str(tmp_path / "keys")
+    connection = Connection(certificates)
+    await connection.open()
+    secret = bytes.fromhex((tmp_path / "keys").read_text().split("CLIENT_TRAFFIC_SECRET_0")[1].split()[1])
+    key, iv = (
+        HKDFExpand(SHA384(), size, struct.pack(">HB", size, len(label)) + label + b"\0").derive(secret)
+        for label, size in ((b"tls13 key", 32), (b"tls13 iv", 12))
+    )
+
+    for number, data in enumerate((b"first", b"", b"second"), 1):
+        head = b"\x17\3\3" + (len(data) + 17).to_bytes(2)
+        nonce = (int.from_bytes(iv) ^ number).to_bytes(12)
+        connection.layer.data_received(head + AESGCM(key).encrypt(nonce, data + b"\x17", head))
+
+    assert (connection.received, connection.wire.is_closed) == (b"firstsecond", False)
+
+
 async def test_records_that_come_in_a_pause_wait_for_its_end(connection: Connection) -> None:
     connection.transport.pause_reading()
     connection.layer.data_received(connection.record(b"first"))
@@ -152,3 +189,5 @@ async def test_nothing_is_handed_on_behind_a_record_that_is_not_the_next_one(
     connection.layer.connection_lost(None)
 
     assert (connection.received, connection.ends, connection.wire.is_closed) == (b"first", [ssl.SSLError], True)
+    with pytest.raises(ssl.SSLError, match="BAD_RECORD_MAC"):
+        connection.other.read()

@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry
 from replog.net.http1 import Request
 from replog.node.pages import Pages
 from replog.node.services.admin import AdminService
-from replog.node.services.roles import NEEDS, Roles, is_here
+from replog.node.services.roles import NEEDS, Roles, in_session, is_here
 from replog.rpc.methods import ADMIN_SERVICE
 from replog.security.callers import STRANGER, TRUSTED, Caller
 from replog.security.identity import Identity, Role
@@ -48,6 +48,24 @@ replog-client                               trusted          reader writer admin
 /replog.admin.v1.Admin/SnapshotTake         trusted                        admin member
 /a.new.Service/Method                       trusted                        admin member
 """
+
+
+def test_only_what_cannot_change_is_judged_once_for_a_session() -> None:
+    """A member may be removed, and a writer may lose its rights in the state."""
+    follow_needs = {in_session("follow"): Role.ADMIN}
+    roles = Roles(is_member=lambda node: node == "n1", needs=follow_needs, missing_rights=lambda *_: "")
+    requests = ("propose", "query", "follow", "hello")
+
+    found = {
+        name: [each for each in requests if each in roles.always_allowed(caller)] for name, caller in CALLERS.items()
+    }
+
+    assert {name: allowed for name, allowed in found.items() if allowed} == {
+        "trusted": ["propose", "query", "follow"],
+        "reader": ["query"],
+        "writer": ["query"],
+        "admin": ["propose", "query", "follow"],
+    }
 
 
 def test_each_caller_may_do_what_the_table_says() -> None:

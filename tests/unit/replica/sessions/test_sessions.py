@@ -159,8 +159,10 @@ def test_results_of_lone_commands_do_not_pile_up(own: bool) -> None:
             propose(cluster, "n1", Numbers(CLIENT, number, opens=number == 1, settled=number - 1), b"x")
         if not number % 100:
             cluster.tick()
+    cluster.tick(50)
 
     assert sessions.result_count < 1_000
+    assert cluster["n1"].replica.core.last_index <= 3_005, "the log is told once, and not with each tick"
 
 
 class Timed(Register):
