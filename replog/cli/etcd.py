@@ -16,9 +16,10 @@ import grpc
 import grpc.aio
 import typer
 
-from replog.cli.options import ClientCertificates, Directory, Endpoints, Where, find_cluster, parse_endpoints
+from replog.cli.options import ClientCertificates, Directory, Endpoints, Where, find_cluster
 from replog.cli.output import JSON_OPTION, Form, emit_one
 from replog.client.client import ReplogClient
+from replog.config import check_address
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.moving.copying import FOLLOWING, Copied, Copying
@@ -155,9 +156,18 @@ def _report(result: tuple[Copied, Users | str], *, as_json: bool) -> None:
     if copied.target_revision != copied.revision:
         print(f"the target is at revision {copied.target_revision}: start clients anew that remember revisions")
     print(f"both sides have the same: sha256 {copied.digest}")
+    if copied.revisions_not_copied:
+        print(
+            f"! the source has {copied.revisions_not_copied} newer revisions, which were not copied: "
+            "stop its clients, and copy again"
+        )
     if isinstance(users, str):
-        print(f"! users and roles were not copied: {users}")
-    elif users.users or users.roles:
+        print(f"! users and roles were not copied, or not all of them: {users}")
+        return
+    for kind, names in (("user", users.other_users), ("role", users.other_roles)):
+        if names:
+            print(f"! at the target alone, and left there: etcdctl {kind} delete NAME ({', '.join(names)})")
+    if users.users or users.roles:
         print(f"{len(users.users)} users and {len(users.roles)} roles; passwords cannot be copied")
         print(f"! give them passwords: etcdctl user passwd NAME ({', '.join(users.users)})")
         if users.is_enabled:
@@ -176,8 +186,11 @@ def _say(step: str, done: int, total: int) -> None:
 
 def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: str) -> EtcdClient:
     """A client of the other side. Raises `ConfigError`."""
-    urls = [urlsplit(each if "//" in each else f"//{each}") for each in endpoints.split(",")]
-    if {url.scheme for url in urls} - {"http", "https", ""} or not all(url.netloc for url in urls):
+    try:
+        urls = [urlsplit(each if "//" in each else f"//{each}") for each in map(str.strip, endpoints.split(","))]
+    except ValueError:
+        urls = []
+    if not urls or {url.scheme for url in urls} - {"http", "https", ""} or not all(url.netloc for url in urls):
         raise ConfigError(option, endpoints, "http://host:port or https://host:port, several by commas")
     if bool(cert) != bool(key):
         raise ConfigError("--cert, --key", cert or key, "both or neither")
@@ -185,7 +198,8 @@ def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: s
     options = channel_options(_MESSAGE_BYTES_MAX)
     channels: dict[str, Any] = {}
     credentials = grpc.ssl_channel_credentials(*(read_pem(path) if path else None for path in (cacert, key, cert)))
-    for address, url in zip(parse_endpoints(",".join(url.netloc for url in urls)), urls, strict=True):
+    for address, url in {url.netloc: url for url in urls}.items():
+        check_address(option, address)
         if url.scheme == "https" or cacert or cert:
             channels[address] = grpc.aio.secure_channel(address, credentials, options=options)
         else:

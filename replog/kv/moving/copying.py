@@ -52,6 +52,8 @@ class Copied:
     target_revision: int
     digest: str
     """SHA-256 of what both sides have."""
+    revisions_not_copied: int
+    """So many newer ones the source had in the end: somebody still writes there."""
 
 
 class Copying:
@@ -152,7 +154,12 @@ class Copying:
                 f"{self._target.where} has {len(found.items)} at {at_target}, which are not the same"
             )
         return Copied(
-            keys=len(found.items), leases=leases, revision=reading.revision, target_revision=at_target, digest=digest
+            keys=len(found.items),
+            leases=leases,
+            revision=reading.revision,
+            target_revision=at_target,
+            digest=digest,
+            revisions_not_copied=await newest_revision(self._source) - reading.revision,
         )
 
 

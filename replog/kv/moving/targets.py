@@ -142,6 +142,7 @@ class Putting:
             raise NotACopy(
                 f"{self._client.where} has {len(there)} keys already. Is it the right one? --replace deletes them"
             )
+        await self._check_size(reading.items)
         self._replaces = True  # from now on they are ours
         # Nobody can change the seconds of a lease. So it ends, with its keys, and is granted anew.
         changed = _changed(await read_leases(self._client), leases)
@@ -174,18 +175,36 @@ class Putting:
             if self._renewing is not None:
                 self._renewing.cancel()
 
+    async def _check_size(self, items: Sequence[Item]) -> None:
+        """Raise `NotACopy` if the largest one does not fit. Nothing is written."""
+        largest = max(items, key=_size_of, default=None)
+        if largest is not None and _size_of(largest) > _STEP_BYTES:
+            await self._send(pb.TxnRequest(failure=[_operation_of(largest)]), [largest])
+
+    async def _send(self, request: pb.TxnRequest, items: Sequence[Item]) -> None:
+        try:
+            await self._client.call("KV/Txn", request, pb.TxnResponse)
+        except EtcdRefused as error:
+            if "large" not in error.text:
+                raise
+            largest = max(items, key=_size_of)
+            raise NotACopy(
+                f"key {largest.key[:64]!r} with {len(largest.value):,} bytes is too much for {error}. "
+                "Raise the limit there (etcd's --max-request-bytes), or delete the key"
+            ) from None
+
     async def _write(self, items: Sequence[Item], tell: Tell, *, follows: bool = False) -> None:
         """A transaction may not have a key twice."""
         done = 0
         for step in _transactions(items, follows=follows):
             request = pb.TxnRequest(success=map(_operation_of, step))
             try:
-                await self._client.call("KV/Txn", request, pb.TxnResponse)
+                await self._send(request, step)
             except EtcdRefused as error:
                 if "lease not found" not in error.text:
                     raise
                 await self._grant(self._leases)  # one has ended before it was renewed
-                await self._client.call("KV/Txn", request, pb.TxnResponse)
+                await self._send(request, step)
             done += len(step)
             tell(done, len(items))
 
@@ -251,6 +270,10 @@ def _misplaced(items: Iterable[Item], there: Mapping[bytes, Item]) -> set[bytes]
     return set()
 
 
+def _size_of(item: Item) -> int:
+    return len(item.key) + len(item.value) + _ITEM_BYTES
+
+
 def _operation_of(item: Item) -> pb.RequestOp:
     if not item.version:
         return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=item.key))
@@ -266,7 +289,7 @@ def _steps(items: Iterable[Item]) -> Iterator[list[Item]]:
             yield step
             step, size_bytes = [], 0
         step.append(item)
-        size_bytes += len(item.key) + len(item.value) + _ITEM_BYTES
+        size_bytes += _size_of(item)
     if step:
         yield step
 
@@ -279,7 +302,7 @@ def _transactions(items: Iterable[Item], *, follows: bool) -> Iterator[list[Item
     step: dict[bytes, Item] = {}
     size_bytes = created = 0
     for item in items:
-        grown_bytes = len(item.key) + len(item.value) + _ITEM_BYTES
+        grown_bytes = _size_of(item)
         is_full = len(step) == _OPERATIONS_MAX or size_bytes + grown_bytes > _STEP_BYTES
         joins_queue = item.lease and (item.version == 1 or not follows)
         if step and (is_full or item.key in step or (joins_queue and created not in (0, item.created))):

@@ -20,38 +20,71 @@ class Users:
     roles: list[str]
     is_enabled: bool
     """Whether they bind anybody at the source. At the target nobody, until it is switched on."""
+    other_users: list[str]
+    other_roles: list[str]
+    """These two are at the target alone. They stay: somebody may need them to get in."""
 
 
 async def copy_users(source: EtcdClient, target: EtcdClient) -> Users:
-    """Add the users and roles that are missing. Raises `EtcdRefused` if we may not read them."""
-    roles = list((await source.call("Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)).roles)
-    users = list((await source.call("Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)).users)
+    """Give the target all users and roles of the source, with their rights and no others.
+
+    Raises `EtcdRefused` if we may not read or change them.
+    """
+    users, roles = await _names(source)
+    users_there, roles_there = await _names(target)
     for role in roles:
-        await _add(target, "RoleAdd", pb.AuthRoleAddRequest(name=role))
-        for permission in await _permissions_of(source, role):
-            await _add(target, "RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
-    for user in users:
-        of_user = await source.call("Auth/UserGet", pb.AuthUserGetRequest(name=user), pb.AuthUserGetResponse)
-        # Etcd never gives a password to a user that was made without one. So this one is random.
-        await _add(target, "UserAdd", pb.AuthUserAddRequest(name=user, password=token_urlsafe(32)))
-        for role in of_user.roles:
-            await _add(target, "UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role=role))
+        await _copy_role(source, target, role)
+    surplus = [each for user in users for each in await _copy_user(source, target, user)]
+    for request in surplus:  # at last, as one of them may be what lets us in
+        await target.call("Auth/UserRevokeRole", request, pb.AuthResponse)
     is_enabled = source.is_known
     with suppress(EtcdRefused):  # etcd 3.4 has no such method
         is_enabled = (await source.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled
-    return Users(users=users, roles=roles, is_enabled=is_enabled)
+    return Users(
+        users=users,
+        roles=roles,
+        is_enabled=is_enabled,
+        other_users=sorted({*users_there} - {*users}),
+        other_roles=sorted({*roles_there} - {*roles, ROOT}),
+    )
 
 
-async def _permissions_of(source: EtcdClient, role: str) -> list[pb.Permission]:
-    """In a form that etcd 3.5 takes: it refuses an empty key."""
+async def _names(store: EtcdClient) -> tuple[list[str], list[str]]:
+    """Of its users, and of its roles."""
+    users = await store.call("Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
+    roles = await store.call("Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
+    return list(users.users), list(roles.roles)
+
+
+async def _copy_role(source: EtcdClient, target: EtcdClient, role: str) -> None:
+    await _add(target, "RoleAdd", pb.AuthRoleAddRequest(name=role))
     if role == ROOT:  # it may do everything by its name
-        return []
-    found = await source.call("Auth/RoleGet", pb.AuthRoleGetRequest(role=role), pb.AuthRoleGetResponse)
-    return [
-        pb.Permission(permType=each.permType, key=each.key or b"\0", range_end=each.range_end)
-        for each in found.perm
-        if each.key or each.range_end
+        return
+    request = pb.AuthRoleGetRequest(role=role)
+    wanted, there = [
+        (await each.call("Auth/RoleGet", request, pb.AuthRoleGetResponse)).perm for each in (source, target)
     ]
+    # etcd 3.5 refuses an empty key
+    kinds = {(each.key or b"\0", each.range_end): each.permType for each in wanted if each.key or each.range_end}
+    for key, end in sorted({(each.key, each.range_end) for each in there} - kinds.keys()):
+        revoke = pb.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end)
+        await target.call("Auth/RoleRevokePermission", revoke, pb.AuthResponse)
+    for (key, end), kind in kinds.items():
+        permission = pb.Permission(permType=kind, key=key, range_end=end)
+        await _add(target, "RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
+
+
+async def _copy_user(source: EtcdClient, target: EtcdClient, user: str) -> list[pb.AuthUserRevokeRoleRequest]:
+    """Returns what takes back the roles that it has at the target alone."""
+    # Etcd never gives a password to a user that was made without one. So this one is random.
+    await _add(target, "UserAdd", pb.AuthUserAddRequest(name=user, password=token_urlsafe(32)))
+    request = pb.AuthUserGetRequest(name=user)
+    wanted, there = [
+        (await each.call("Auth/UserGet", request, pb.AuthUserGetResponse)).roles for each in (source, target)
+    ]
+    for role in wanted:
+        await _add(target, "UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role=role))
+    return [pb.AuthUserRevokeRoleRequest(name=user, role=role) for role in there if role not in wanted]
 
 
 async def _add(target: EtcdClient, method: str, request: Message) -> None:

@@ -180,6 +180,58 @@ async def test_users_and_roles_are_copied_without_their_passwords(source: Store,
     assert (list(ann.roles), list(reader.perm)) == (["reader"], [permission])
 
 
+async def test_a_second_copy_takes_back_rights_and_names_who_is_left_over(source: Store, target: Store) -> None:
+    """Here the target is the one that may be an etcd."""
+    kept, secret = pb.Permission(key=b"a"), pb.Permission(key=b"s", range_end=b"t")
+    before = [
+        *[("RoleAdd", pb.AuthRoleAddRequest(name=role)) for role in ("app", "old")],
+        *[("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name="app", perm=each)) for each in (kept, secret)],
+        *[("UserAdd", pb.AuthUserAddRequest(name=user, password="p")) for user in ("bob", "gone")],
+        *[("UserGrantRole", pb.AuthUserGrantRoleRequest(user="bob", role=role)) for role in ("app", "root")],
+    ]
+    after = [
+        ("RoleRevokePermission", pb.AuthRoleRevokePermissionRequest(role="app", key=b"s", range_end=b"t")),
+        ("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name="bob", role="root")),
+        ("UserDelete", pb.AuthUserDeleteRequest(name="gone")),
+        ("RoleDelete", pb.AuthRoleDeleteRequest(role="old")),
+    ]
+
+    for changes_of_rights in (before, after):
+        for method, request in changes_of_rights:
+            await target.call(f"Auth/{method}", request, pb.AuthResponse)
+        users = await copy_users(target, source)
+
+    bob = await source.call("Auth/UserGet", pb.AuthUserGetRequest(name="bob"), pb.AuthUserGetResponse)
+    app = await source.call("Auth/RoleGet", pb.AuthRoleGetRequest(role="app"), pb.AuthRoleGetResponse)
+    assert (list(bob.roles), list(app.perm)) == (["app"], [kept])
+    assert (users.other_users, users.other_roles) == (["gone"], ["old"])
+
+
+async def test_a_value_that_is_too_large_is_named_before_anything_is_replaced(source: Store, target: Store) -> None:
+    """Here the target is the one that may be an etcd."""
+    await source.put(b"precious", b"")
+    before = await source.content()
+    async with KeyValueClient(ReplogClient([target.address], tls="")) as store:
+        await store.put(b"large", bytes(1_800_000))
+
+    with pytest.raises(NotACopy, match=r"key b'large' with 1,800,000 bytes.*max-request-bytes"):
+        await Copying(target, source, Putting(source, replaces=True), nobody).run()
+
+    assert await source.content() == before
+
+
+async def test_a_copy_says_how_much_was_written_behind_it(target: Store) -> None:
+    class Late(Putting):
+        async def finish(self, leases: Any) -> None:
+            await busy.put(b"late", b"")
+            await super().finish(leases)
+
+    async with replog_store() as busy:
+        copied = await Copying(busy, target, Late(target), nobody).run()
+
+    assert copied.revisions_not_copied == 1
+
+
 async def test_no_right_is_copied_with_an_empty_key_which_etcd_refuses(target: Store) -> None:
     """`etcdctl auth enable` makes the role root, which shows such a right."""
     for role in ("root", "reader"):
