@@ -10,7 +10,7 @@ import typer
 
 from replog.cli import kv_together
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.kv_asking import SECONDS, ask, consistency_of, for_programs, key_of, value_of
+from replog.cli.kv_asking import SECONDS, ask, consistency_of, for_programs, key_of, lease_of, value_of
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, Form, emit_one
 from replog.errors import ConfigError
@@ -42,7 +42,9 @@ def register(root: typer.Typer) -> None:
 def put(
     key: Key,
     value: Value,
-    lease: Annotated[int, typer.Option("--lease", help="The key ends with this lease.")] = 0,
+    lease: Annotated[
+        int, typer.Option("--lease", help="The key ends with this lease.", parser=lease_of, metavar="LEASE")
+    ] = 0,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,

@@ -9,6 +9,8 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar, cast, get_args
 
+import typer
+
 from replog.cli.options import Where
 from replog.cli.output import Json
 from replog.client.client import ReplogClient
@@ -34,6 +36,15 @@ def ask(where: Where, question: Callable[[KeyValueClient], Awaitable[_T]]) -> _T
 
 def key_of(text: str) -> bytes:
     return check_key(os.fsencode(text))
+
+
+def lease_of(text: str | int) -> int:
+    """Raises `typer.BadParameter`."""
+    text = str(text)
+    try:
+        return int(text, 16 if text.lower().startswith("0x") else 10)
+    except ValueError:
+        raise typer.BadParameter(f"{text!r} is no number. Put 0x in front of one that etcdctl has printed.") from None
 
 
 def value_of(text: str) -> bytes:

@@ -12,7 +12,7 @@ from typing import Annotated, Final
 import typer
 
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.kv_asking import SECONDS, ask, for_programs, key_of
+from replog.cli.kv_asking import SECONDS, ask, for_programs, key_of, lease_of
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, Form, emit_one
 from replog.errors import ConfigError
@@ -37,7 +37,12 @@ from replog.security.finding import DIRECTORY_DEFAULT
 app = typer.Typer(rich_markup_mode=None)
 lease_app = typer.Typer(name="lease", help="Leases: keys end with them.", no_args_is_help=True, rich_markup_mode=None)
 app.add_typer(lease_app)
-Lease = Annotated[int, typer.Argument(help="Number of the lease.", show_default=False)]
+Lease = Annotated[
+    int,
+    typer.Argument(
+        help="Number of the lease; etcdctl's with 0x in front.", parser=lease_of, metavar="LEASE", show_default=False
+    ),
+]
 Texts = list[str]
 _NOTHING: Final[Texts] = []
 _GRACE_SHARE: Final = 0.05
@@ -51,9 +56,9 @@ def _pair(option: str, text: str) -> tuple[bytes, bytes]:
     return key_of(key), os.fsencode(value)
 
 
-def _operations(puts: Texts, deletes: Texts, gets: Texts) -> list[Operation]:
+def _operations(puts: Texts, deletes: Texts, gets: Texts, put_option: str) -> list[Operation]:
     return [
-        *(Put(*_pair("--put", text)) for text in puts),
+        *(Put(*_pair(put_option, text)) for text in puts),
         *(Delete(key_of(text)) for text in deletes),
         *(Range(key=key_of(text)) for text in gets),
     ]
@@ -84,7 +89,8 @@ def txn(
         *(Compare(key, Relation.EQUAL, Field.VALUE, value) for key, value in (_pair("--if", text) for text in expect)),
         *(Compare(key_of(text), Relation.EQUAL, Field.CREATED, 0) for text in absent),
     ]
-    success, failure = _operations(puts, deletes, gets), _operations(else_puts, else_deletes, else_gets)
+    success = _operations(puts, deletes, gets, "--put")
+    failure = _operations(else_puts, else_deletes, else_gets, "--else-put")
     answer = ask(
         find_cluster(endpoints, directory, certificates),
         lambda client: client.transaction(compare, success, failure, timeout=timeout),
@@ -185,7 +191,7 @@ def keep(
 
 @app.command(
     short_help="Run a program while holding the lock NAME.",
-    context_settings={"allow_extra_args": True, "ignore_unknown_options": True, "allow_interspersed_args": False},
+    context_settings={"allow_extra_args": True, "allow_interspersed_args": False},
 )
 def lock(
     context: typer.Context,

@@ -52,7 +52,8 @@ class KeyValueLock:
     """``async with KeyValueLock(client, b"name") as lock: ...``.
 
     The body is cancelled if the lock is lost: nobody could reach the cluster for `ttl` seconds.
-    Then `LeaseLost` is raised. It is also raised for one whose key was deleted while it waited.
+    Then `LeaseLost` is raised. The same happens within a third of `ttl` if somebody deletes the key
+    or revokes the lease. But then the next one has the lock already: see `token`.
     """
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:
@@ -64,7 +65,7 @@ class KeyValueLock:
         self.token = 0
         """Larger than those of all earlier holders. Send it along to whatever the lock protects."""
         self.is_lost = False
-        """Its lease could not be renewed. Another one may hold the lock in a tenth of `ttl`."""
+        """Its key is gone, or may be in a tenth of `ttl`."""
         self._client = client
         self._lease = 0
         self._ends = 0.0
@@ -73,7 +74,7 @@ class KeyValueLock:
 
     async def __aenter__(self) -> Self:
         self._holder = asyncio.current_task()
-        self.is_lost = False
+        self.is_lost, self.token = False, 0
         clock = asyncio.get_running_loop().time
         self._ends = clock() + self.ttl * _SHARE_USED
         self._lease = await self._client.grant(self.ttl)
@@ -126,13 +127,22 @@ class KeyValueLock:
             with suppress(ReplogError):
                 if await self._client.renew(self._lease, timeout=max(0.001, self._ends - asked)):
                     self._ends = asked + self.ttl * _SHARE_USED
-                    continue
+                    if await self._has_place(max(0.001, self._ends - clock()) / _RENEWALS):
+                        continue
                 self._ends = asked
             if clock() >= self._ends:
                 self.is_lost = True
                 if self._holder is not None:
                     self._holder.cancel()
                 return
+
+    async def _has_place(self, timeout: float) -> bool:
+        """False: somebody has deleted the key."""
+        if not self.token:  # it is being made
+            return True
+        found = (await self._client.range(Range(key=self.key), timeout=timeout)).result
+        assert isinstance(found, Found)
+        return any(item.created == self.token for item in found.items)
 
     async def _leave(self) -> None:
         if self._keeper is not None:

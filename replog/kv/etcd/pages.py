@@ -1,7 +1,8 @@
 """The JSON form of etcd's API, on the same address: ``POST /v3/kv/put`` and so on.
 
 Names are those of the messages, 64-bit numbers are strings, bytes are in base64, and what has its
-default is left out. A stream is one request, and a line ``{"result": ...}`` for each answer.
+default is left out. A stream has all its requests in the body, one after another, and a line
+``{"result": ...}`` for each answer.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from collections import deque
 from collections.abc import AsyncGenerator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qs
@@ -42,6 +44,10 @@ _BASE64_DIGITS: Final = re.compile(r"[\w+/-]*", re.ASCII)
 """Of either alphabet."""
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """Of a request. A comma or a bracket stands in front of each, and base64 has neither."""
+_REQUESTS_MAX: Final = 1_000
+"""Of a stream."""
+_SPACE: Final = re.compile(r"\s*", re.ASCII)
+_decoder: Final = json.JSONDecoder()
 SOON_SECONDS: Final = 0.5
 _HTTP_STATUS: Final = {
     streams.CANCELLED: 408,
@@ -92,23 +98,21 @@ class JsonPages:
             return _json(405, {"error": "Method Not Allowed", "message": "Method Not Allowed", "code": 12})
         if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
             return _failure(Refused(*errors.TOO_LARGE))
-        message = method.request()
         try:
-            fields = json.loads(request.body or b"{}")
-            _clean_bytes(fields, message.DESCRIPTOR)
-            json_format.ParseDict(fields, message, ignore_unknown_fields=True)
+            objects = _objects_in(request.body) if method.converse else [json.loads(request.body or b"{}")]
+            messages = [_message_of(fields, method) for fields in objects]
         except (json_format.ParseError, ValueError, RecursionError) as error:
             return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))
         call = Call(request.headers, request.caller, request.peer)
         if method.converse is not None:
-            stream = _OneRequest(request, message.SerializeToString())
+            stream = _WholeRequests(request, messages)
             return Response(200, b"", _JSON, parts=self._lines(method, stream, call))
         room, size_bytes = self._api.rooms[method.waits], len(request.body)
         try:
             room.take(call.client, size_bytes)
         except Busy:
             return _failure(Refused(*errors.TOO_MANY_REQUESTS))
-        task = asyncio.get_running_loop().create_task(self._api.run(method, message, call))
+        task = asyncio.get_running_loop().create_task(self._api.run(method, messages[0], call))
         task.add_done_callback(lambda _: room.give_back(call.client, size_bytes))
         if method.waits and not await _is_done_soon(task):
             return Response(200, b"", _JSON, parts=self._when_ready(task))
@@ -142,7 +146,7 @@ class JsonPages:
         finally:
             task.cancel()  # the caller is gone
 
-    async def _lines(self, method: Method, stream: _OneRequest, call: Call) -> AsyncGenerator[bytes, None]:
+    async def _lines(self, method: Method, stream: _WholeRequests, call: Call) -> AsyncGenerator[bytes, None]:
         """What the method writes, as lines."""
         task = asyncio.get_running_loop().create_task(self._api.converse(method, stream, call))
         task.add_done_callback(lambda _: stream.end())
@@ -159,23 +163,24 @@ class JsonPages:
             await asyncio.wait([task])
 
 
-class _OneRequest:
-    """A stream (`replog.net.streams.Stream`) that has one request, and stays open for answers."""
+class _WholeRequests:
+    """A stream (`replog.net.streams.Stream`) whose requests have all come. It takes answers."""
 
-    def __init__(self, request: Request, message: bytes) -> None:
+    def __init__(self, request: Request, messages: list[Message]) -> None:
         self.peer = request.peer
         self.caller: Caller = request.caller
         self.fields = request.headers
-        self._message: bytes | None = message
+        self._messages = deque(message.SerializeToString() for message in messages)
         self._is_endless = request.path.endswith(("/watch", "/observe"))
         self._written: asyncio.Queue[bytes | None] = asyncio.Queue(maxsize=1)
         self._is_over = False
 
     async def read(self) -> bytes | None:
-        message, self._message = self._message, None
-        if message is None and self._is_endless:
+        if self._messages:
+            return self._messages.popleft()
+        if self._is_endless:
             await asyncio.get_running_loop().create_future()  # until it is cancelled
-        return message
+        return None
 
     async def write(self, message: bytes) -> None:
         if self._is_over:
@@ -205,6 +210,26 @@ async def _is_done_soon(task: asyncio.Task[Message]) -> bool:
         task.cancel()
         raise
     return bool(done)
+
+
+def _objects_in(body: bytes) -> list[Any]:
+    """The requests of a stream. Raises ValueError."""
+    text, objects, at = body.decode("utf-8-sig").strip() or "{}", list[Any](), 0
+    while at < len(text):
+        if len(objects) == _REQUESTS_MAX:
+            raise ValueError(f"more than {_REQUESTS_MAX} requests in one body")
+        fields, at = _decoder.raw_decode(text, at)
+        objects.append(fields)
+        at = _SPACE.match(text, at).end()  # type: ignore[union-attr]  # it matches anywhere
+    return objects
+
+
+def _message_of(fields: Any, method: Method) -> Message:
+    """Raises ValueError and `json_format.ParseError`."""
+    message = method.request()
+    _clean_bytes(fields, message.DESCRIPTOR)
+    json_format.ParseDict(fields, message, ignore_unknown_fields=True)
+    return message
 
 
 def _clean_bytes(fields: Any, kind: Any) -> None:

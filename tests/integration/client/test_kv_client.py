@@ -173,6 +173,18 @@ async def test_the_holder_of_a_lock_is_stopped_when_it_is_lost() -> None:
 
 
 @virtual_time
+async def test_the_holder_of_a_lock_is_stopped_when_somebody_deletes_its_key() -> None:
+    async def hold(client: KeyValueClient) -> None:
+        async with KeyValueLock(client, b"l", ttl=9) as lock:
+            await client.delete(lock.key)
+            await asyncio.sleep(4)
+
+    async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
+        with pytest.raises(LeaseLost):
+            await hold(client)
+
+
+@virtual_time
 async def test_who_has_lost_the_place_in_the_queue_does_not_get_the_lock() -> None:
     async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
         second = KeyValueLock(client, b"l")

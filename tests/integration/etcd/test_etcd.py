@@ -261,7 +261,20 @@ async def test_an_election_has_one_leader_whom_all_can_observe(etcd: EtcdCaller)
         )
 
 
-# -- operating -----------------------------------------------------------------------------------
+async def test_an_observer_sees_all_that_the_leader_proclaims(etcd: EtcdCaller) -> None:
+    campaign = pb.CampaignRequest(name=b"e", value=b"first", lease=await etcd.grant(60))
+    leader = (await etcd.call("v3electionpb.Election/Campaign", campaign, pb.CampaignResponse)).leader
+    observed = etcd.channel.unary_stream("/v3electionpb.Election/Observe")(
+        pb.LeaderRequest(name=b"e").SerializeToString()
+    )
+    await observed.read()
 
+    await etcd.put(b"e/waits", b"")
+    news = [pb.ProclaimRequest(leader=leader, value=b"%d" % number) for number in range(30)]
+    await asyncio.gather(*(etcd.call("v3electionpb.Election/Proclaim", each, pb.ProclaimResponse) for each in news))
+    await etcd.delete(leader.key)
 
-# -- JSON ----------------------------------------------------------------------------------------
+    seen = []
+    while (found := pb.LeaderResponse.FromString(await observed.read()).kv).key == leader.key:
+        seen.append(found.version)
+    assert (seen, found.key) == (list(range(2, 32)), b"e/waits")

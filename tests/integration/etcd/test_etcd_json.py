@@ -36,10 +36,27 @@ def post(address: str, page: str, body: dict[str, Any]) -> tuple[int, Any]:
             return error.code, json.loads(error.read())
 
 
-def first_lines(address: str, page: str, body: dict[str, Any], count: int) -> list[Any]:
-    request = urllib.request.Request(f"http://{address}{page}", json.dumps(body).encode())
+def first_lines(address: str, page: str, body: dict[str, Any] | bytes, count: int) -> list[Any]:
+    request = urllib.request.Request(
+        f"http://{address}{page}", body if isinstance(body, bytes) else json.dumps(body).encode()
+    )
     with urllib.request.urlopen(request, timeout=10) as answer:
         return [json.loads(answer.readline()) for _ in range(count)]
+
+
+async def test_a_stream_takes_several_requests_in_its_body() -> None:
+    watches = b'{"create_request": {"key": "YQ=="}}{"create_request": {"key": "Yg=="}}'
+    async with etcd_nodes() as (cluster, _):
+        address = f"127.0.0.1:{cluster.ports[0]}"
+        kept = await asyncio.to_thread(first_lines, address, "/v3/lease/keepalive", b' {"ID": 7}\n{"ID": 8}\n', 2)
+        watched = await asyncio.to_thread(first_lines, address, "/v3/watch", watches, 2)
+        for page, body in (("watch", b"{}" * 1_001), ("watch", b"{} {"), ("kv/range", b'{"key": "YQ=="}' * 2)):
+            with pytest.raises(urllib.error.HTTPError, match="400") as refused:
+                await asyncio.to_thread(first_lines, address, f"/v3/{page}", body, 1)
+            refused.value.close()
+
+    assert [line["result"]["ID"] for line in kept] == ["7", "8"]
+    assert [line["result"].get("watch_id", "0") for line in watched] == ["0", "1"]
 
 
 async def test_json_says_the_same_on_the_same_address() -> None:

@@ -152,7 +152,7 @@ def test_transactions_watches_leases_and_locks_as_a_user_types_them(up: Up) -> N
     lock = [*REPLOG, "kv", "lock", "--dir", str(up.directory), "t/lock"]
     for command in ([*lock, *program], [*lock, "--", *program]):
         assert subprocess.run(command, cwd=ROOT, env=environment(), timeout=50).returncode == 7
-    assert json.loads(up("kv", "lease", "revoke", lease, "--json")) == {"lease": int(lease)}
+    assert json.loads(up("kv", "lease", "revoke", hex(int(lease)), "--json")) == {"lease": int(lease)}
     assert "no such key" in up("kv", "get", "t/held", code=1)
     assert "has ended" in up("kv", "lease", "renew", lease, code=1)
 

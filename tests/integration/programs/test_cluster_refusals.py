@@ -263,3 +263,19 @@ def test_a_cluster_that_does_not_answer_is_exit_code_1_and_one_line() -> None:
     assert done.returncode == 1
     assert done.stderr.decode().count("\n") == 1
     assert done.stderr.startswith(b"replog: ")
+
+
+@pytest.mark.parametrize(
+    ("command", "said"),
+    [
+        ("kv lock --endpoints 127.0.0.1:1 --wait echo hello", "--wait"),
+        ("kv txn --else-put foo", "--else-put"),
+        ("kv lease revoke 694d7a5b3c1e0f05", "0x"),
+        ("etcd import --endpoints 127.0.0.1:1 --from http://127.0.0.1", "--from"),
+        ("etcd export --endpoints 127.0.0.1:1 --to http://[::1", "--to"),
+    ],
+)
+def test_a_typo_is_blamed_on_the_option_that_has_it(command: str, said: str) -> None:
+    done = replog(*command.split())
+
+    assert (done.returncode, said in done.stderr.decode()) == (2, True), done.stderr

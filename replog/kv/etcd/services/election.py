@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
@@ -10,6 +11,7 @@ from replog.kv.commands import Answer, Compare, Decided, Delete, Field, Put, Rel
 from replog.kv.etcd.convert import key_value
 from replog.kv.etcd.methods import Call, Method, next_message
 from replog.kv.etcd.queue import below, check_reader, line_up, until_first
+from replog.kv.versions import Version
 from replog.kv.watch import WatchQueue
 from replog.net import streams
 from replog.net.streams import Refused, Stream
@@ -125,19 +127,38 @@ class Election:
         check_reader(api, call, name)
         queue, prefix = WatchQueue(api.hub, call.client), name + b"/"
         watch = queue.watch(prefix, end_of(prefix), 0)
-        told = 0
+        told: Version | None = None
         try:
             while True:
-                found = below(api, name)
-                if found and found[0].revision != told:
-                    told = found[0].revision
-                    response = pb.LeaderResponse(header=api.header(), kv=key_value(found[0]))
-                    await stream.write(response.SerializeToString())
-                    continue
-                await queue.wait()
                 queue.skip()
+                found = below(api, name)
+                if not found:
+                    await queue.wait()
+                    continue
+                leader = found[0]
+                if told is None or (told.key, told.revision) != (leader.key, leader.revision):
+                    await self._tell(stream, leader)
+                told = await self._tell_proclaimed(stream, queue, leader)
         finally:
             queue.forget(watch)
+
+    async def _tell_proclaimed(self, stream: Stream, queue: WatchQueue, told: Version) -> Version:
+        """Tell each new value of the leader's key. Returns the last one that was told.
+
+        It ends when the key is deleted, or when the observer has fallen far behind.
+        """
+        while True:
+            await queue.wait()
+            if queue.behind:
+                return told
+            for version in chain(*queue.take().values()):
+                if version.key == told.key and version.revision > told.revision:
+                    if not version.version:
+                        return told
+                    await self._tell(stream, told := version)
+
+    async def _tell(self, stream: Stream, leader: Version) -> None:
+        await stream.write(pb.LeaderResponse(header=self._api.header(), kv=key_value(leader)).SerializeToString())
 
 
 def _checked(leader: pb.LeaderKey) -> pb.LeaderKey:
