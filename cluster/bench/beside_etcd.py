@@ -25,7 +25,7 @@ from typing import Any, Final
 from cluster.bench.compare import machine
 from cluster.bench.plain_etcd import field as encoded
 from cluster.bench.plain_etcd import put_request, with_prefix
-from cluster.bench.processes import cpu_seconds
+from cluster.bench.processes import Stolen, cpu_seconds
 from replog.errors import OperatorError
 from replog.server.local import LocalCluster
 from replog.server.local_files import free_ports
@@ -184,6 +184,7 @@ def compare_with_etcd(
     try:
         bodies = _bodies(where, payload_bytes)
         with run_etcd(binary, where) as etcd, run_replog(where, lease_reads=lease_reads) as ours:
+            stolen = Stolen()
             for number in range(rounds):
                 for method, body in bodies.items():
                     for width in widths:
@@ -197,6 +198,7 @@ def compare_with_etcd(
         version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=False)
         about = {"etcd": version.stdout.partition("\n")[0]}
         about["replog's reads"] = "by the leader's lease" if lease_reads else "confirmed by a majority"
+        about["processors' time stolen by the host"] = f"{stolen.share():.0%}"
         return report(ours, etcd, machine(str(where)) | about)
     finally:
         shutil.rmtree(where, ignore_errors=True)
