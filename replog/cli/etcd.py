@@ -156,10 +156,10 @@ def _report(result: tuple[Copied, Users | str], *, as_json: bool) -> None:
     if copied.target_revision != copied.revision:
         print(f"the target is at revision {copied.target_revision}: start clients anew that remember revisions")
     print(f"both sides have the same: sha256 {copied.digest}")
-    if copied.revisions_not_copied:
+    if copied.keys_written_since:
         print(
-            f"! the source has {copied.revisions_not_copied} newer revisions, which were not copied: "
-            "stop its clients, and copy again"
+            f"! {copied.keys_written_since} keys were written at the source since, and are not copied: "
+            "stop its clients, and copy again before anybody writes to the target"
         )
     if isinstance(users, str):
         print(f"! users and roles were not copied, or not all of them: {users}")

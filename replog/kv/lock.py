@@ -121,8 +121,9 @@ class KeyValueLock:
     async def _keep(self) -> None:
         """Renew the lease. When that has failed for too long, the lock is lost."""
         clock = asyncio.get_running_loop().time
+        asked = clock()
         while True:
-            await asyncio.sleep(min(self.ttl / _RENEWALS, max(0.0, self._ends - clock())))
+            await asyncio.sleep(max(0.0, min(asked + self.ttl / _RENEWALS, self._ends) - clock()))
             asked = clock()
             with suppress(ReplogError):
                 if await self._client.renew(self._lease, timeout=max(0.001, self._ends - asked)):

@@ -44,8 +44,9 @@ _BASE64_DIGITS: Final = re.compile(r"[\w+/-]*", re.ASCII)
 """Of either alphabet."""
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """Of a request. A comma or a bracket stands in front of each, and base64 has neither."""
+_TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
 _REQUESTS_MAX: Final = 1_000
-"""Of a stream."""
+"""Of a stream of these."""
 _SPACE: Final = re.compile(r"\s*", re.ASCII)
 _decoder: Final = json.JSONDecoder()
 SOON_SECONDS: Final = 0.5
@@ -99,7 +100,7 @@ class JsonPages:
         if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
             return _failure(Refused(*errors.TOO_LARGE))
         try:
-            objects = _objects_in(request.body) if method.converse else [json.loads(request.body or b"{}")]
+            objects = _objects_in(request.body) if method.path in _TAKE_MANY else [json.loads(request.body or b"{}")]
             messages = [_message_of(fields, method) for fields in objects]
         except (json_format.ParseError, ValueError, RecursionError) as error:
             return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))

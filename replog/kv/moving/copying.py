@@ -26,6 +26,7 @@ from replog.kv.moving.reading import (
     Reading,
     changes,
     digest_of,
+    keys_written_since,
     newest_revision,
     read_all,
     read_leases,
@@ -52,8 +53,8 @@ class Copied:
     target_revision: int
     digest: str
     """SHA-256 of what both sides have."""
-    revisions_not_copied: int
-    """So many newer ones the source had in the end: somebody still writes there."""
+    keys_written_since: int
+    """At the source, and not copied. Deletions do not count: leases end when their holders stop."""
 
 
 class Copying:
@@ -159,7 +160,7 @@ class Copying:
             revision=reading.revision,
             target_revision=at_target,
             digest=digest,
-            revisions_not_copied=await newest_revision(self._source) - reading.revision,
+            keys_written_since=await keys_written_since(self._source, reading.revision),
         )
 
 

@@ -53,6 +53,11 @@ class EtcdClient:
         return self._channels[0][0]
 
     @property
+    def user(self) -> str:
+        """The name that we log in with; empty: none."""
+        return self._user[0] if self._user is not None else ""
+
+    @property
     def is_known(self) -> bool:
         """Whether the other side has asked for our name and password, so rights count there."""
         return bool(self._metadata)

@@ -131,6 +131,14 @@ def digest_of(items: Sequence[Item], *, with_revisions: bool) -> str:
     return found.hexdigest()
 
 
+async def keys_written_since(client: EtcdClient, revision: int) -> int:
+    """How many keys were put behind `revision`, and are still there."""
+    if await newest_revision(client) == revision:
+        return 0
+    request = pb.RangeRequest(key=EVERYTHING, range_end=EVERYTHING, keys_only=True, min_mod_revision=revision + 1)
+    return len((await client.call("KV/Range", request, pb.RangeResponse)).kvs)
+
+
 async def newest_revision(client: EtcdClient) -> int:
     answer = await client.call("KV/Range", pb.RangeRequest(key=b"\0", count_only=True), pb.RangeResponse)
     return answer.header.revision

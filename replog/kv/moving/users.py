@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from secrets import token_urlsafe
@@ -35,8 +36,9 @@ async def copy_users(source: EtcdClient, target: EtcdClient) -> Users:
     for role in roles:
         await _copy_role(source, target, role)
     surplus = [each for user in users for each in await _copy_user(source, target, user)]
-    for request in surplus:  # at last, as one of them may be what lets us in
-        await target.call("Auth/UserRevokeRole", request, pb.AuthResponse)
+    surplus.sort(key=lambda each: (each.role == ROOT, each.name == target.user))  # what lets us in goes last
+    for request in surplus:
+        await _change(target, "UserRevokeRole", request)
     is_enabled = source.is_known
     with suppress(EtcdRefused):  # etcd 3.4 has no such method
         is_enabled = (await source.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled
@@ -57,7 +59,7 @@ async def _names(store: EtcdClient) -> tuple[list[str], list[str]]:
 
 
 async def _copy_role(source: EtcdClient, target: EtcdClient, role: str) -> None:
-    await _add(target, "RoleAdd", pb.AuthRoleAddRequest(name=role))
+    await _change(target, "RoleAdd", pb.AuthRoleAddRequest(name=role))
     if role == ROOT:  # it may do everything by its name
         return
     request = pb.AuthRoleGetRequest(role=role)
@@ -65,32 +67,46 @@ async def _copy_role(source: EtcdClient, target: EtcdClient, role: str) -> None:
         (await each.call("Auth/RoleGet", request, pb.AuthRoleGetResponse)).perm for each in (source, target)
     ]
     # etcd 3.5 refuses an empty key
-    kinds = {(each.key or b"\0", each.range_end): each.permType for each in wanted if each.key or each.range_end}
-    for key, end in sorted({(each.key, each.range_end) for each in there} - kinds.keys()):
-        revoke = pb.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end)
-        await target.call("Auth/RoleRevokePermission", revoke, pb.AuthResponse)
-    for (key, end), kind in kinds.items():
-        permission = pb.Permission(permType=kind, key=key, range_end=end)
-        await _add(target, "RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
+    rights = {(key or b"\0", end): kind for (key, end), kind in _rights(wanted).items() if key or end}
+    rights_there = _rights(there)
+    for (key, end), kind in rights_there.items():
+        if rights.get((key, end)) != kind:  # a grant does not always take the place of an older one
+            revoke = pb.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end)
+            await _change(target, "RoleRevokePermission", revoke)
+    for (key, end), kind in rights.items():
+        if rights_there.get((key, end)) != kind:
+            grant = pb.AuthRoleGrantPermissionRequest(
+                name=role, perm=pb.Permission(permType=kind, key=key, range_end=end)
+            )
+            await _change(target, "RoleGrantPermission", grant)
+
+
+def _rights(permissions: Iterable[pb.Permission]) -> dict[tuple[bytes, bytes], pb.Permission.Type]:
+    """By range. etcd may have several permissions for one, and they add up."""
+    rights: dict[tuple[bytes, bytes], pb.Permission.Type] = {}
+    for each in permissions:
+        if rights.setdefault((each.key, each.range_end), each.permType) != each.permType:
+            rights[each.key, each.range_end] = pb.Permission.READWRITE
+    return rights
 
 
 async def _copy_user(source: EtcdClient, target: EtcdClient, user: str) -> list[pb.AuthUserRevokeRoleRequest]:
     """Returns what takes back the roles that it has at the target alone."""
     # Etcd never gives a password to a user that was made without one. So this one is random.
-    await _add(target, "UserAdd", pb.AuthUserAddRequest(name=user, password=token_urlsafe(32)))
+    await _change(target, "UserAdd", pb.AuthUserAddRequest(name=user, password=token_urlsafe(32)))
     request = pb.AuthUserGetRequest(name=user)
     wanted, there = [
         (await each.call("Auth/UserGet", request, pb.AuthUserGetResponse)).roles for each in (source, target)
     ]
     for role in wanted:
-        await _add(target, "UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role=role))
+        await _change(target, "UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role=role))
     return [pb.AuthUserRevokeRoleRequest(name=user, role=role) for role in there if role not in wanted]
 
 
-async def _add(target: EtcdClient, method: str, request: Message) -> None:
-    """Nothing happens to what is there already."""
+async def _change(target: EtcdClient, method: str, request: Message) -> None:
+    """It is no error if it was done before."""
     try:
         await target.call(f"Auth/{method}", request, pb.AuthResponse)
     except EtcdRefused as error:
-        if "already" not in error.text:
+        if "already" not in error.text and "not granted" not in error.text:
             raise

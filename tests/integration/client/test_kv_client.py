@@ -6,13 +6,14 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from typing import Any
 
 import pytest
 
 from replog.client.client import ReplogClient
-from replog.errors import ClientClosed, CommandFailed, LeaseLost, QueryFailed
+from replog.errors import ClientClosed, CommandFailed, DeadlineExceeded, LeaseLost, QueryFailed
 from replog.kv.client import KeyValueClient
-from replog.kv.commands import TO_THE_END, CasResult, Delete, Put, end_of
+from replog.kv.commands import TO_THE_END, Answer, CasResult, Delete, Put, Range, end_of
 from replog.kv.lock import KeyValueLock
 from replog.kv.store import KeyValueStore
 from replog.rpc.etcd import api_pb2 as pb
@@ -182,6 +183,28 @@ async def test_the_holder_of_a_lock_is_stopped_when_somebody_deletes_its_key() -
     async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
         with pytest.raises(LeaseLost):
             await hold(client)
+
+
+@virtual_time
+async def test_a_lock_is_kept_while_slow_renewals_come_in_time() -> None:
+    class Slow(KeyValueClient):
+        async def renew(self, lease: int, *, timeout: float | None = None) -> bool:
+            await asyncio.sleep(delay := delays.pop() if delays else 0.01)
+            if timeout is not None and timeout < delay:
+                raise DeadlineExceeded("too late")
+            return await super().renew(lease, timeout=timeout)
+
+        async def range(self, wanted: Range, **more: Any) -> Answer:
+            await asyncio.sleep(0.4)
+            return await super().range(wanted, **more)
+
+    delays = [1.35]
+    async with VirtualCluster(KeyValueStore) as cluster, Slow(cluster.client()) as client:
+        await client.put(b"there is a leader", b"")
+        async with KeyValueLock(client, b"l", ttl=3) as lock:
+            await asyncio.sleep(10)
+
+    assert not lock.is_lost
 
 
 @virtual_time

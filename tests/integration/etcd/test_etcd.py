@@ -272,9 +272,14 @@ async def test_an_observer_sees_all_that_the_leader_proclaims(etcd: EtcdCaller) 
     await etcd.put(b"e/waits", b"")
     news = [pb.ProclaimRequest(leader=leader, value=b"%d" % number) for number in range(30)]
     await asyncio.gather(*(etcd.call("v3electionpb.Election/Proclaim", each, pb.ProclaimResponse) for each in news))
-    await etcd.delete(leader.key)
+    writes = (
+        pb.RequestOp(request_put=pb.PutRequest(key=leader.key, value=b"last")),
+        pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=leader.key)),
+    )
+    in_one_revision = [pb.RequestOp(request_txn=pb.TxnRequest(success=[each])) for each in writes]
+    await etcd.call("KV/Txn", pb.TxnRequest(success=in_one_revision), pb.TxnResponse)
 
     seen = []
-    while (found := pb.LeaderResponse.FromString(await observed.read()).kv).key == leader.key:
+    while (found := pb.LeaderResponse.FromString(await asyncio.wait_for(observed.read(), 10)).kv).key == leader.key:
         seen.append(found.version)
-    assert (seen, found.key) == (list(range(2, 32)), b"e/waits")
+    assert (seen, found.key) == (list(range(2, 33)), b"e/waits")

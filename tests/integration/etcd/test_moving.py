@@ -183,13 +183,19 @@ async def test_users_and_roles_are_copied_without_their_passwords(source: Store,
 async def test_a_second_copy_takes_back_rights_and_names_who_is_left_over(source: Store, target: Store) -> None:
     """Here the target is the one that may be an etcd."""
     kept, secret = pb.Permission(key=b"a"), pb.Permission(key=b"s", range_end=b"t")
+    wide, lowered = (pb.Permission(permType=kind, key=b"a", range_end=b"b") for kind in ("READWRITE", "READ"))
+    grants = [
+        ("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name="app", perm=each))
+        for each in (lowered, kept, secret, wide)
+    ]
     before = [
         *[("RoleAdd", pb.AuthRoleAddRequest(name=role)) for role in ("app", "old")],
-        *[("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name="app", perm=each)) for each in (kept, secret)],
+        *grants[1:],
         *[("UserAdd", pb.AuthUserAddRequest(name=user, password="p")) for user in ("bob", "gone")],
         *[("UserGrantRole", pb.AuthUserGrantRoleRequest(user="bob", role=role)) for role in ("app", "root")],
     ]
     after = [
+        grants[0],
         ("RoleRevokePermission", pb.AuthRoleRevokePermissionRequest(role="app", key=b"s", range_end=b"t")),
         ("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name="bob", role="root")),
         ("UserDelete", pb.AuthUserDeleteRequest(name="gone")),
@@ -203,7 +209,7 @@ async def test_a_second_copy_takes_back_rights_and_names_who_is_left_over(source
 
     bob = await source.call("Auth/UserGet", pb.AuthUserGetRequest(name="bob"), pb.AuthUserGetResponse)
     app = await source.call("Auth/RoleGet", pb.AuthRoleGetRequest(role="app"), pb.AuthRoleGetResponse)
-    assert (list(bob.roles), list(app.perm)) == (["app"], [kept])
+    assert (list(bob.roles), sorted(app.perm, key=lambda each: each.range_end)) == (["app"], [kept, lowered])
     assert (users.other_users, users.other_roles) == (["gone"], ["old"])
 
 
@@ -229,7 +235,7 @@ async def test_a_copy_says_how_much_was_written_behind_it(target: Store) -> None
     async with replog_store() as busy:
         copied = await Copying(busy, target, Late(target), nobody).run()
 
-    assert copied.revisions_not_copied == 1
+    assert copied.keys_written_since == 1
 
 
 async def test_no_right_is_copied_with_an_empty_key_which_etcd_refuses(target: Store) -> None:
@@ -357,6 +363,25 @@ async def let_only_root_in(store: Store) -> None:
     await store.call("Auth/UserAdd", pb.AuthUserAddRequest(name="root", password="p"), pb.AuthResponse)
     await store.call("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"), pb.AuthResponse)
     await store.call("Auth/AuthEnable", pb.AuthEnableRequest(), pb.AuthResponse)
+
+
+async def test_a_copy_gives_up_its_own_role_last(source: Store, target: Store) -> None:
+    """Here the target is the one that may be an etcd."""
+    for user in ("admin", "zoe"):
+        for store in (source, target):
+            await store.call("Auth/UserAdd", pb.AuthUserAddRequest(name=user, password="p"), pb.AuthResponse)
+        await source.call("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role="root"), pb.AuthResponse)
+    await let_only_root_in(source)
+
+    admin, root = (
+        EtcdClient({source.address: grpc.aio.insecure_channel(source.address)}, user=(user, "p"))
+        for user in ("admin", "root")
+    )
+    async with admin, root:
+        await copy_users(target, admin)
+        zoe = await root.call("Auth/UserGet", pb.AuthUserGetRequest(name="zoe"), pb.AuthUserGetResponse)
+
+    assert not zoe.roles
 
 
 async def test_following_begins_when_the_token_has_ended(source: Store) -> None:

@@ -152,9 +152,12 @@ class Election:
             if queue.behind:
                 return told
             for version in chain(*queue.take().values()):
-                if version.key == told.key and version.revision > told.revision:
-                    if not version.version:
-                        return told
+                if version.key != told.key or version.revision < told.revision:
+                    continue
+                if not version.version:  # also by the transaction that has put it
+                    return told
+                if version.revision > told.revision:
+                    await self._api.query_time.wait()  # thousands of observers may have as much to tell
                     await self._tell(stream, told := version)
 
     async def _tell(self, stream: Stream, leader: Version) -> None:
