@@ -38,7 +38,7 @@ from dataclasses import MISSING, dataclass, fields, replace
 from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
-from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag
+from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_whole
 from replog.errors import ConfigError
 from replog.exposure import writers_of_open
 from replog.kv.etcd.options import EtcdOptions
@@ -63,6 +63,10 @@ class ProcessConfig:
 
     Empty: ``audit.log`` in the data directory. ``-``: standard error.
     """
+    poll_us: int = 1_000
+    """While lone reads of etcd's API follow each other within so many microseconds, the process
+    does not sleep between them. That makes them sooner, and may fill a processor. 0: never.
+    """
     ready_file: str = ""
     """Path of a JSON file written once the node serves: process id and addresses. Empty: none."""
     stop_with_stdin: bool = False
@@ -76,6 +80,7 @@ class ProcessConfig:
     def __post_init__(self) -> None:
         check_machine("app", self.app)
         check_choice("log_level", self.log_level, _LOG_LEVELS)
+        check_whole("poll_us", self.poll_us, 0, 10_000)
         check_flag("insecure", self.insecure)
 
 

@@ -38,6 +38,7 @@ from replog.node.node import Node
 from replog.server.audit_file import audit_to
 from replog.server.config_file import Configuration, unknown_variables
 from replog.server.local_files import write_atomically
+from replog.server.polling import Polling
 from replog.server.state_machine import make_machine
 
 EXIT_FAILED = 1
@@ -62,7 +63,9 @@ MakeNode = Callable[[Configuration], Node]
 def make_node(configuration: Configuration) -> Node:
     """The node that a configuration describes. Raises `ConfigError`."""
     machine = make_machine(configuration.process.app)
-    services = partial(EtcdApi, options=configuration.etcd) if isinstance(machine, KeyValueStore) else None
+    polling = Polling(configuration.process.poll_us / 1e6)
+    etcd = partial(EtcdApi, options=configuration.etcd, on_lone_read=polling.on_call)
+    services = etcd if isinstance(machine, KeyValueStore) else None
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)  # memory, descriptors and CPU, by the names that all dashboards know
     return Node(configuration.cluster, configuration.node, machine, services=services, registry=registry)

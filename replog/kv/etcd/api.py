@@ -7,7 +7,7 @@ Each method is written once (`Method`) and served twice: as gRPC, and as JSON on
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -64,7 +64,10 @@ _LEADERLESS_LOOKS: Final = 4
 class EtcdApi:
     """Give this to `Node` as its `services`."""
 
-    def __init__(self, node: Node, options: EtcdOptions | None = None) -> None:
+    def __init__(
+        self, node: Node, options: EtcdOptions | None = None, *, on_lone_read: Callable[[], None] = lambda: None
+    ) -> None:
+        """`on_lone_read`: called when a read without company has begun. It must not raise."""
         assert isinstance(node.state_machine, KeyValueStore), "etcd's API needs the key-value store"
         self.node = node
         self.store = node.state_machine
@@ -106,7 +109,7 @@ class EtcdApi:
             else:
                 self.streaming[path] = partial(self._converse, method)
         by_path = {method.path: method for method in methods}
-        self._together = together = Together(self, by_path["KV/Put"], by_path["KV/Range"])
+        self._together = together = Together(self, by_path["KV/Put"], by_path["KV/Range"], on_lone_read)
         self.unary |= {"/etcdserverpb.KV/Put": together.put, "/etcdserverpb.KV/Range": together.range}
         self._pages = JsonPages(self, methods)
         self.needs.update(self._pages.needs)

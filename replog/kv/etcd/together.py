@@ -37,7 +37,7 @@ _pack_revision: Final = struct.Struct("<Q").pack
 
 
 class Together:
-    def __init__(self, api: EtcdApi, put: Method, read: Method) -> None:
+    def __init__(self, api: EtcdApi, put: Method, read: Method, on_lone_read: Callable[[], None]) -> None:
         """`put` and `read`: the methods for what is not plain."""
         self._api = api
         self._waiting_bytes_max = bytes_for("etcd plain calls", api.node.config.caller_bytes_max)
@@ -45,6 +45,7 @@ class Together:
         self._plain_bytes_max = min(api.options.request_bytes_max, PUT_BYTES_MAX)
         self._put_method = put
         self._range_method = read
+        self._on_lone_read = on_lone_read
         self._putting: list[UnaryCall] = []
         self._requests: list[bytes] = []
         """One for each of `_putting`."""
@@ -201,6 +202,7 @@ class Together:
         if len(self._reading) == 1:
             if self._is_alone():
                 self._send_reads()
+                self._on_lone_read()
             else:
                 self._loop.call_soon(self._send_reads)
 

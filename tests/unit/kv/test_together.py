@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -96,10 +97,10 @@ class FakeCall:
         self.ends.append(text)
 
 
-def make() -> tuple[FakeApi, Together]:
+def make(on_lone_read: Callable[[], None] = lambda: None) -> tuple[FakeApi, Together]:
     api: Any = FakeApi()
     method: Any = None
-    return api, Together(api, method, method)
+    return api, Together(api, method, method, on_lone_read)
 
 
 def revision(number: int) -> bytes:
@@ -202,7 +203,8 @@ async def test_puts_that_lose_their_leader_go_to_the_next_one() -> None:
 
 
 async def test_reads_under_a_lease_are_answered_without_asking_the_node_and_a_lone_one_at_once() -> None:
-    api, together = make()
+    lone_reads: list[None] = []
+    api, together = make(lambda: lone_reads.append(None))
     api.options = SimpleNamespace(lease_reads=True)
     api.holds_lease = True
     first, lone, *more = [FakeCall() for _ in range(5)]
@@ -215,6 +217,7 @@ async def test_reads_under_a_lease_are_answered_without_asking_the_node_and_a_lo
     assert len(lone.ends) == 1
     for call in more:
         together.range(call, READ)  # type: ignore[arg-type]
+    assert len(lone_reads) == 1
     api.holds_lease = False
     await asyncio.sleep(0)
 

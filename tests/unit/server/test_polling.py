@@ -1,0 +1,33 @@
+"""A server stays awake between close calls, and only then."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from replog.server.polling import Polling
+
+
+@pytest.mark.parametrize(
+    ("seconds", "calls_at", "polls"),
+    [(0.5, [0.0], False), (0.5, [0.0, 0.6, 1.2], False), (0.0, [0.0, 0.0], False), (0.5, [0.0, 0.4, 0.8], True)],
+    ids=["one call", "a slow caller", "turned off", "a quick caller"],
+)
+async def test_the_loop_stays_awake_only_behind_a_call_that_came_soon(
+    seconds: float, calls_at: list[float], polls: bool
+) -> None:
+    now = 0.0
+    polling = Polling(seconds, lambda: now)
+    seen = []
+
+    for at in calls_at:
+        now = at
+        polling.on_call()
+        await asyncio.sleep(0)
+    for _ in range(2):
+        await asyncio.sleep(0)
+        seen.append(polling.is_polling)
+        now += seconds
+
+    assert seen == [polls, False]
