@@ -1,7 +1,8 @@
 """How cost grows with the size of batches, of values and of the cluster.
 
-`cluster.bench.endurance` has what grows with the length of the log and with time, and
-`cluster.bench.watches` and `large_store` the key-value store. Each measure is a table of Markdown.
+`cluster.bench.endurance` has what grows with the length of the log and with time,
+`cluster.bench.watches` and `large_store` the key-value store, and `certificates` the cost of TLS.
+Each measure is a table of Markdown.
 On a busy machine read the CPU per entry first: it repeats where entries per second do not.
 """
 

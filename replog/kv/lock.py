@@ -119,7 +119,7 @@ class KeyValueLock:
                 return
 
     async def _keep(self) -> None:
-        """Renew the lease. When that has failed for too long, the lock is lost."""
+        """Renew the lease. The lock is lost if that fails for too long, or if the key is gone."""
         clock = asyncio.get_running_loop().time
         asked = clock()
         while True:

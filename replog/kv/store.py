@@ -99,6 +99,7 @@ class KeyValueStore(StateMachine):
         self._transactions = Transactions(self.versions, self.leases)
         self._damage = Damage()
         self._is_idle = True
+        """No command was applied since the last `advance`."""
 
     def __len__(self) -> int:
         return len(self.versions)

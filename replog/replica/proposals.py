@@ -60,7 +60,7 @@ class Proposals:
         self._kept = 0
         """Results that were kept when the last one was applied."""
         self._untold_batches = 0
-        """Batches of commands that were appended since."""
+        """Batches of commands that were appended since the log was last told."""
         self._woken: Index = 0
         """The newest entry whose only purpose is that the time passes."""
 

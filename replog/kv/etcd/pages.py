@@ -45,8 +45,9 @@ _BASE64_DIGITS: Final = re.compile(r"[\w+/-]*", re.ASCII)
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """Of a request. A comma or a bracket stands in front of each, and base64 has neither."""
 _TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
+"""Streams that take several requests. The others take one."""
 _REQUESTS_MAX: Final = 1_000
-"""Of a stream of these."""
+"""In the body of such a stream."""
 _SPACE: Final = re.compile(r"\s*", re.ASCII)
 _decoder: Final = json.JSONDecoder()
 SOON_SECONDS: Final = 0.5

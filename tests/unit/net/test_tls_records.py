@@ -55,7 +55,7 @@ class Connection(asyncio.Protocol):
         incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.other = certificates.for_client().wrap_bio(incoming, self.outgoing, server_hostname="localhost")
         self.wire = Wire(incoming)
-        self.layer = TlsProtocol(certificates.for_server(), Handshakes(), self._ready, pytest.fail)  # type: ignore[arg-type]
+        self.layer = TlsProtocol(certificates.for_server(), Handshakes(), self._ready, self._failed)
         self.transport: TlsTransport
         self.received = b""
         self.ends: list[object] = []
@@ -63,6 +63,7 @@ class Connection(asyncio.Protocol):
     async def open(self) -> None:
         self.layer.connection_made(self.wire)
         while self.layer.above is None:
+            assert not self.ends
             with contextlib.suppress(ssl.SSLWantReadError):
                 self.other.do_handshake()
             self.layer.data_received(self.outgoing.read())
@@ -77,6 +78,10 @@ class Connection(asyncio.Protocol):
     def _ready(self, transport: TlsTransport) -> None:
         self.transport = transport
         transport.set_protocol(self)
+
+    def _failed(self, error: Exception) -> None:
+        self.wire.close()
+        self.ends.append(error)
 
     def data_received(self, data: bytes) -> None:
         assert self.transport.is_reading()

@@ -6,6 +6,8 @@ import asyncio
 
 import pytest
 
+from replog.errors import ConfigError
+from replog.server.config_file import ProcessConfig
 from replog.server.polling import Polling
 
 
@@ -31,3 +33,9 @@ async def test_the_loop_stays_awake_only_behind_a_call_that_came_soon(
         now += seconds
 
     assert seen == [polls, False]
+
+
+@pytest.mark.parametrize("poll_us", [-1, 10_001])
+def test_no_server_polls_for_longer_than_ten_milliseconds(poll_us: int) -> None:
+    with pytest.raises(ConfigError, match=r"poll_us.* 0 to 10000"):
+        ProcessConfig(poll_us=poll_us)
