@@ -42,7 +42,7 @@ def lease_of(text: str | int) -> int:
     """Raises `typer.BadParameter`."""
     text = str(text)
     try:
-        return int(text, 16 if text.lower().startswith("0x") else 10)
+        return int(text, 16 if text.lower().removeprefix("-").startswith("0x") else 10)
     except ValueError:
         raise typer.BadParameter(f"{text!r} is no number. Put 0x in front of one that etcdctl has printed.") from None
 

@@ -210,6 +210,8 @@ def lock(
     command = context.args[1:] if context.args[:1] == ["--"] else context.args
     if not command:
         raise ConfigError("lock", "no program", "NAME and a program with its arguments")
+    if context.args[0] != "--" and command[0].startswith("-"):
+        raise ConfigError("lock", command[0], "a program behind NAME; options go in front of NAME")
 
     async def run(client: KeyValueClient) -> int:
         async with KeyValueLock(client, os.fsencode(name), ttl=ttl) as held:

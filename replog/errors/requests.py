@@ -59,14 +59,14 @@ class UpgradePending(TryLater):
 
 
 class LeaseLost(ReplogError):
-    """The lock could not be renewed in time, so another one may hold it now.
+    """The lock could not be renewed in time, or was taken away. Another one may hold it now.
 
     Look at what was left undone, and acquire the lock again.
     """
 
     def __init__(self, what: str) -> None:
         self.what = what
-        super().__init__(f"{what} could not be renewed in time; another one may have it now")
+        super().__init__(f"{what} could not be renewed in time, or was taken away; another one may have it now")
 
 
 class OutcomeUnknown(ReplogError):

@@ -53,7 +53,8 @@ class KeyValueLock:
 
     The body is cancelled if the lock is lost: nobody could reach the cluster for `ttl` seconds.
     Then `LeaseLost` is raised. The same happens within a third of `ttl` if somebody deletes the key
-    or revokes the lease. But then the next one has the lock already: see `token`.
+    or revokes the lease. But then the next one has the lock already, and a body that ends sooner
+    is not told: see `token`.
     """
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:

@@ -49,6 +49,8 @@ _TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
 _REQUESTS_MAX: Final = 1_000
 """In the body of such a stream."""
 _SPACE: Final = re.compile(r"\s*", re.ASCII)
+_UNREADABLE: Final = (json_format.ParseError, ValueError, OverflowError, RecursionError, SystemError)
+"""What a bad body causes. protobuf raises the last one for text with a lone surrogate."""
 _decoder: Final = json.JSONDecoder()
 SOON_SECONDS: Final = 0.5
 _HTTP_STATUS: Final = {
@@ -103,7 +105,7 @@ class JsonPages:
         try:
             objects = _objects_in(request.body) if method.path in _TAKE_MANY else [json.loads(request.body or b"{}")]
             messages = [_message_of(fields, method) for fields in objects]
-        except (json_format.ParseError, ValueError, RecursionError) as error:
+        except _UNREADABLE as error:
             return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))
         call = Call(request.headers, request.caller, request.peer)
         if method.converse is not None:
@@ -227,7 +229,7 @@ def _objects_in(body: bytes) -> list[Any]:
 
 
 def _message_of(fields: Any, method: Method) -> Message:
-    """Raises ValueError and `json_format.ParseError`."""
+    """Raises one of `_UNREADABLE`."""
     message = method.request()
     _clean_bytes(fields, message.DESCRIPTOR)
     json_format.ParseDict(fields, message, ignore_unknown_fields=True)

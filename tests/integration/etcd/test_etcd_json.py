@@ -44,6 +44,12 @@ def first_lines(address: str, page: str, body: dict[str, Any] | bytes, count: in
         return [json.loads(answer.readline()) for _ in range(count)]
 
 
+async def test_what_protobuf_cannot_hold_is_the_callers_fault(etcd: EtcdCaller) -> None:
+    bodies: list[dict[str, Any]] = [{"sort_order": float("inf")}, {"\ud800": 1}, {"sort_order": "\ud800"}]
+    for body in bodies:
+        assert (await page(etcd, "/v3/kv/range", {"key": "aw==", **body}))[0] == 400
+
+
 async def test_a_stream_takes_several_requests_in_its_body() -> None:
     watches = b'{"create_request": {"key": "YQ=="}}{"create_request": {"key": "Yg=="}}'
     async with etcd_nodes() as (cluster, _):

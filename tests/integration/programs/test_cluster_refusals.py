@@ -269,6 +269,7 @@ def test_a_cluster_that_does_not_answer_is_exit_code_1_and_one_line() -> None:
     ("command", "said"),
     [
         ("kv lock --endpoints 127.0.0.1:1 --wait echo hello", "--wait"),
+        ("kv lock --endpoints 127.0.0.1:1 name --ttl 3 echo hello", "in front of NAME"),
         ("kv txn --else-put foo", "--else-put"),
         ("kv lease revoke 694d7a5b3c1e0f05", "0x"),
         ("etcd import --endpoints 127.0.0.1:1 --from http://127.0.0.1", "--from"),
