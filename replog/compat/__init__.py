@@ -1,0 +1,1 @@
+"""Support for the formats and names of earlier releases."""
