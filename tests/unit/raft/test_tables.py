@@ -23,9 +23,7 @@ from replog.raft.rules.membership import (
 from replog.types import INDEX_MAX, Membership
 from tests import ROOT
 
-TABLES = ROOT.parent / "shared" / "raft-tables"
-if not TABLES.is_dir():
-    pytest.skip(f"the tables are not at {TABLES}", allow_module_level=True)
+TABLES = ROOT / "tests" / "data" / "raft-tables"
 
 
 def files(kind: str) -> list[Path]:
