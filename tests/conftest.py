@@ -1,10 +1,4 @@
-"""What holds for all tests.
-
-Tests with real sockets and processes have deadlines, and a machine can be too busy to meet one.
-Such a test is run once more, and the summary has its first error (`RERUN`). All others fail the
-first time, also those of whole clusters in virtual time. Most are deterministic. Those of
-containers share one cluster, which a test that has failed may have left in any state.
-"""
+"""Settings, fixtures and hooks for all tests. No test is ever retried."""
 
 from __future__ import annotations
 
@@ -13,7 +7,6 @@ import os
 from collections.abc import Generator
 from operator import itemgetter
 from pathlib import Path
-from types import CodeType, FunctionType
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -55,9 +48,6 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    for item in items:
-        if has_real_nodes(item) and item.get_closest_marker("flaky") is None:
-            item.add_marker(pytest.mark.flaky(reruns=1))
     if hasattr(config, "workerinput"):  # several processes share the tests, and the machine
         # Slow ones first, so that no worker is left alone with one at the end.
         slow = [item for item in items if item.get_closest_marker("slow") is not None]
@@ -66,22 +56,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def has_real_nodes(item: pytest.Item) -> bool:
-    function = getattr(item, "function", None)
-    return str(item.path).startswith(_REAL) and "VirtualCluster" not in names_in(function)
-
-
-def names_in(function: object) -> set[str]:
-    """The global names that a function uses, and those of its module that it calls."""
-    names, codes = set[str](), [function.__code__] if isinstance(function, FunctionType) else []
-    while codes:
-        code = codes.pop()
-        codes += [each for each in code.co_consts if isinstance(each, CodeType)]
-        for name in set(code.co_names) - names:
-            called = function.__globals__.get(name)  # type: ignore[attr-defined]
-            if isinstance(called, FunctionType) and called.__module__ == function.__module__:
-                codes.append(called.__code__)
-        names.update(code.co_names)
-    return names
+    return str(item.path).startswith(_REAL)
 
 
 def in_turns(items: list[pytest.Item]) -> list[pytest.Item]:

@@ -323,7 +323,6 @@ async def test_a_crowd_that_gave_up_before_its_turn_costs_no_handshakes(
 
 
 @pytest.mark.slow
-@pytest.mark.flaky(reruns=1)
 async def test_clients_that_come_all_at_once_do_not_hold_the_loop(
     authority: Authority, certificates: Certificates
 ) -> None:

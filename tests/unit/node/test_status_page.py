@@ -176,7 +176,7 @@ GOOD = json.loads(status("n2", {"n2": "x:1"}).to_json())
         (json.dumps({**GOOD, "membership": None}).encode(), "cannot be read"),
         (json.dumps({**GOOD, "last_index": 1e999}).encode(), "cannot be read"),
         (b" " * 2_000_000, "more than 1048576 bytes"),
-        pytest.param(None, "nothing came within 0.3 s", marks=pytest.mark.flaky(reruns=1)),
+        (None, "nothing came within 0.3 s"),
     ],
     ids=range(10),
 )
