@@ -117,6 +117,14 @@ class StateMachine(ABC):
         Default: nothing.
         """
 
+    def set_cluster_version(self, version: int) -> None:  # noqa: B027 - optional on purpose
+        """The entries from here on are applied under this `replog.cluster_version`.
+
+        Called at the same log index on every node, and before `restore` with the version of the
+        snapshot, which may be lower. Until the first call the version is 2. A state machine that
+        wraps another one must forward this call. Default: nothing.
+        """
+
     def wakes_at(self) -> Time | None:
         """When `advance` next has something to do. None: never, as far as is known now.
 

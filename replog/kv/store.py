@@ -21,6 +21,7 @@ from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
+from replog.cluster_version import VERSION_2
 from replog.kv.adoption import Adoption, adopt
 from replog.kv.auth import Auth
 from replog.kv.commands import (
@@ -79,6 +80,8 @@ class KeyValueStore(StateMachine):
     """`replog.kv.commands` has the commands and queries, and their bytes."""
 
     def __init__(self) -> None:
+        self.cluster_version = VERSION_2
+        """Selects the rules of `apply` (`replog.cluster_version`)."""
         self.versions = Versions()
         self.leases = Leases()
         self.revision = 1
@@ -254,6 +257,9 @@ class KeyValueStore(StateMachine):
     def begin_term(self, term: Term) -> None:  # noqa: ARG002 - which one does not matter
         """Give all leases their full time again: nobody could be found to renew them."""
         self.leases.renew_all(self.time)
+
+    def set_cluster_version(self, version: int) -> None:
+        self.cluster_version = version
 
     def wakes_at(self) -> Time | None:
         lease = None if self.adoption.holds_leases(self.revision) else self.leases.next_end()

@@ -14,6 +14,7 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from replog.arguments import WrongArgument
+from replog.cluster_version import VERSION_2
 from replog.errors import ApplicationOutdated, SnapshotDamaged, UnknownCall, WrongClass
 from replog.interrupts import pass_on_ctrl_c
 from replog.objects.binding import check_object, name_in_cluster
@@ -74,6 +75,8 @@ class ObjectMachine(VersionedStateMachine):
         """Called after commands were applied, or time has passed."""
         self.announced: Callable[[], None] = _nothing
         """Called after a leader has announced who knows which commands."""
+        self.cluster_version = VERSION_2
+        """Selects the rules of replog's own objects (`replog.cluster_version`)."""
         self.versions = Versions()
         everything = {**dict(_named(objects)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
         self.hosted = {name: Hosted(name, instance, self) for name, instance in everything.items()}
@@ -248,6 +251,9 @@ class ObjectMachine(VersionedStateMachine):
     @property
     def description(self) -> str:
         return describe_objects({each.name: type(each.instance).__name__ for each in self.own_hosted})
+
+    def set_cluster_version(self, version: int) -> None:
+        self.cluster_version = version
 
     def known_commands(self) -> bytes:
         return encode(self.commands)

@@ -107,6 +107,9 @@ class NumberedMachine(StateMachine):
         with self._workload.noting_faults():
             self.inner.begin_term(term)
 
+    def set_cluster_version(self, version: int) -> None:
+        self.inner.set_cluster_version(version)
+
     def wakes_at(self) -> Time | None:
         return self.inner.wakes_at()
 

@@ -74,6 +74,9 @@ class WatchedMachine(StateMachine):
         with self._kept():
             self.inner.begin_term(term)
 
+    def set_cluster_version(self, version: int) -> None:
+        self.inner.set_cluster_version(version)
+
     def wakes_at(self) -> Time | None:
         return self.inner.wakes_at() if self._properties.ledger.machines_wake else None
 

@@ -1,0 +1,17 @@
+"""Cluster versions. The version in force at a log index selects the rules that apply its entry.
+
+The version is recorded in the log and in snapshots. The leader raises it once every member
+supports the new one, and it never goes back. The rules of a released version are frozen: a change
+to what `apply` does, or a new command, needs a new version.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+VERSION_2: Final = 2
+"""In force until a log records another one: earlier releases did not record a version."""
+VERSION_3: Final = 3
+"""Request limits are checked before a command is proposed, and not in `apply`."""
+NEWEST_VERSION: Final = VERSION_3
+"""The newest one that this release supports."""
