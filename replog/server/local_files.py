@@ -14,6 +14,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import random
@@ -174,7 +175,7 @@ def taken_port(first: int, count: int) -> int | None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of the loopback that nobody listens on now."""
+    """Unused loopback ports. For about a minute, no process on this machine gets them again."""
     chance = random.Random()
     found: list[int] = []
     while len(found) < count:
@@ -184,9 +185,24 @@ def free_ports(count: int) -> list[int]:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
+            _reserve(probe)
         if port not in found:
             found.append(port)
     return found
+
+
+def _reserve(probe: socket.socket) -> None:
+    """Leave the port of `probe` in TIME_WAIT, so that two launchers cannot both pick it.
+
+    A server, which sets SO_REUSEADDR, can bind such a port. Another probe, which does not, cannot.
+    """
+    # Best effort: the port is usable without a reservation too.
+    with contextlib.suppress(OSError):
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.settimeout(1.0)
+        probe.listen()
+        with socket.create_connection(probe.getsockname(), timeout=1.0):
+            probe.accept()[0].close()  # the side that closes first is the one that waits
 
 
 def _at_home(local: LocalNode, root: Path) -> LocalNode:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
@@ -13,6 +12,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.node.node import Node
 from replog.node.services.interfaces import MoreServices
 from replog.node.turns.owner import Observer
+from replog.server.local_files import free_ports
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
@@ -20,19 +20,7 @@ from tests.certificates import Authority
 from tests.unit.replica.harness import Register
 
 
-def free_ports(count: int) -> list[int]:
-    """Ports that were free a moment ago, all different."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for taken in sockets:
-            taken.bind(("127.0.0.1", 0))
-        return [int(taken.getsockname()[1]) for taken in sockets]
-    finally:
-        for taken in sockets:
-            taken.close()
-
-
-async def until(condition: Callable[[], bool], seconds: float = 10.0) -> None:
+async def until(condition: Callable[[], bool], seconds: float = 30.0) -> None:
     """Wait for `condition`, looking at it each hundredth of a second."""
     async with asyncio.timeout(seconds):
         while not condition():

@@ -12,12 +12,12 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError
 from replog.raft.messages import AppendEntries
 from replog.runs import Promises
+from replog.server.local_files import free_ports
 from replog.transport import WireLimits
 from tests.integration.services.transport_nodes import (
     CODEC,
     Endpoint,
     append,
-    free_port,
     recording_peer,
     reply,
     running,
@@ -139,7 +139,7 @@ async def test_a_node_that_knows_nobody_can_answer_its_leader() -> None:
 
 
 async def test_a_peer_that_restarts_is_found_again_and_its_loss_is_told() -> None:
-    port = free_port()
+    (port,) = free_ports(1)
     a, first = Endpoint("a"), Endpoint("b", bind_address=f"127.0.0.1:{port}")
     async with running(a):
         a.transport.set_peers({"b": f"127.0.0.1:{port}"})
@@ -161,7 +161,7 @@ async def test_a_peer_that_restarts_is_found_again_and_its_loss_is_told() -> Non
 
 async def test_a_peer_that_comes_back_and_calls_is_called_back_at_once() -> None:
     """Its stream to us ends our pause: it is not waited out."""
-    port = free_port()
+    (port,) = free_ports(1)
     a, b = Endpoint("a"), Endpoint("b", bind_address=f"127.0.0.1:{port}")
     async with running(a):
         a.transport.set_peers({"b": f"127.0.0.1:{port}"})
@@ -174,7 +174,7 @@ async def test_a_peer_that_comes_back_and_calls_is_called_back_at_once() -> None
 
 
 async def test_what_waits_for_an_absent_peer_is_bounded_and_the_newest_arrives() -> None:
-    port = free_port()
+    (port,) = free_ports(1)
     a, b = Endpoint("a"), Endpoint("b", bind_address=f"127.0.0.1:{port}")
     async with running(a):
         a.transport.set_peers({"b": f"127.0.0.1:{port}"})

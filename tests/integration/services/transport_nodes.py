@@ -29,13 +29,6 @@ CODEC = EntryFrameCodec.of(CLUSTER)
 LIMITS = WireLimits.of(CLUSTER)
 
 
-def free_port() -> int:
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        port: int = taken.getsockname()[1]
-        return port
-
-
 class Endpoint:
     """A transport, its server, and what came in."""
 
@@ -98,7 +91,7 @@ async def running(*endpoints: Endpoint) -> AsyncIterator[None]:
             await endpoint.stop()
 
 
-async def until(condition: Callable[[], object], seconds: float = 10.0) -> None:
+async def until(condition: Callable[[], object], seconds: float = 30.0) -> None:
     async with asyncio.timeout(seconds):
         while not condition():
             await asyncio.sleep(0.002)

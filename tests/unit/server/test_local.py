@@ -1,5 +1,8 @@
 """Local clusters as files: made, found again, refused."""
 
+import os
+import random
+import socket
 from pathlib import Path
 
 import pytest
@@ -32,6 +35,17 @@ def test_ports_may_be_chosen(tmp_path: Path) -> None:
 
 def test_free_ports_are_different() -> None:
     assert len(set(free_ports(10))) == 10
+
+
+def test_a_free_port_is_not_handed_out_again_before_its_node_has_started(monkeypatch: pytest.MonkeyPatch) -> None:
+    same_draws = [random.Random(os.getpid()) for _ in range(2)]
+    monkeypatch.setattr(random, "Random", same_draws.pop)
+
+    first, second = free_ports(3), free_ports(3)
+
+    assert not set(first) & set(second)
+    for port in first:
+        socket.create_server(("127.0.0.1", port)).close()
 
 
 def test_an_unknown_node_is_named_with_the_known_ones(tmp_path: Path) -> None:
