@@ -16,7 +16,7 @@ def own_the_clock() -> None:
     threads: a deadline would come at once while the loop waits for them.
     """
     loop: Any = asyncio.get_running_loop()
-    selector = loop._selector  # noqa: SLF001 - only it is told how long the loop would wait
+    selector = loop._selector
     now, select = loop.time(), selector.select
 
     def skip(seconds: float | None) -> Any:

@@ -50,7 +50,7 @@ class ThreadedNode(ObjectAccess):
     Commands, queries and observers run in the node's thread.
     """
 
-    objects_ready = False
+    _objects_ready = False
     _started: LoopThread | None = None
 
     def __init__(
@@ -166,10 +166,10 @@ class ThreadedNode(ObjectAccess):
     def _own_objects(self) -> Sequence[Replicated] | None:
         return self._node._own_objects()
 
-    async def before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
+    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""
-        await self._loop_thread.ask(lambda: self._node.before_objects(timeout, reads=reads), timeout, reads=True)
-        self.objects_ready = self._node.objects_ready
+        await self._loop_thread.ask(lambda: self._node._before_objects(timeout, reads=reads), timeout, reads=True)
+        self._objects_ready = self._node._objects_ready
 
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs

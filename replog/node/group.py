@@ -272,13 +272,13 @@ class Group:
         return value
 
     def propose_local(self, commands: Sequence[bytes], numbers: Numbers | None) -> asyncio.Future[list[Result]]:
-        """See `replog.node.node.Node.propose_local`."""
+        """See `replog.node.node.Node._propose_local`."""
         future: asyncio.Future[list[Result]] = asyncio.get_running_loop().create_future()
         self.propose_for(future, list(commands), numbers)  # a copy: the caller may change its list
         return future
 
     def propose_for(self, waiter: Waiter, commands: Sequence[bytes], numbers: Numbers | None) -> None:
-        """See `replog.node.node.Node.propose_for`."""
+        """See `replog.node.node.Node._propose_for`."""
         try:
             owner = self.running()
             if commands:
@@ -336,7 +336,7 @@ class Group:
             await self.until_leader_known()
         return await self.request(int, None, lambda inputs, waiter: inputs.reads.append(waiter))
 
-    async def until_restored(self) -> None:
+    async def _until_restored(self) -> None:
         """Wait while a snapshot replaces the state.
 
         The state is whole then, until the loop's next iteration.

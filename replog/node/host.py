@@ -252,7 +252,7 @@ class Host:
 
     def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
         """Warn once of each that differs. It is not refused: an upgrade may rename the class."""
-        self._node.commands_seen(node, commands)
+        self._node._commands_seen(node, commands)
         ours = self.identity.state_machine
         if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
             logger.warning(
@@ -296,7 +296,7 @@ class Host:
         node, replica, counters, owner = self._node, self._replica, self.transport.counters, self._owner
         if owner is None:
             raise NodeStopped("the node has not been started")
-        seen = node.observations
+        seen = node._observations
         places = [listener.places for listener in (self._listener, self._peer_listener) if listener is not None]
         refused_for_room = (
             sum(each.requests_refused for each in places)

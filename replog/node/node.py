@@ -18,6 +18,7 @@ from prometheus_client import CollectorRegistry
 
 from replog.arguments import check_bytes, check_many_bytes, check_seconds, check_type
 from replog.client.requests import Consistency
+from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, NodeStopped, NotLeader
 from replog.node import on_sigterm
@@ -40,6 +41,7 @@ from replog.storage.interface import Storage
 from replog.types import Index, NodeId, Numbers, Term, Time
 
 
+@attributes.of_node
 class Node(WithChanges, ForOperators):
     """One member of a cluster.
 
@@ -243,26 +245,26 @@ class Node(WithChanges, ForOperators):
             return []
         if inbox.is_full:
             await inbox.room()
-        future = self.propose_local(commands)
+        future = self._propose_local(commands)
         try:
             return await future
         except NotLeader:
             forwarder = await self._group.forwarder()
         except Interrupted as interrupted:
-            return await self.propose_again(commands, interrupted, future)
+            return await self._propose_again(commands, interrupted, future)
         return await (self.propose_many(commands) if forwarder is None else forwarder.propose_many(commands))
 
-    async def propose_again(
+    async def _propose_again(
         self, commands: Sequence[bytes], interrupted: Interrupted, waiter: WaitsForResults
     ) -> list[Result]:
-        """Finish what `propose_local` or `propose_for` has begun: `waiter` got `interrupted`."""
+        """Finish what `_propose_local` or `_propose_for` has begun: `waiter` got `interrupted`."""
         return await self._group.second_attempts.many_again(commands, interrupted, interrupted.numbers_of(waiter))
 
-    async def propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
+    async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
         """Replicate commands that have numbers, here or through the leader."""
         return await self._group.propose_numbered(commands, numbers)
 
-    def propose_local(self, commands: Sequence[bytes], numbers: Numbers | None = None) -> asyncio.Future[list[Result]]:
+    def _propose_local(self, commands: Sequence[bytes], numbers: Numbers | None = None) -> asyncio.Future[list[Result]]:
         """As `propose_many`, but on this node or not at all, and without waiting for room.
 
         `numbers`: None for the next ones of this node.
@@ -270,8 +272,8 @@ class Node(WithChanges, ForOperators):
         """
         return self._group.propose_local(commands, numbers)
 
-    def propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
-        """As `propose_local`, for who needs no future. `commands` must not change any more.
+    def _propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
+        """As `_propose_local`, for who needs no future. `commands` must not change any more.
 
         `waiter` gets the results within the owner's turn, so it must not raise.
         """
@@ -287,10 +289,10 @@ class Node(WithChanges, ForOperators):
         """
         return await self._group.read_barrier(timeout=timeout)
 
-    def read_for(self, waiter: WaitsFor[Index], *, by_lease: bool = False) -> Index | None:
+    def _read_for(self, waiter: WaitsFor[Index], *, by_lease: bool = False) -> Index | None:
         """As `read_barrier` or `lease_read`, for who needs no future. It waits for no leader.
 
-        `waiter`: as for `propose_for`. Returns the state's index if it may be read now, while the
+        `waiter`: as for `_propose_for`. Returns the state's index if it may be read now, while the
         others are asked. What is found then counts once `waiter` gets an index that is no higher.
         """
         return read_for(self._group, waiter, by_lease=by_lease)
@@ -302,7 +304,7 @@ class Node(WithChanges, ForOperators):
         """
         return await lease_read(self._group, timeout)
 
-    def has_newest_state(self) -> bool:
+    def _has_newest_state(self) -> bool:
         """Whether this is the leader, its lease holds now, and all that was committed is applied.
 
         Then the local state may be read at once, and that is as good as after `lease_read`. Ask
@@ -318,16 +320,16 @@ class Node(WithChanges, ForOperators):
         """
         return self._group.staleness_seconds()
 
-    def check_readable(self) -> None:
+    def _check_readable(self) -> None:
         """Raise `Unavailable` or `NodeStopped` where the local state must not be used now."""
         self._group.readable()
 
-    async def until_restored(self) -> None:
+    async def _until_restored(self) -> None:
         """Wait while a snapshot replaces the state.
 
         It is whole then, until the loop's next iteration.
         """
-        await self._group.until_restored()
+        await self._group._until_restored()
 
     async def query(
         self,
@@ -380,7 +382,7 @@ class Node(WithChanges, ForOperators):
         return self._group.other_addresses()
 
     @property
-    def observations(self) -> Observations:
+    def _observations(self) -> Observations:
         """Counts of what happened since the start."""
         return self._group.observations
 

@@ -132,14 +132,14 @@ class NodeObjects:
         self._waiting[future] = lambda: hosted.query(method, arguments)
         try:
             with group.running().audience:
-                await group.until_restored()
+                await group._until_restored()
                 self._look_for(future)
                 if not future.done() and seconds:
                     if self._looks_anyway is None:
                         self._look_anyway()
                     await asyncio.wait([future], timeout=seconds)
                     if not future.done():
-                        await group.until_restored()
+                        await group._until_restored()
                         self._look_for(future)
                 return future.result() if future.done() else None
         finally:
@@ -214,18 +214,18 @@ class WithObjects(ObjectAccess):
     _group: Group
     _objects: NodeObjects | None = None
     """None: the node has a state machine of the application's own."""
-    objects_ready = False
+    _objects_ready = False
 
-    def commands_seen(self, node: NodeId, commands: bytes) -> None:
+    def _commands_seen(self, node: NodeId, commands: bytes) -> None:
         """See `ServedNode`."""
         if self._objects is not None:
             self._objects.seen(node, commands)
 
-    def in_older_words(self, call: bytes) -> bytes | None:
+    def _in_older_words(self, call: bytes) -> bytes | None:
         """See `ObjectAccess`."""
         return self._objects.machine.in_older_words(call) if self._objects is not None else None
 
-    async def before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
+    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""
         self._group.running()
         if self._objects is None:
@@ -233,14 +233,14 @@ class WithObjects(ObjectAccess):
         if not (reads or self._objects.announced.is_set()):
             waiting = self._objects.announced.wait()
             await (waiting if timeout is None else within(timeout, waiting, reads=True))
-        self.objects_ready = self._objects.announced.is_set()
+        self._objects_ready = self._objects.announced.is_set()
 
-    async def check_objects(self, names: Sequence[str]) -> None:
+    async def _check_objects(self, names: Sequence[str]) -> None:
         """See `ServedForClients`."""
         if self._unknown_object(names) is None:
             return
         await self._group.read_barrier()  # this node may be behind
-        await self._group.until_restored()
+        await self._group._until_restored()
         unknown = self._unknown_object(names)
         if unknown is not None:
             raise unknown
@@ -263,10 +263,10 @@ class WithObjects(ObjectAccess):
         """See `ObjectAccess.wait_for`."""
         check_seconds("seconds", seconds)
         request = query_of(method).encode(*args, **kwargs)
-        await self.before_objects(reads=True)
-        return bool(await self.query_until_true(request, seconds))
+        await self._before_objects(reads=True)
+        return bool(await self._query_until_true(request, seconds))
 
-    async def query_until_true(self, request: bytes, seconds: float) -> object:
+    async def _query_until_true(self, request: bytes, seconds: float) -> object:
         """See `ServedForClients`."""
         if self._objects is None:
             return None

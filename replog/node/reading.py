@@ -39,7 +39,7 @@ async def query(
         await asyncio.sleep(0)
     if consistency == "lease":
         await lease_read(group, timeout)
-    whole = group.until_restored() if consistency != "stale" or max_age is None else bound_age(group, max_age)
+    whole = group._until_restored() if consistency != "stale" or max_age is None else bound_age(group, max_age)
     await (whole if timeout is None else within(timeout, whole, reads=True))
     group.readable()
     answer = answers_of(group.state_machine, [request])[0]
@@ -58,7 +58,7 @@ async def lease_read(group: Group, timeout: float | None) -> Index:
 
 
 def read_for(group: Group, waiter: Waiter, *, by_lease: bool) -> Index | None:
-    """See `replog.node.node.Node.read_for`."""
+    """See `replog.node.node.Node._read_for`."""
     try:
         owner = group.writable()
     except ReplogError as error:
@@ -72,7 +72,7 @@ def read_for(group: Group, waiter: Waiter, *, by_lease: bool) -> Index | None:
 
 
 def has_newest_state(group: Group) -> bool:
-    """See `replog.node.node.Node.has_newest_state`."""
+    """See `replog.node.node.Node._has_newest_state`."""
     owner = group.owner
     if owner is None or owner.has_ended or owner.failure is not None:
         return False

@@ -21,7 +21,7 @@ class Aged(Protocol):
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index: ...
 
-    async def until_restored(self) -> None: ...
+    async def _until_restored(self) -> None: ...
 
 
 def has_caught_up(node: Aged) -> bool:
@@ -39,12 +39,12 @@ async def bound_age(node: Aged, seconds_max: float) -> None:
     its state is. So one that seems too old asks its leader first, for at most `seconds_max`. Raises
     `Unavailable` when that does not help.
     """
-    await node.until_restored()
+    await node._until_restored()
     if node.staleness_seconds() <= seconds_max:
         return
     with suppress(TryElsewhere, TryLater):
         await node.read_barrier(timeout=seconds_max)
-    await node.until_restored()
+    await node._until_restored()
     age = node.staleness_seconds()
     if age > seconds_max:
         raise Unavailable(

@@ -12,6 +12,7 @@ from types import ModuleType
 from typing import Any, Final, Literal, ParamSpec, TypeVar, get_args
 
 from replog.arguments import WrongArgument, check_seconds, check_timeout
+from replog.compat import attributes
 from replog.config import check_choice
 from replog.errors import (
     CommandFailed,
@@ -63,15 +64,15 @@ class Caller:
     async def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.call`."""
         known = _method(method, "command", "read")
-        if not self._access.objects_ready:
-            await self._access.before_objects(self._timeout)
+        if not self._access._objects_ready:
+            await self._access._before_objects(self._timeout)
         payload, is_new = known.encode(*args, **kwargs), True
         while True:
             try:
                 answer = await self._access.propose(payload, timeout=self._timeout)
                 break
             except CommandFailed as failure:
-                older = self._access.in_older_words(payload) if failure.kind == UPGRADE_PENDING and is_new else None
+                older = self._access._in_older_words(payload) if failure.kind == UPGRADE_PENDING and is_new else None
                 if older is not None:
                     payload, is_new = older, False
                     continue
@@ -84,8 +85,8 @@ class Caller:
     async def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.read`."""
         known = query_of(method)
-        if not self._access.objects_ready:
-            await self._access.before_objects(self._timeout, reads=True)
+        if not self._access._objects_ready:
+            await self._access._before_objects(self._timeout, reads=True)
         request = known.encode(*args, **kwargs)
         try:
             answer = await self._access.query(request, self._consistency, self._max_age, self._timeout)
@@ -99,8 +100,8 @@ class Caller:
     ) -> tuple[_R, Index]:
         """See `ObjectAccess.read_with_index`."""
         known = query_of(method)
-        if not self._access.objects_ready:
-            await self._access.before_objects(self._timeout, reads=True)
+        if not self._access._objects_ready:
+            await self._access._before_objects(self._timeout, reads=True)
         request = known.encode(*args, **kwargs)
         try:
             answer, index = await self._access.query_with_index(request, timeout=self._timeout)
@@ -109,6 +110,7 @@ class Caller:
         return known.decode_result(answer), index
 
 
+@attributes.of_object_access
 class ObjectAccess(ABC):
     """What `replog.Node` and `replog.ReplogClient` have in common."""
 
@@ -136,10 +138,10 @@ class ObjectAccess(ABC):
         has no object with one of the names in `objects`.
         """
 
-    objects_ready = True
-    """Objects can be used at once. Otherwise `before_objects` is called first."""
+    _objects_ready = True
+    """Objects can be used at once. Otherwise `_before_objects` is called first."""
 
-    async def before_objects(  # noqa: B027 - a client has nothing to do
+    async def _before_objects(  # noqa: B027 - a client has nothing to do
         self, timeout: float | None = None, *, reads: bool = False
     ) -> None:
         """Wait until the cluster knows this node's commands.
@@ -147,7 +149,7 @@ class ObjectAccess(ABC):
         `reads`: do not wait, as no query needs that. Raises where there can be no objects.
         """
 
-    def in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
+    def _in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
         """`call` as members can read it that are still to be upgraded; None if there is no way."""
         return None
 

@@ -76,7 +76,7 @@ class ServedNode:
 
     # -- ServedForClients -------------------------------------------------------------------------
 
-    def propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
+    def _propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
         try:
             self._check_leads()
             results = self.answer(commands)
@@ -93,9 +93,9 @@ class ServedNode:
         else:
             waiter.set_result(results)
 
-    async def propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
+    async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
         future: asyncio.Future[list[bytes | CommandError]] = asyncio.get_running_loop().create_future()
-        self.propose_for(future, commands, numbers)
+        self._propose_for(future, commands, numbers)
         return await future
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
@@ -106,7 +106,7 @@ class ServedNode:
         self.barriers += 1
         return len(self.appended)
 
-    async def query_until_true(self, request: bytes, seconds: float) -> object:
+    async def _query_until_true(self, request: bytes, seconds: float) -> object:
         return None
 
     async def lease_read(self, *, timeout: float | None = None) -> Index:
@@ -116,17 +116,17 @@ class ServedNode:
     def staleness_seconds(self) -> float:
         return self.staleness
 
-    async def until_restored(self) -> None:
+    async def _until_restored(self) -> None:
         return
 
     @property
     def applied_index(self) -> Index:
         return len(self.appended)
 
-    async def check_objects(self, names: Sequence[str]) -> None:
+    async def _check_objects(self, names: Sequence[str]) -> None:
         return
 
-    async def applied_page(self, since: Index, seconds: float) -> Page:
+    async def _applied_page(self, since: Index, seconds: float) -> Page:
         await asyncio.sleep(seconds)
         return Page([], since)
 

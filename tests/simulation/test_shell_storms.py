@@ -58,7 +58,7 @@ def hold(seed: int, seconds: float = 4.0) -> Counter[str]:
 def answer_at_once(self: Queries, request: bytes) -> asyncio.Future[bytes]:
     batch = QueryBatch(asyncio.get_running_loop(), self._state_machine, [request], [self._create_future()])
     batch.set_result(0)
-    return batch._futures[0]  # noqa: SLF001 - as above
+    return batch._futures[0]
 
 
 PLANTED: dict[str, tuple[object, str, object, str, int]] = {

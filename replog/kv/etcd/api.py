@@ -121,7 +121,7 @@ class EtcdApi:
 
     def start(self, audit: AuditLog) -> None:
         self._audit = audit
-        self.hub.joined, self.hub.left = self.node.audience.join, self.node.audience.leave
+        self.hub.joined, self.hub.left = self.node._audience.join, self.node._audience.leave
         self.spawn(self._look())
 
     async def stop(self) -> None:
@@ -236,15 +236,15 @@ class EtcdApi:
 
     def has_newest_state(self) -> bool:
         """Whether a lease allows to read the store now, without asking anybody."""
-        return self.options.lease_reads and self.node.has_newest_state()
+        return self.options.lease_reads and self.node._has_newest_state()
 
     async def read(self, *, stale: bool = False) -> None:
         """Wait until the store may be read, until the loop's next iteration."""
         if not stale and not self.has_newest_state():
             await self._confirm_read()
         await self.query_time.wait()
-        await self.node.until_restored()
-        self.node.check_readable()
+        await self.node._until_restored()
+        self.node._check_readable()
 
     async def _confirm_read(self) -> None:
         """A read that loses its leader is confirmed by the next one."""

@@ -132,7 +132,7 @@ class Together:
             return
         batch = _Puts(self, calls, commands, size_bytes)
         self._begin(batch)
-        api.node.propose_for(batch, commands, None)
+        api.node._propose_for(batch, commands, None)
         self._wait_if_answered()
 
     def written(self, batch: _Puts, results: Sequence[Result]) -> None:
@@ -144,7 +144,7 @@ class Together:
         if isinstance(error, (NotLeader, Busy)):  # nothing of it was done
             self._api.spawn(self._write(calls, node.propose_many(commands), size_bytes))
         elif isinstance(error, Interrupted):
-            again = node.propose_again(commands, error, batch)
+            again = node._propose_again(commands, error, batch)
             self._api.spawn(self._write(calls, again, size_bytes))
         else:
             self._waiting_bytes -= size_bytes
@@ -214,7 +214,7 @@ class Together:
             self.answer_reads(batch)
         else:
             self._begin(batch)
-            applied_index = api.node.read_for(batch, by_lease=api.options.lease_reads)
+            applied_index = api.node._read_for(batch, by_lease=api.options.lease_reads)
             if applied_index is not None:  # the node would only wait for its follower now
                 batch.answers, batch.answers_index = self._answers_to(batch.asked), applied_index
         self._wait_if_answered()

@@ -83,7 +83,7 @@ class Feed:
         """The page behind `since`, when there is one. All in it may be Raft's own entries."""
         while True:
             await self._share.wait()
-            await self._group.until_restored()
+            await self._group._until_restored()
             owner = self._group.running()
             if since < owner.replica.applied_index:
                 page = self._pages.get(since) or self._keep(since, owner.replica.history.recent(since))
@@ -100,7 +100,7 @@ class Feed:
         it too. Raises `IndexUnknown` if not.
         """
         await self._group.read_barrier()
-        await self._group.until_restored()
+        await self._group._until_restored()
         newest = self.applied_index
         if since > newest:
             raise IndexUnknown(since, newest)
@@ -168,7 +168,7 @@ class WithChanges(WithObjects):
         return Feed(self._group)
 
     @property
-    def audience(self) -> Audience:
+    def _audience(self) -> Audience:
         """For services whose callers wait for changes. Raises `NodeStopped` before the start."""
         return self._group.started().audience
 
@@ -181,7 +181,7 @@ class WithChanges(WithObjects):
         """See `ObjectAccess.query_with_index`."""
         check_bytes("request", request)
         await self._group.read_barrier(timeout=timeout)
-        await self._group.until_restored()
+        await self._group._until_restored()
         answer = answers_of(self._group.state_machine, [request])[0]
         if isinstance(answer, Exception):
             raise answer
@@ -189,10 +189,10 @@ class WithChanges(WithObjects):
 
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
         """See `ObjectAccess.follow`."""
-        await self.check_objects(objects)
+        await self._check_objects(objects)
         return await self._feed.follow(since)
 
-    async def applied_page(self, since: Index, seconds: float) -> Page:
+    async def _applied_page(self, since: Index, seconds: float) -> Page:
         """See `Feed.page`."""
         return await self._feed.page(since, seconds)
 

@@ -54,9 +54,9 @@ class Followers:
 
     async def page(self, follow: pb.Follow) -> Page:
         """The page that the client wants, or an empty one. Raises `Unavailable`, `UnknownCall`."""
-        await self._node.check_objects(follow.objects)
+        await self._node._check_objects(follow.objects)
         while True:
-            page = await self._node.applied_page(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
+            page = await self._node._applied_page(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
             if not self._is_full():
                 break
             del page  # it is read again later, and takes no memory until then
@@ -68,7 +68,7 @@ class Followers:
     async def until_true(self, query: pb.Query) -> None:
         """Return when it is time to answer a query that waits for a change."""
         try:
-            await self._node.query_until_true(query.requests[0], min(query.wait_ms / 1000, WAIT_SECONDS_MAX))
+            await self._node._query_until_true(query.requests[0], min(query.wait_ms / 1000, WAIT_SECONDS_MAX))
         except NodeStopped:
             raise
         except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered

@@ -51,11 +51,11 @@ class ServedForClients(Served, Protocol):
     @property
     def state_machine(self) -> Queryable: ...
 
-    def propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers) -> None:
+    def _propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers) -> None:
         """Replicate on this node or not at all. `waiter` gets the results or an error."""
         ...
 
-    async def propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
+    async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
         """Replicate here, or through the leader."""
         ...
 
@@ -65,7 +65,7 @@ class ServedForClients(Served, Protocol):
 
     def staleness_seconds(self) -> float: ...
 
-    async def until_restored(self) -> None:
+    async def _until_restored(self) -> None:
         """Wait for a whole state. It stays whole until the loop's next iteration."""
         ...
 
@@ -74,15 +74,15 @@ class ServedForClients(Served, Protocol):
         """The index of the present state."""
         ...
 
-    async def check_objects(self, names: Sequence[str]) -> None:
+    async def _check_objects(self, names: Sequence[str]) -> None:
         """Raise `UnknownCall` unless the cluster has replicated objects of these names."""
         ...
 
-    async def applied_page(self, since: Index, seconds: float) -> Page:
+    async def _applied_page(self, since: Index, seconds: float) -> Page:
         """The next commands that were applied behind `since`; none if none comes in `seconds`."""
         ...
 
-    async def query_until_true(self, request: bytes, seconds: float) -> object:
+    async def _query_until_true(self, request: bytes, seconds: float) -> object:
         """Wait until a query of replicated objects gives something true here, and return that.
 
         None: it did not in `seconds`, or there are no replicated objects.
@@ -164,9 +164,9 @@ class MoreServices(Protocol):
 class ServedNode(ServedForClients, ServedForOperators, Protocol):
     """What `replog.node.host.Host` needs: a whole node."""
 
-    def commands_seen(self, node: NodeId, commands: bytes) -> None:
+    def _commands_seen(self, node: NodeId, commands: bytes) -> None:
         """`node` has connected, and knows these commands (`VersionedStateMachine`)."""
         ...
 
     @property
-    def observations(self) -> Observations: ...
+    def _observations(self) -> Observations: ...

@@ -105,7 +105,7 @@ class Proposals:
         if propose.hand_on:
             self._hand_on(commands, numbers, waiter)
         else:
-            self._node.propose_for(waiter, commands, numbers)
+            self._node._propose_for(waiter, commands, numbers)
 
     def _oversized(self, commands: Sequence[bytes]) -> dict[int, ReplogError]:
         """The errors of commands that no log takes, by their position."""
@@ -119,7 +119,7 @@ class Proposals:
     def _hand_on(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
         """Propose on behalf of a client that cannot reach the leader."""
         task = asyncio.get_running_loop().create_task(
-            within(HAND_ON_SECONDS_MAX, self._node.propose_numbered(commands, numbers)), name="replog-hand-on"
+            within(HAND_ON_SECONDS_MAX, self._node._propose_numbered(commands, numbers)), name="replog-hand-on"
         )
         self.tasks.add(task)
         task.add_done_callback(partial(self._handed_on, waiter))

@@ -59,7 +59,7 @@ class Queries:
             if query.consistency == pb.STALE and query.staleness_max_ms:
                 await bound_age(self._node, query.staleness_max_ms / 1000)
             else:
-                await self._node.until_restored()
+                await self._node._until_restored()
                 self._node.staleness_seconds()  # raises where this node answers nothing about its state
             if await self._until_room():
                 continue  # there must be time and room at the same moment

@@ -117,7 +117,7 @@ async def test_calls_that_come_together_are_answered_few_at_a_time(
 
 async def test_who_tries_many_passwords_takes_two_threads(etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch) -> None:
     busy = most = 0
-    hashed = auth._hashed  # noqa: SLF001 - to see how many run at a time
+    hashed = auth._hashed
 
     async def counted(password: str, salt: bytes) -> bytes:
         nonlocal busy, most

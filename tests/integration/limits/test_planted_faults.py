@@ -27,8 +27,8 @@ def test_it_is_found_that_a_follower_that_is_down_is_probed_without_a_pause(monk
     def flush_and_report(peer: Peer) -> None:
         flush(peer)
         # Each report causes the next one. Some are left out, so that virtual time goes on.
-        if peer._lost_unconnected and next(reports) % 20:  # noqa: SLF001 - a fault is planted
-            peer._report_lost()  # noqa: SLF001 - as above
+        if peer._lost_unconnected and next(reports) % 20:
+            peer._report_lost()
 
     def probe_again(state: State, target: str) -> None:
         if target in state.peers:

@@ -13,30 +13,15 @@ import replog
 from replog import blocking
 from replog.blocking.access import Caller
 from replog.blocking.recipes import Working
+from replog.compat.deprecation import is_deprecated
 from replog.objects import access, changes
 from replog.objects.recipes import barriers, election, lease, lock, queue
 
 OF_THE_NODE_ITSELF = {
     "__init__.clock",  # for an event loop with a time of its own, as `services` for the server
-    "propose_for",
-    "propose_local",
-    "propose_numbered",
-    "until_restored",  # it holds until the loop's next iteration, which nobody else can see
-    "before_objects",
-    "objects_ready",
-    "in_older_words",
-    "commands_seen",
-    "observations",
     "state_machine",
     "registry",
     "propose_again",
-    "read_for",
-    "has_newest_state",  # as `until_restored`
-    "check_readable",
-    "applied_page",
-    "audience",
-    "query_until_true",
-    "check_objects",
     "cluster_time",
     "follow",
     "connect_in",
@@ -63,7 +48,7 @@ ASYNC_NAMES = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": 
 def names(cls: type) -> set[str]:
     """What a program may use of a class."""
     special = {name for name in (*ASYNC_NAMES, *ASYNC_NAMES.values()) if hasattr(cls, name)}
-    return {name for name in dir(cls) if not name.startswith("_")} | special
+    return {name for name in dir(cls) if not name.startswith("_") and not is_deprecated(getattr(cls, name))} | special
 
 
 def parameters(function: Callable[..., Any]) -> list[str]:

@@ -36,12 +36,12 @@ class FakeNode:
         self.proposed_later: list[Any] = []
         self.asks_by_lease: list[bool] = []
 
-    def propose_for(self, waiter: Any, _commands: Any, _numbers: Any) -> None:
+    def _propose_for(self, waiter: Any, _commands: Any, _numbers: Any) -> None:
         self.batches.append(waiter)
         if self.at_once:
             waiter.set_result(self.at_once)
 
-    def read_for(self, waiter: Any, *, by_lease: bool) -> int | None:
+    def _read_for(self, waiter: Any, *, by_lease: bool) -> int | None:
         self.batches.append(waiter)
         self.asks_by_lease.append(by_lease)
         return self.readable_index

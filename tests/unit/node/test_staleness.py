@@ -28,7 +28,7 @@ class Follower:
         self.age = 0.02
         return 1
 
-    async def until_restored(self) -> None:
+    async def _until_restored(self) -> None:
         return
 
 

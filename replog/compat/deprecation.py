@@ -1,0 +1,86 @@
+"""The means by which an old name keeps working. This module imports nothing else of replog."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+import warnings
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeVar
+
+_T = TypeVar("_T")
+_INTERMEDIARIES: Final = frozenset({"replog", "dataclasses", "importlib", "enum"})
+"""Packages whose frames lie between the application's line and the warning."""
+
+
+def warn(old: str, advice: str) -> None:
+    """Issue a `DeprecationWarning` for the innermost line of the application."""
+    frame = sys._getframe()
+    while frame.f_back is not None and frame.f_globals.get("__name__", "").partition(".")[0] in _INTERMEDIARIES:
+        frame = frame.f_back
+    warnings.warn_explicit(
+        f"{old} is deprecated: {advice}",
+        DeprecationWarning,
+        frame.f_code.co_filename,
+        frame.f_lineno,
+        module=frame.f_globals.get("__name__", "<unknown>"),
+        registry=frame.f_globals.setdefault("__warningregistry__", {}),
+    )
+
+
+class Alias(property):
+    """A deprecated attribute: it warns and then calls `read` or `write`."""
+
+    def __init__(
+        self, old: str, advice: str, read: Callable[[Any], Any], write: Callable[[Any, Any], None] | None = None
+    ) -> None:
+        super().__init__(_warning(old, advice, read), write and _warning(old, advice, write))
+        self.__doc__ = f"Deprecated: {advice}."
+
+
+def _warning(old: str, advice: str, function: Callable[..., _T]) -> Callable[..., _T]:
+    @functools.wraps(function)
+    def deprecated(*args: Any, **kwargs: Any) -> _T:
+        warn(old, advice)
+        return function(*args, **kwargs)
+
+    deprecated.__doc__ = deprecated.__deprecated__ = f"Deprecated: {advice}."  # type: ignore[attr-defined]
+    return deprecated
+
+
+def add_method(cls: type, name: str, advice: str, function: Callable[..., Any]) -> None:
+    setattr(cls, name, _warning(f"{cls.__name__}.{name}", advice, function))
+
+
+def add_property(cls: type, name: str, advice: str, read: Callable[[Any], Any]) -> None:
+    setattr(cls, name, Alias(f"{cls.__name__}.{name}", advice, read))
+
+
+def add_internal(cls: type, advice_by_name: Mapping[str, str]) -> None:
+    """Keep attributes under their former public names now that they begin with an underscore."""
+    for name, advice in advice_by_name.items():
+        _add_internal(cls, name, f"it is internal; {advice}")
+
+
+def _add_internal(cls: type, name: str, advice: str) -> None:
+    new = f"_{name}"
+    target = getattr(cls, new)
+    if inspect.isfunction(target):
+        # The lookup goes through the instance, since a subclass may override the method.
+        forward = functools.wraps(target)(lambda self, /, *args, **kwargs: getattr(self, new)(*args, **kwargs))
+        add_method(cls, name, advice, forward)
+    else:
+        old = f"{cls.__name__}.{name}"
+        alias = Alias(old, advice, lambda self: getattr(self, new), lambda self, value: setattr(self, new, value))
+        setattr(cls, name, alias)
+
+
+def current_names(instance: object) -> list[str]:
+    """A `__dir__` without deprecated attributes, so that completion does not offer them."""
+    cls = type(instance)
+    return [name for name in object.__dir__(instance) if not is_deprecated(getattr(cls, name, None))]
+
+
+def is_deprecated(attribute: object) -> bool:
+    return isinstance(attribute, Alias) or (inspect.isfunction(attribute) and hasattr(attribute, "__deprecated__"))
