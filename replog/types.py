@@ -39,6 +39,8 @@ class EntryKind(IntEnum):
     MEMBERSHIP = 3
     SYSTEM = 4
     """What the leader writes of its own (`replog.replica.sessions.format`). No client can."""
+    FORMAT_1_COMMAND = 5
+    """A command that was proposed under data format 1. Only the migration writes this kind."""
 
 
 class Role(Enum):

@@ -21,6 +21,7 @@ from typing import BinaryIO, Final, TypeVar
 import msgspec
 from msgspec import Struct
 
+from replog.compat import format_1_kv
 from replog.errors import SnapshotDamaged
 from replog.kv.adoption import Adoption
 from replog.kv.auth import Auth
@@ -132,7 +133,12 @@ def _write_block(sink: BinaryIO, content: Head | list[Item]) -> None:
 
 def read_state(source: BinaryIO) -> tuple[Head, Versions, Leases]:
     """All of a snapshot's body. Raises `SnapshotDamaged`."""
-    head = read_head(source)
+    magic = source.read(len(_MAGIC))
+    if magic == format_1_kv.SNAPSHOT_MAGIC:
+        index, versions = format_1_kv.read_snapshot(source)
+        head = Head(max(1, index), index, versions.sum, index, 0, len(versions), History(), [], Auth(), [])
+        return head, versions, Leases()
+    head = _read_head(magic, source)
     versions, leases = Versions(), Leases(head.leases)
     versions.restore(read_items(source, head.count), head.compacted, head.kept, head.sum)
     for version in versions.newest.values():
@@ -144,9 +150,7 @@ def read_state(source: BinaryIO) -> tuple[Head, Versions, Leases]:
     return head, versions, leases
 
 
-def read_head(source: BinaryIO) -> Head:
-    """Raises `SnapshotDamaged`, as `read_items`."""
-    magic = source.read(len(_MAGIC))
+def _read_head(magic: bytes, source: BinaryIO) -> Head:
     if magic != _MAGIC:
         raise SnapshotDamaged(f"key-value snapshot begins with {magic!r}; allowed: {_MAGIC!r}")
     head = _read_block(source, _heads)

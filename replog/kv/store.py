@@ -22,6 +22,7 @@ from typing import BinaryIO, Final
 from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_2
+from replog.compat import format_1_kv
 from replog.kv.adoption import Adoption, adopt
 from replog.kv.auth import Auth
 from replog.kv.commands import (
@@ -229,6 +230,13 @@ class KeyValueStore(StateMachine):
             case _:
                 self.auth.apply(command)
         return encode_answer(Answer(self.revision, result))
+
+    def _apply_format_1(self, first_index: Index, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
+        """Replay commands of a migrated log. They precede all others, and no client can add one."""
+        results = format_1_kv.apply_commands(self.versions, first_index, payloads)
+        self.revision = self.applied_index = first_index + len(payloads) - 1
+        self.on_written()
+        return results
 
     def advance(self, time: Time) -> None:
         """End the leases whose time is over, and forget old history.

@@ -40,6 +40,8 @@ class _Stretch(Struct, frozen=True):
 
 
 _COMMAND: Final = int(EntryKind.COMMAND)
+_FORMAT_1_COMMAND: Final = int(EntryKind.FORMAT_1_COMMAND)
+COMMAND_KINDS: Final = frozenset((_COMMAND, _FORMAT_1_COMMAND))
 _TURN_BYTES_MAX: Final = 4 * 1024 * 1024
 _TURN_ENTRIES_MAX: Final = 16_384
 """A turn applies no more than this, so that heartbeats leave on time."""
@@ -151,7 +153,7 @@ class Applier:
             else:
                 start = low
                 for at in range(low, high):
-                    if frames.kinds[at] == _COMMAND:
+                    if frames.kinds[at] in COMMAND_KINDS:
                         continue
                     if start < at:
                         yield from self._apply_commands(frames, start, at, stretch)
@@ -169,6 +171,8 @@ class Applier:
     ) -> Iterator[Reply | ReplyGroup]:
         """Apply the commands at the positions `low` to `high` - 1, or the first ones of them."""
         application, sessions, payloads = self._application, self.sessions, frames.payloads
+        # One leader wrote the whole stretch, so its commands are all of one format.
+        apply = application.apply if frames.kinds[low] == _COMMAND else application.apply_format_1
         while True:
             first = frames.first_index + low
             end = min(high, low + application.commands_at_once, low + self._digests.room(first))
@@ -177,7 +181,7 @@ class Applier:
                 results, are_bytes = [self._apply_once(first, stretch, payloads[low])], False
             else:
                 end = new_upto - frames.first_index + 1
-                results, are_bytes = application.apply(first, stretch.term, self.sessions.time, payloads, low, end)
+                results, are_bytes = apply(first, stretch.term, self.sessions.time, payloads, low, end)
                 sessions.applied(stretch.origins, first, results, self._digests.add(results))
                 if not are_bytes:
                     self._note_failed(first, results)

@@ -9,7 +9,9 @@ from typing import Any, BinaryIO, Final
 from replog.errors import ApplicationOutdated, ReplogError, StateMachineFailed
 from replog.interrupts import pass_on_ctrl_c
 from replog.replica.application.failures import Failures, wrong_type
+from replog.replica.application.state_reader import state_reader
 from replog.replica.effects import Result
+from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.table import Sessions
 from replog.statemachine import CommandError, StateMachine, VersionedStateMachine, apply_each
 from replog.types import Declined, Index, SnapshotWriter, Term, Time, readable
@@ -96,6 +98,21 @@ class Application:
             results = self._checked(first, results, count)
         self._measure(first, count, self._seconds() - began)
         return results, are_bytes
+
+    def apply_format_1(
+        self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], start: int, end: int
+    ) -> tuple[list[Result], bool]:
+        """As `apply`, for commands that were proposed under data format 1.
+
+        They are ordinary commands, except to the key-value store, whose encoding has changed.
+        """
+        apply = getattr(self.state_machine, "_apply_format_1", None)
+        if apply is None:
+            return self.apply(first, term, time, payloads, start, end)
+        results = self._checked(first, apply(first, payloads[start:end]), end - start)
+        # A subscriber to the log would decode them as commands of today: its history begins later.
+        self.sessions.without_effect = Ranges(first + len(results) - 1)
+        return results, set(map(type, results)) == _BYTES_ALONE
 
     def _apply_singly(
         self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], error: BaseException
@@ -223,7 +240,8 @@ class Application:
         self.sessions.restore(source, index)
         if sessions_only:
             return
-        self._call("restore", index, lambda: self.state_machine.restore(source), reads_or_writes=True)
+        state = state_reader(source)
+        self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
 
     def close(self) -> None:
         """Never raises. A failure is logged."""

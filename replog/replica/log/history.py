@@ -12,17 +12,16 @@ from typing import Final
 
 from replog.config import KIB
 from replog.errors import HistoryCompacted
-from replog.replica.apply import Applier
+from replog.replica.apply import COMMAND_KINDS, Applier
 from replog.replica.log.entries import Entries
 from replog.storage.interface import Storage
-from replog.types import Applied, EntryFrames, EntryKind, Index, Page
+from replog.types import Applied, EntryFrames, Index, Page
 
 PAGE_BYTES_MAX: Final = 64 * KIB
 """Of commands in a page. The last one may go over it."""
 PAGE_COMMANDS_MAX: Final = 1_024
 _PAGE_ENTRIES_MAX: Final = 16_384
 """Entries that are looked at for one page."""
-_COMMAND: Final = int(EntryKind.COMMAND)
 
 
 class History:
@@ -84,7 +83,7 @@ class _Page:
         skips = self._without_effect if self._without_effect.touches(self.upto + 1) else ()
         while self.has_room and self.upto < frames.last_index:
             index = self.upto = self.upto + 1
-            if kinds[index - begin] != _COMMAND or index in skips:
+            if kinds[index - begin] not in COMMAND_KINDS or index in skips:
                 continue
             while at_origin + 1 < len(origins) and origins[at_origin + 1].first_index <= index:
                 at_origin += 1

@@ -186,7 +186,7 @@ def test_a_frame_that_claims_more_than_the_buffer_has_is_refused_though_its_chec
         (2, 5, -1, 1, "where entry"),
         (2, 5, 2**40, 1, "where entry"),
         (1, 5, 0, 0, "kind 0"),
-        (1, 5, 0, 5, "kind 5"),
+        (1, 5, 0, 6, "kind 6"),
         (2, 4, 0, 1, "term 4"),
         (2, 2**63, 0, 1, "limit"),
     ],
