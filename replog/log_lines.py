@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import Final
 
 from replog.interrupts import pass_on_ctrl_c
+from replog.text import escape
 from replog.types import readable
 
 _CHARACTERS_MAX: Final = 1_000
@@ -73,9 +74,7 @@ def escaped(text: str, characters_max: int = _CHARACTERS_MAX) -> str:
     """`text` as one line that can be printed, and no longer than that."""
     if len(text) > characters_max:
         text = f"{text[:characters_max]}... ({len(text)} characters)"
-    if text.isprintable():
-        return text
-    return "".join([one if one.isprintable() else one.encode("unicode_escape").decode() for one in text])
+    return escape(text)
 
 
 class _Escaped:
