@@ -30,6 +30,7 @@ from typing import Any, Final, Protocol
 
 from replog import removing, system_calls
 from replog.exposure import exposure
+from replog.ownership import adopt
 
 Bytes = bytes | bytearray | memoryview
 """What can be written without a copy."""
@@ -289,7 +290,7 @@ class OsFileSystem:
     __slots__ = ()
 
     def create(self, path: str) -> OsFile:
-        return OsFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE), path)
+        return OsFile(private(path, os.O_RDWR | os.O_CREAT | os.O_EXCL), path)
 
     def open(self, path: str, *, writable: bool = False) -> OsFile:
         return OsFile(_open_here(path, os.O_RDWR if writable else os.O_RDONLY), path)
@@ -313,6 +314,11 @@ class OsFileSystem:
             raise NotADirectoryError(errno.ENOTDIR, "not a directory", probe)
         for directory in reversed(missing):
             os.makedirs(directory, mode=DIRECTORY_MODE, exist_ok=True)
+            fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+            try:
+                adopt(fd)
+            finally:
+                os.close(fd)
             self.sync_dir(os.path.dirname(directory))
 
     def sync_dir(self, path: str) -> None:
@@ -349,6 +355,7 @@ class OsFileSystem:
             raise
         if not is_directory:
             os.ftruncate(fd, 0)
+            adopt(fd)
             os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
         return OsLock(fd)
 
@@ -358,7 +365,9 @@ def private(path: str, flags: int) -> int:
 
     A symbolic link is not followed.
     """
-    return os.open(path, flags | os.O_NOFOLLOW | os.O_CLOEXEC, FILE_MODE)
+    fd = os.open(path, flags | os.O_NOFOLLOW | os.O_CLOEXEC, FILE_MODE)
+    adopt(fd)
+    return fd
 
 
 def _open_here(path: str, flags: int) -> int:
