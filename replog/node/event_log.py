@@ -96,7 +96,7 @@ class Observations:
 def log_failure(node: NodeId, error: Exception) -> None:
     """The program around the node goes on, and may never ask for `Node.failure`."""
     if isinstance(error, ReplogError):
-        logger.warning("%s: this node has failed, and takes no part any more: %s", node, error)
+        logger.error("%s: this node has failed, and takes no part any more: %s", node, error)
     else:
         logger.error("%s: this node has failed by a mistake of ours: %r", node, error, exc_info=error)
 
