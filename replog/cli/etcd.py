@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import asdict
-from functools import cache, partial
+from functools import cache
 from typing import Annotated, Any, Final
-from urllib.parse import urlsplit
 
 import grpc
 import grpc.aio
 import typer
 
+from replog import parsing
+from replog.cli import values
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Where, find_cluster
-from replog.cli.output import JSON_OPTION, Form, emit_one
+from replog.cli.output import JSON_OPTION, Form, emit_one, say, say_progress
 from replog.client.client import ReplogClient
-from replog.config import check_address
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.moving.copying import FOLLOWING, Copied, Copying
@@ -51,9 +50,11 @@ Follow = Annotated[
 Replace = Annotated[
     bool, typer.Option("--replace", help="Delete what else is at the target. All keys get new revisions.")
 ]
-Authority = Annotated[str, typer.Option("--cacert", help="Who signs etcd's certificate: a PEM file.")]
-Certificate = Annotated[str, typer.Option("--cert", help="Your certificate for etcd: a PEM file.")]
-Key = Annotated[str, typer.Option("--key", help="Its key: a PEM file.")]
+Authority = Annotated[
+    str, typer.Option("--cacert", parser=values.path, help="Who signs etcd's certificate: a PEM file.")
+]
+Certificate = Annotated[str, typer.Option("--cert", parser=values.path, help="Your certificate for etcd: a PEM file.")]
+Key = Annotated[str, typer.Option("--key", parser=values.path, help="Its key: a PEM file.")]
 User = Annotated[
     str, typer.Option("--user", envvar="REPLOG_ETCD_USER", help="NAME:PASSWORD at etcd, where it asks for that.")
 ]
@@ -152,55 +153,46 @@ def _report(result: tuple[Copied, Users | str], *, as_json: bool) -> None:
         about_users = asdict(users) if isinstance(users, Users) else {"users_refused": users}
         emit_one(Form.JSON, {**asdict(copied), **about_users})
         return
-    print(f"{copied.keys} keys and {copied.leases} leases, as they were at revision {copied.revision}")
+    say(f"{copied.keys} keys and {copied.leases} leases, as they were at revision {copied.revision}")
     if copied.target_revision != copied.revision:
-        print(f"the target is at revision {copied.target_revision}: start clients anew that remember revisions")
-    print(f"both sides have the same: sha256 {copied.digest}")
+        say(f"the target is at revision {copied.target_revision}: start clients anew that remember revisions")
+    say(f"both sides have the same: sha256 {copied.digest}")
     if copied.keys_written_since:
-        print(
+        say(
             f"! {copied.keys_written_since} keys were written at the source since, and are not copied: "
             "stop its clients, and copy again before anybody writes to the target"
         )
     if isinstance(users, str):
-        print(f"! users and roles were not copied, or not all of them: {users}")
+        say(f"! users and roles were not copied, or not all of them: {users}")
         return
     for kind, names in (("user", users.other_users), ("role", users.other_roles)):
         if names:
-            print(f"! at the target alone, and left there: etcdctl {kind} delete NAME ({', '.join(names)})")
+            say(f"! at the target alone, and left there: etcdctl {kind} delete NAME ({', '.join(names)})")
     if users.users or users.roles:
-        print(f"{len(users.users)} users and {len(users.roles)} roles; passwords cannot be copied")
-        print(f"! give them passwords: etcdctl user passwd NAME ({', '.join(users.users)})")
+        say(f"{len(users.users)} users and {len(users.roles)} roles; passwords cannot be copied")
+        say(f"! give them passwords: etcdctl user passwd NAME ({', '.join(users.users)})")
         if users.is_enabled:
-            print("! then let the rights count, as they did: etcdctl auth enable")
+            say("! then let the rights count, as they did: etcdctl auth enable")
 
 
 def _say(step: str, done: int, total: int) -> None:
     """On stderr: a line for each step, and on a terminal how far it is."""
     is_over = done == total and step != FOLLOWING
     text = f"{step}: {done} of {total}" if total else step
-    if sys.stderr.isatty():
-        print(f"\r\x1b[K{text}", end="\n" if is_over else "", file=sys.stderr, flush=True)
-    elif is_over:
-        print(text, file=sys.stderr, flush=True)
+    say_progress(text, is_last=is_over)
 
 
 def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: str) -> EtcdClient:
     """A client of the other side. Raises `ConfigError`."""
-    try:
-        urls = [urlsplit(each if "//" in each else f"//{each}") for each in map(str.strip, endpoints.split(","))]
-    except ValueError:
-        urls = []
-    if not urls or {url.scheme for url in urls} - {"http", "https", ""} or not all(url.netloc for url in urls):
-        raise ConfigError(option, endpoints, "http://host:port or https://host:port, several by commas")
+    needs_tls = parsing.endpoints(option, endpoints)
     if bool(cert) != bool(key):
         raise ConfigError("--cert, --key", cert or key, "both or neither")
     login = _login_of("--user", user)
     options = channel_options(_MESSAGE_BYTES_MAX)
     channels: dict[str, Any] = {}
     credentials = grpc.ssl_channel_credentials(*(read_pem(path) if path else None for path in (cacert, key, cert)))
-    for address, url in {url.netloc: url for url in urls}.items():
-        check_address(option, address)
-        if url.scheme == "https" or cacert or cert:
+    for address, is_https in needs_tls.items():
+        if is_https or cacert or cert:
             channels[address] = grpc.aio.secure_channel(address, credentials, options=options)
         else:
             channels[address] = grpc.aio.insecure_channel(address, options=options)
@@ -213,7 +205,7 @@ async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
     login = _login_of("--replog-user", user)
     tls = where.tls or None
     certificates = Certificates(tls, listens=False, asks_for=HTTP2) if tls is not None else None
-    say_once = cache(partial(print, "!", file=sys.stderr))
+    say_once = cache(lambda problem: say(f"! {problem}", stderr=True))
     async with AsyncExitStack() as stack:
         channels = {
             address: await stack.enter_async_context(
@@ -228,7 +220,7 @@ async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
 
 def _login_of(option: str, user: str) -> tuple[str, str] | None:
     """Name and password, if there are any. Raises `ConfigError`."""
-    name, colon, password = user.partition(":")
+    name, colon, password = user.rstrip("\r\n").partition(":")
     if user and not (name and colon):
         raise ConfigError(option, name, "NAME:PASSWORD")
     return (name, password) if user else None

@@ -10,9 +10,9 @@ import typer
 
 from replog.cli import kv_together
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.kv_asking import SECONDS, ask, consistency_of, for_programs, key_of, lease_of, value_of
+from replog.cli.kv_asking import SECONDS, ask, consistency_of, for_programs, key_of, lease_of, value_of, write_item
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
-from replog.cli.output import JSON_OPTION, Form, emit_one
+from replog.cli.output import JSON_OPTION, Form, emit_one, say, write_data
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.security.finding import DIRECTORY_DEFAULT
@@ -60,7 +60,7 @@ def put(
     if as_json:
         emit_one(Form.JSON, {"revision": revision})
     else:
-        print(f"revision {revision}")
+        say(f"revision {revision}")
 
 
 @app.command()
@@ -84,7 +84,7 @@ def get(
     if as_json:
         emit_one(Form.JSON, for_programs(item))
     else:
-        sys.stdout.buffer.write(item.value + b"\n")
+        write_data(item.value)
         sys.stdout.flush()
 
 
@@ -105,7 +105,7 @@ def delete(
     if as_json:
         emit_one(Form.JSON, {"revision": revision or None})
     elif revision:
-        print(f"revision {revision}")
+        say(f"revision {revision}")
     if not revision:
         raise NegativeAnswer(f"{key}: no such key")
 
@@ -138,7 +138,7 @@ def cas(
     if as_json:
         emit_one(Form.JSON, {"swapped": result.swapped, "revision": result.revision})
     elif result.swapped:
-        print(f"revision {result.revision}")
+        say(f"revision {result.revision}")
     if not result.swapped:
         found = f"has revision {result.revision}" if result.revision else "is absent"
         raise NegativeAnswer(f"{key}: not swapped, it {found}")
@@ -167,7 +167,7 @@ def scan(
             if as_json:
                 emit_one(Form.JSON, for_programs(item))
             else:
-                sys.stdout.buffer.write(b"%b\t%d\t%b\n" % (item.key, item.revision, item.value))
+                write_item(item)
             count += 1
             if count == limit:
                 return

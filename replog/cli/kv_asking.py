@@ -11,11 +11,11 @@ from typing import Final, TypeVar, cast, get_args
 
 import typer
 
+from replog import parsing
 from replog.cli.options import Where
-from replog.cli.output import Json
+from replog.cli.output import Json, write_data
 from replog.client.client import ReplogClient
 from replog.client.requests import Consistency
-from replog.config import check_choice
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Item, check_key
 
@@ -40,7 +40,7 @@ def key_of(text: str) -> bytes:
 
 def lease_of(text: str | int) -> int:
     """Raises `typer.BadParameter`."""
-    text = str(text)
+    text = parsing.trim(str(text))
     try:
         return int(text, 16 if text.lower().removeprefix("-").startswith("0x") else 10)
     except ValueError:
@@ -52,8 +52,12 @@ def value_of(text: str) -> bytes:
 
 
 def consistency_of(name: str) -> Consistency:
-    check_choice("--consistency", name, get_args(Consistency))
-    return cast("Consistency", name)
+    return cast("Consistency", parsing.choice("--consistency", name, get_args(Consistency)))
+
+
+def write_item(item: Item, *before: bytes) -> None:
+    """Print key, revision and value as one record."""
+    write_data(*before, item.key, b"%d" % item.revision, item.value)
 
 
 def for_programs(item: Item) -> Json:

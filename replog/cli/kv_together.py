@@ -11,10 +11,11 @@ from typing import Annotated, Final
 
 import typer
 
+from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.kv_asking import SECONDS, ask, for_programs, key_of, lease_of
+from replog.cli.kv_asking import SECONDS, ask, for_programs, key_of, lease_of, write_item
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
-from replog.cli.output import JSON_OPTION, Form, emit_one
+from replog.cli.output import JSON_OPTION, Form, emit_one, say
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import (
@@ -24,7 +25,6 @@ from replog.kv.commands import (
     Delete,
     Field,
     Found,
-    Item,
     Operation,
     Put,
     Range,
@@ -103,14 +103,10 @@ def txn(
         emit_one(Form.JSON, {"succeeded": decided.succeeded, "revision": answer.revision, "items": items})
     else:
         for item in found:
-            _print(item)
+            write_item(item)
+        sys.stdout.flush()
     if not decided.succeeded:
         raise NegativeAnswer("the keys were not as expected")
-
-
-def _print(item: Item) -> None:
-    sys.stdout.buffer.write(b"%b\t%d\t%b\n" % (item.key, item.revision, item.value))
-    sys.stdout.flush()
 
 
 @app.command(short_help="Print changes as they happen, by prefix.")
@@ -137,9 +133,8 @@ def watch(
             if as_json:
                 emit_one(Form.JSON, {"change": change, **for_programs(item)})
             else:
-                sys.stdout.write(f"{change}\t")
+                write_item(item, change.encode())
                 sys.stdout.flush()
-                _print(item)
             seen += 1
             if seen == count:
                 return
@@ -169,7 +164,7 @@ def compact(
 def keep(
     revisions: Annotated[int, typer.Argument(min=0, help="So many revisions; 0: no limit.", show_default=False)],
     size_bytes: Annotated[
-        int, typer.Option("--bytes", min=0, help="So many bytes of writes; 0: no limit.")
+        int, typer.Option("--bytes", parser=values.size(), help="So much written data, as 64MiB; 0: no limit.")
     ] = HISTORY_BYTES_MAX,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
@@ -196,7 +191,9 @@ def keep(
 def lock(
     context: typer.Context,
     name: Annotated[str, typer.Argument(help="Name of the lock.", show_default=False)],
-    ttl: Annotated[int, typer.Option("--ttl", min=1, help="Seconds after which a dead holder loses it.")] = 10,
+    ttl: Annotated[
+        int, typer.Option("--ttl", parser=values.whole_seconds(1), help="When a dead holder loses it: 10, 30s, 2m.")
+    ] = 10,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
@@ -255,7 +252,12 @@ async def _run_program(command: Texts, held: KeyValueLock) -> int:
 
 @lease_app.command()
 def grant(
-    ttl: Annotated[int, typer.Argument(min=1, help="Seconds that it lasts without a renewal.", show_default=False)],
+    ttl: Annotated[
+        int,
+        typer.Argument(
+            parser=values.whole_seconds(1), help="How long it lasts without a renewal: 60, 5m.", show_default=False
+        ),
+    ],
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
@@ -267,7 +269,7 @@ def grant(
     if as_json:
         emit_one(Form.JSON, {"lease": lease})
     else:
-        print(lease)
+        say(lease)
 
 
 @lease_app.command()

@@ -23,6 +23,7 @@ import typer
 
 from replog.arguments import WrongArgument
 from replog.cli.exit_codes import EXIT_DAMAGE, EXIT_INTERRUPTED, EXIT_USAGE, NegativeAnswer
+from replog.cli.output import say
 from replog.errors import CallerError, DirectoryExposed, DirectoryLocked, ReplogError, WalExists, WalMissing
 
 MODULES: Final = (
@@ -56,7 +57,7 @@ def make_app(word: str = "") -> typer.Typer:
 
     def show_version(asked: bool) -> None:
         if asked:
-            print(f"replog {version('replog')}")
+            say(f"replog {version('replog')}")
             raise typer.Exit
 
     @app.callback()  # without it, an app of one command would not expect its name
@@ -80,7 +81,6 @@ def run(arguments: Sequence[str], *, imported: Callable[[], None] = lambda: None
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its own lines; what went wrong is in our error
     app = make_app(arguments[0] if arguments else "")
 
-    usage_error = next(base for base in typer.BadParameter.__mro__ if base.__name__ == "ClickException")
     command = typer.main.get_command(app)
     try:
         imported()
@@ -103,18 +103,24 @@ def run(arguments: Sequence[str], *, imported: Callable[[], None] = lambda: None
     except OSError as error:
         return _say(f"{error.filename or 'input'}: {error.strerror or error}", EXIT_USAGE)
     except Exception as error:
-        if not isinstance(error, usage_error):
+        if not is_usage_error(error):
             raise
-        return _usage(error)
+        return say_usage_error(error)
     return code if isinstance(code, int) else 0
 
 
-def _usage(error: Exception) -> int:
+def is_usage_error(error: Exception) -> bool:
+    """Whether typer raised it for the arguments. Its versions keep the class in other modules."""
+    return isinstance(error, next(base for base in typer.BadParameter.__mro__ if base.__name__ == "ClickException"))
+
+
+def say_usage_error(error: Exception) -> int:
     """One line for what typer found wrong with the arguments; its help where none were given."""
     context = getattr(error, "ctx", None)
     message = str(getattr(error, "format_message", error.__str__)())
     if type(error).__name__ == "NoArgsIsHelpError":
-        print(message, file=sys.stderr)
+        for line in message.splitlines():
+            say(line, stderr=True)
         return EXIT_USAGE
     message = message.replace(" Value error, ", " ")  # pydantic's own words, which typer shows
     path = getattr(context, "command_path", "replog") if context is not None else "replog"
@@ -122,5 +128,5 @@ def _usage(error: Exception) -> int:
 
 
 def _say(message: str, code: int) -> int:
-    print(f"replog: {message}", file=sys.stderr)
+    say(f"replog: {message}", stderr=True)
     return code

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Annotated, Final, Literal, NamedTuple
 
 import typer
 
+from replog import parsing
+from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
-from replog.config import CertificateFiles, check_address
+from replog.cli.output import say
+from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.description import WARNING_DAYS, remaining, valid_until
 from replog.security.finding import DIRECTORY_DEFAULT, chosen, of_local_cluster
 from replog.server.local import LocalCluster
 from replog.server.running import is_stopped
+from replog.text import quote
 
 Endpoints = Annotated[
     str | None,
@@ -29,13 +32,17 @@ Endpoints = Annotated[
     ),
 ]
 Directory = Annotated[
-    str, typer.Option("--dir", envvar="REPLOG_DIR", help="Directory of the cluster that `replog up` started.")
+    str,
+    typer.Option(
+        "--dir", envvar="REPLOG_DIR", parser=values.path, help="Directory of the cluster that `replog up` started."
+    ),
 ]
 ClientCertificates = Annotated[
     str | None,
     typer.Option(
         "--certificates",
         envvar="REPLOG_CERTIFICATES",
+        parser=values.path,
         help="Directory with your certificate, as `replog cert client` makes it; '' for plain text. "
         "Default: that of the cluster in --dir.",
         show_default=False,
@@ -43,7 +50,12 @@ ClientCertificates = Annotated[
 ]
 NODES_DEFAULT: Final = 3
 """How many `replog up` starts."""
-Timeout = Annotated[float, typer.Option("--timeout", min=0.1, help="Seconds to wait, also for an election.")]
+Timeout = Annotated[
+    float,
+    typer.Option(
+        "--timeout", parser=values.duration(0.1), help="How long to wait, also for an election: 5, 500ms, 2m."
+    ),
+]
 
 
 class Where(NamedTuple):
@@ -64,9 +76,11 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
     """
     named = chosen(certificates, ()) if certificates is not None else None
     if endpoints is not None:
-        addresses = parse_endpoints(endpoints)
-        found = named if certificates is not None else of_local_cluster(directory, addresses)
-        return Where(addresses, tls=_warned(found))
+        needs_tls = parsing.endpoints("--endpoints", endpoints)
+        found = named if certificates is not None else of_local_cluster(directory, needs_tls)
+        if found is None and any(needs_tls.values()):
+            raise ConfigError("--endpoints", endpoints, "https:// only with a certificate: name it with --certificates")
+        return Where(list(needs_tls), tls=_warned(found))
     if not Path(directory).is_dir():
         raise ConfigError(
             "--dir", directory, "the directory of a cluster that `replog up` started; or name nodes with --endpoints"
@@ -74,7 +88,7 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
     local = LocalCluster.open(directory)
     if is_stopped(local.directory, local.nodes.values()):
         nodes = f" --nodes {len(local.nodes)}" if len(local.nodes) != NODES_DEFAULT else ""
-        where = f" --dir {directory}" if directory != DIRECTORY_DEFAULT else ""
+        where = f" --dir {quote(directory)}" if directory != DIRECTORY_DEFAULT else ""
         raise NegativeAnswer(f"the cluster in {directory} is not running; start it with `replog up{nodes}{where}`")
     found = named if certificates is not None else local.certificate_files
     return Where(local.addresses, local.cluster_id, _warned(found))
@@ -87,15 +101,5 @@ def _warned(found: CertificateFiles | None) -> CertificateFiles | Literal[""]:
     left = valid_until(found) - datetime.now(UTC)
     if left < timedelta(days=WARNING_DAYS):
         ends = "ends" if left > timedelta() else "ended"
-        print(f"! {found.certificate} {ends} {remaining(left)}: renew it (`replog cert renew`)", file=sys.stderr)
+        say(f"! {found.certificate} {ends} {remaining(left)}: renew it (`replog cert renew`)", stderr=True)
     return found
-
-
-def parse_endpoints(text: str) -> list[str]:
-    """Addresses from ``host:port,host:port``. Raises `ConfigError`."""
-    addresses = list(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
-    if not addresses:
-        raise ConfigError("--endpoints", text, "host:port of at least one node, separated by commas")
-    for address in addresses:
-        check_address("--endpoints", address)
-    return addresses

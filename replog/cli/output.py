@@ -1,12 +1,21 @@
-"""What all commands share: three forms of output, sizes for people, progress on a terminal.
+"""The output layer: everything that a command prints goes through here.
 
-What only some of them need is imported where it is used, so that the others begin sooner.
+==========  ============  ==========================================================
+for         function      untrusted text
+==========  ============  ==========================================================
+people      `say`         always escaped, and one line
+people      `console`     always escaped, and never parsed as markup
+data        `write_data`  escaped on a terminal, byte for byte in a pipe or a file
+programs    `emit`        JSON or YAML, with that format's own escapes
+==========  ============  ==========================================================
+
+Arguments of a printed command also need `replog.text.quote`. What only some commands need is
+imported where it is used, so that the others start sooner.
 """
 
 from __future__ import annotations
 
 import json
-import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -15,13 +24,13 @@ from typing import TYPE_CHECKING, Final
 
 import typer
 
+from replog.text import escape, is_unsafe
+
 if TYPE_CHECKING:
     from rich.console import Console
 
 WIDTH_WITHOUT_TERMINAL: Final = 120
 _PROGRESS_BYTES_MIN: Final = 32 << 20
-_SIZE: Final = re.compile(r"([0-9]+)\s*(|b|k|kb|kib|m|mb|mib|g|gb|gib|t|tb|tib)", re.IGNORECASE)
-_UNITS: Final = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
 
 Json = Mapping[str, object]
 
@@ -45,41 +54,76 @@ def form_of(as_json: bool, as_yaml: bool) -> Form:
     return Form.JSON if as_json else Form.YAML if as_yaml else Form.TABLE
 
 
+def say(line: object, *, stderr: bool = False) -> None:
+    """Print one line for people."""
+    stream = sys.stderr if stderr else sys.stdout
+    encoding = stream.encoding or "utf-8"
+    stream.write(escape(str(line)).encode(encoding, "backslashreplace").decode(encoding) + "\n")
+    stream.flush()
+
+
+def say_progress(line: str, *, is_last: bool) -> None:
+    """Overwrite the current line on stderr. Without a terminal only the last one is printed."""
+    if sys.stderr.isatty():
+        sys.stderr.write(f"\r\x1b[K{escape(line)}" + ("\n" if is_last else ""))
+        sys.stderr.flush()
+    elif is_last:
+        say(line, stderr=True)
+
+
+def write_data(*fields: bytes) -> None:
+    """Print keys and values as one record, separated by tabs.
+
+    On a terminal a single field keeps its line breaks and tabs, as it cannot pass for another one.
+    """
+    if sys.stdout.isatty():
+        keep = "\n\t" if len(fields) == 1 else ""
+        texts = [escape(field.decode(errors="surrogateescape"), keep=keep) for field in fields]
+        fields = tuple(text.encode(sys.stdout.encoding, "backslashreplace") for text in texts)
+    sys.stdout.buffer.write(b"\t".join(fields) + b"\n")
+
+
 def emit(form: Form, objects: Iterable[Json]) -> None:
     """Print objects for programs: one JSON object a line, or the items of one YAML list."""
     write = sys.stdout.write
     if form is Form.JSON:
-        encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+        readable = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
         for item in objects:
-            write(encode(item) + "\n")
+            line = readable(item)
+            write((line if _can_show(line) else json.dumps(item, separators=(",", ":"))) + "\n")
     else:
-        import yaml
-
         empty = True
         for item in objects:
-            write(yaml.safe_dump([dict(item)], sort_keys=False, allow_unicode=True))
+            write(_yaml([dict(item)]))
             empty = False
         if empty:
             write("[]\n")
     sys.stdout.flush()
 
 
+def _yaml(document: object) -> str:
+    import yaml
+
+    text = yaml.safe_dump(document, sort_keys=False, allow_unicode=True)
+    return text if _can_show(text) else yaml.safe_dump(document, sort_keys=False)
+
+
+def _can_show(document: str) -> bool:
+    """False: it needs the ASCII form of its format, in which everything else is escaped."""
+    if document.isascii() and "\x7f" not in document:
+        return True
+    is_utf8 = (sys.stdout.encoding or "utf-8").lower().replace("-", "") == "utf8"
+    return is_utf8 and not any(is_unsafe(each) for each in set(document) - {"\n"})
+
+
 def console(*, stderr: bool = False) -> Console:
     """Where tables go: as wide as the terminal, or wide enough for a file."""
-    from rich.console import Console
+    from replog.cli.rendering import TextConsole
 
-    made = Console(stderr=stderr, highlight=False, soft_wrap=False)
+    made = TextConsole(stderr=stderr, highlight=False, markup=False, emoji=False, soft_wrap=False)
     if not made.is_terminal and "COLUMNS" not in made._environ:
         made.width = WIDTH_WITHOUT_TERMINAL
     return made
-
-
-def parse_size(text: str) -> int:
-    """Bytes from ``4096``, ``64KiB``, ``64k``, ``1GiB``; all units are powers of 1,024."""
-    match = _SIZE.fullmatch(text.strip())
-    if match is None:
-        raise typer.BadParameter(f"{text!r} is no size; write it as 4096, 64KiB, 16MiB or 1GiB")
-    return int(match[1]) << _UNITS[match[2].lower().removesuffix("b").removesuffix("i")]
 
 
 def format_size(count: int) -> str:
@@ -124,7 +168,5 @@ def emit_one(form: Form, item: Json) -> None:
     if form is Form.JSON:
         emit(form, (item,))
     else:
-        import yaml
-
-        sys.stdout.write(yaml.safe_dump(dict(item), sort_keys=False, allow_unicode=True))
+        sys.stdout.write(_yaml(dict(item)))
         sys.stdout.flush()

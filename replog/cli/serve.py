@@ -8,6 +8,8 @@ from typing import Annotated
 
 import typer
 
+from replog.cli import values
+from replog.ownership import keeping_owner
 from replog.server.config_file import load
 from replog.server.process import run
 from replog.server.state_machine import check_machine
@@ -23,6 +25,7 @@ def serve(
         str | None,
         typer.Argument(
             metavar="MACHINE",
+            parser=values.word,
             help="Your state machine as module:Class, also from the current directory. "
             "Default: kv, the key-value store.",
             show_default=False,
@@ -31,13 +34,17 @@ def serve(
     config: Annotated[
         str | None,
         typer.Option(
-            "--config", help="TOML file. Variables REPLOG_... override it, or replace it.", show_default=False
+            "--config",
+            parser=values.path,
+            help="TOML file. Variables REPLOG_... override it, or replace it.",
+            show_default=False,
         ),
     ] = None,
     certificates: Annotated[
         str | None,
         typer.Option(
             "--certificates",
+            metavar="PATH",
             help="Directory with this node's certificate, as `replog cert node` makes it.",
             show_default=False,
         ),
@@ -68,4 +75,5 @@ def serve(
     configuration = load(config, {**os.environ, **{name: value for name, value in given.items() if value is not None}})
     if machine is not None:
         configuration = replace(configuration, process=replace(configuration.process, app=machine))
-    raise typer.Exit(run(configuration))
+    with keeping_owner(configuration.node.directory):
+        raise typer.Exit(run(configuration))

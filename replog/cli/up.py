@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shlex
 import shutil
 import signal
 import sys
@@ -15,20 +14,23 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from rich.console import Console
+from rich.console import RenderableType
 from rich.live import Live
 from rich.table import Table
 
 from replog.cli.options import NODES_DEFAULT, Directory
-from replog.cli.output import format_size
+from replog.cli.output import console, format_size, say
+from replog.cli.rendering import styled
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
+from replog.ownership import keeping_owner
 from replog.security.finding import DIRECTORY_DEFAULT
 from replog.server.config_file import known_variables
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import taken_port
 from replog.server.process import loop_factory
 from replog.server.running import held
+from replog.text import quote
 from replog.types import NodeId
 
 REFRESH_SECONDS = 0.5
@@ -60,7 +62,7 @@ def up(
     The next `up` finds its data again. The first one makes certificates, and commands in this
     directory use them by themselves.
     """
-    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+    with keeping_owner(directory), asyncio.Runner(loop_factory=loop_factory()) as runner:
         raise typer.Exit(runner.run(run_up(directory, nodes, port, insecure=insecure)))
 
 
@@ -72,7 +74,7 @@ async def run_up(directory: str, count: int, port: int, *, insecure: bool = Fals
     `ClusterRuns` when they run already, `NodeNotStarted` when less than a majority comes up.
     """
     if unused := known_variables(os.environ):
-        print(f"not used, as these are for `replog serve`: {', '.join(unused)}", file=sys.stderr)
+        say(f"not used, as these are for `replog serve`: {', '.join(unused)}", stderr=True)
     known = _known_cluster(directory, count, port, insecure=insecure)
     with held(directory, known.nodes.values() if known is not None else ()):
         if known is None:
@@ -127,33 +129,32 @@ async def _run(cluster: LocalCluster, directory: str) -> int:
         renewing = loop.create_task(_renew_certificates(cluster))
         await _show(cluster, stop)
         renewing.cancel()
-        print("stopping ...", flush=True)
+        say("stopping ...")
         codes = await asyncio.to_thread(cluster.stop_all)
         await cluster.disconnect()
     unclean = {node_id: code for node_id, code in codes.items() if code}
-    print(
-        "all nodes stopped" if not unclean else f"ended with {unclean}; logs are under {cluster.directory}", flush=True
-    )
+    say("all nodes stopped" if not unclean else f"ended with {unclean}; logs are under {cluster.directory}")
     return 1 if unclean else 0
 
 
 def _say_how_to_talk_to_it(cluster: LocalCluster, directory: str) -> None:
-    where = "" if directory == DIRECTORY_DEFAULT else f" --dir {directory}"
+    where = "" if directory == DIRECTORY_DEFAULT else f" --dir {quote(directory)}"
     running = [node for node in cluster.nodes.values() if cluster.is_running(node.node_id)]
     first = running[0]
-    print(f"{len(running)} nodes run as processes, with their logs and data under {cluster.directory}")
+    processes = f"{len(running)} nodes run as processes" if len(running) > 1 else "1 node runs as a process"
+    say(f"{processes}, with logs and data under {cluster.directory}")
     program = _program()
-    print(f"  {program} kv put greeting hello{where}")
-    print(f"  {program} kv get greeting{where}")
-    print(f"  {program} status{where}")
-    print(f"  in a browser: http://{first.address}/")
+    say(f"  {program} kv put greeting hello{where}")
+    say(f"  {program} kv get greeting{where}")
+    say(f"  {program} status{where}")
+    say(f"  in a browser: http://{first.address}/")
     if (tls := cluster.certificate_files) is not None:
-        shown = [os.path.relpath(path) for path in (tls.authority, tls.certificate, tls.key)]
-        print("  curl --cacert {} --cert {} --key {} ".format(*shown) + f"https://{first.address}/metrics")
+        shown = [quote(os.path.relpath(path)) for path in (tls.authority, tls.certificate, tls.key)]
+        say("  curl --cacert {} --cert {} --key {} ".format(*shown) + f"https://{first.address}/metrics")
     else:
-        print("  They speak plain text, as they were first started with --insecure.")
-    print(f"  for etcdctl: export {etcdctl_variables([node.address for node in running], tls)}")
-    print("ctrl-C stops them all.", flush=True)
+        say("  They speak plain text, as they were first started with --insecure.")
+    say(f"  for etcdctl: export {etcdctl_variables([node.address for node in running], tls)}")
+    say("ctrl-C stops them all.")
 
 
 def etcdctl_variables(addresses: Sequence[str], tls: CertificateFiles | None) -> str:
@@ -163,31 +164,31 @@ def etcdctl_variables(addresses: Sequence[str], tls: CertificateFiles | None) ->
         scheme = "https://"
         variables["ENDPOINTS"] = ",".join(scheme + address for address in addresses)
         variables |= {"CACERT": tls.authority, "CERT": tls.certificate, "KEY": tls.key}
-    return " ".join(f"ETCDCTL_{name}={shlex.quote(value)}" for name, value in variables.items())
+    return " ".join(f"ETCDCTL_{name}={quote(value)}" for name, value in variables.items())
 
 
 def _program() -> str:
     """How people call `replog` here: by its path where the shell would not find it."""
     called = sys.argv[0]
-    return "replog" if shutil.which("replog") or Path(called).name != "replog" else called
+    return "replog" if shutil.which("replog") or Path(called).name != "replog" else quote(called)
 
 
 def _say_how_to_bring_it_back(cluster: LocalCluster, node_id: NodeId, failure: str) -> None:
     """Say how to start a node again that was not started. Its own error says what is wrong."""
-    print(f"! {node_id} was not started: {failure}")
-    print(f"  to start it again: {_program()} serve --config {cluster.node(node_id).config_path}")
-    print(f"  commands of replog need: --dir {cluster.directory}", flush=True)
+    say(f"! {node_id} was not started: {failure}")
+    say(f"  to start it again: {_program()} serve --config {quote(cluster.node(node_id).config_path)}")
+    say(f"  commands of replog need: --dir {quote(cluster.directory)}")
 
 
 async def _show(cluster: LocalCluster, stop: asyncio.Event) -> None:
     """The live table on a terminal; elsewhere one line for each change of a role."""
     rates = _Rates()
-    console = Console()
-    if console.is_terminal:
-        with Live(console=console, auto_refresh=False) as live:
+    out = console()
+    if out.is_terminal:
+        with Live(console=out, auto_refresh=False) as live:
             while not stop.is_set():
                 statuses = await cluster.statuses()
-                live.update(status_table(statuses, rates=rates.of(statuses), title="ctrl-C stops all"), refresh=True)
+                live.update(status_table(statuses, rates=rates.of(statuses)), refresh=True)
                 await _pause(stop)
         return
     shown = ""
@@ -199,7 +200,7 @@ async def _show(cluster: LocalCluster, stop: asyncio.Event) -> None:
         )
         if line != shown:
             shown = line
-            print(line, flush=True)
+            say(line)
         await _pause(stop)
 
 
@@ -213,20 +214,19 @@ def status_table(
 
     `rates`: applied entries per second.
     """
-    table = Table(title=title, title_justify="left")
+    table = Table(title=title, title_justify="left", box=None, pad_edge=False, padding=(0, 1, 0, 0))
     for name in ("node", "role", "term", "leader", "commit", "applied", "log", "log size"):
         left = name in ("node", "role", "leader", "log")
-        table.add_column(name, justify="left" if left else "right", no_wrap=True, min_width=len(name))
+        table.add_column(name, justify="left" if left else "right", no_wrap=name != "log", min_width=len(name))
     if rates is not None:
-        table.add_column("applied/s", justify="right")
+        table.add_column("applied/s", justify="right", no_wrap=True)
     for name, found in statuses.items():
         if found is None:
-            table.add_row(name, "[red]no answer[/red]")
+            table.add_row(name, styled("no answer", "red"))
             continue
-        style = _ROLE_STYLES.get(found["role"], "")
-        cells = [
+        cells: list[RenderableType] = [
             name if name == found["node_id"] else f"{found['node_id']} at {name}",
-            f"[{style}]{found['role']}[/{style}]" if style else found["role"],
+            styled(found["role"], _ROLE_STYLES.get(found["role"], "")),
             str(found["term"]),
             found["leader"] or "-",
             f"{found['committed_index']:,}",
@@ -245,7 +245,7 @@ async def _renew_certificates(cluster: LocalCluster) -> None:
         try:
             cluster.renew_certificates()
         except (ConfigError, OSError) as error:
-            print(f"! certificates were not renewed: {error}", flush=True)
+            say(f"! certificates were not renewed: {error}")
 
 
 async def _pause(stop: asyncio.Event) -> None:

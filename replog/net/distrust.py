@@ -9,6 +9,7 @@ import ssl
 from typing import Final
 
 from replog.security.finding import nearby
+from replog.text import quote
 
 _THEIRS: Final = {
     9: "its certificate does not count yet: compare the clocks of both machines",
@@ -46,8 +47,8 @@ def needs_certificate() -> str:
             "in a program with tls="
         )
     return (
-        f"it answers only who shows a certificate: there is one in {found}, to use with --certificates {found} or "
-        f"REPLOG_CERTIFICATES={found}"
+        f"it answers only who shows a certificate: there is one in {found}, to use with "
+        f"--certificates {quote(found)} or REPLOG_CERTIFICATES={quote(found)}"
     )
 
 

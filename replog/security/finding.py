@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from pathlib import Path, PurePath
 from typing import Final
 
+from replog import parsing
 from replog.config import CertificateFiles, is_loopback
 from replog.errors import ConfigError
 
@@ -37,9 +38,9 @@ def chosen(tls: Tls, addresses: Iterable[str]) -> CertificateFiles | None:
     """
     if isinstance(tls, CertificateFiles):
         return tls
-    named = os.environ.get(VARIABLE) if tls is None else str(tls)
+    named = _path_in(VARIABLE) if tls is None else str(tls)
     if named is None:
-        return of_local_cluster(os.environ.get("REPLOG_DIR", DIRECTORY_DEFAULT), addresses)
+        return of_local_cluster(_directory(), addresses)
     return in_directory(named) if named else None
 
 
@@ -68,8 +69,16 @@ def of_local_cluster(directory: str, addresses: Iterable[str]) -> CertificateFil
 
 def nearby() -> str:
     """The directory of a client's certificate that was made here; empty: there is none."""
-    directory = f"{os.environ.get('REPLOG_DIR', DIRECTORY_DEFAULT)}/certificates/client"
+    directory = f"{_directory()}/certificates/client"
     return directory if os.path.exists(CertificateFiles.in_directory(directory).certificate) else ""
+
+
+def _directory() -> str:
+    return _path_in("REPLOG_DIR") or DIRECTORY_DEFAULT
+
+
+def _path_in(variable: str) -> str | None:
+    return parsing.path(variable, os.environ[variable]) if variable in os.environ else None
 
 
 def _local_ports(directory: str) -> set[str]:

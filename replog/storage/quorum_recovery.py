@@ -42,6 +42,7 @@ from replog.storage.interface import Write
 from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, check_ends, lock_directory
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import newest_usable
+from replog.text import escape, quote
 from replog.types import EntryKind, HardState, Index, Member, Membership, NodeId, SnapshotMeta, Term
 
 
@@ -113,7 +114,7 @@ class LostQuorumPlan:
             )
         if self.cut_bytes:
             lines.append(f"a torn write of {self.cut_bytes} bytes at the log's end is cut")
-        return "\n".join(lines)
+        return "\n".join(map(escape, lines))
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON."""
@@ -253,7 +254,9 @@ def _survey(fs: FileSystem, directory: str) -> _Survey:
         raise CommittedEntriesLost(_without_log(directory, path, stored, newest)) from None
     if inspection.damage:
         damage = inspection.damage[0].error()
-        reason = f"{damage.reason}; run `replog wal repair {path} --yes`, which keeps every byte, then plan again"
+        reason = (
+            f"{damage.reason}; run `replog wal repair {quote(path)} --yes`, which keeps every byte, then plan again"
+        )
         raise type(damage)(damage.segment, damage.offset, damage.sequence, reason)
     if not inspection.segments:
         raise CommittedEntriesLost(f"{path}: a reset of the log was interrupted; start the node once, then plan again")
@@ -300,8 +303,9 @@ def _without_log(directory: str, path: str, stored: StoredHardState, newest: Sna
     """What is left to do when the whole log is gone."""
     if newest is None:
         return f"{path}: no log here, and no usable snapshot either; nothing of this directory can be saved"
+    new = quote(directory.rstrip("/") + ".new")
     return (
         f"{path}: no log here. The snapshot of index {newest.index} can be saved, in a new directory: "
-        f"`replog snapshot export {directory} saved.snap`, `replog snapshot import {directory}.new saved.snap "
-        f"--node-id {stored.node_id} --cluster-id {stored.cluster_id}`, `replog recover {directory}.new`"
+        f"`replog snapshot export {quote(directory)} saved.snap`, `replog snapshot import {new} saved.snap "
+        f"--node-id {stored.node_id} --cluster-id {stored.cluster_id}`, `replog recover {new}`"
     )

@@ -6,7 +6,6 @@ cluster refused it and nothing was changed.
 
 from __future__ import annotations
 
-import sys
 from typing import Annotated
 
 import typer
@@ -17,7 +16,7 @@ from replog.cli.cluster.running import ask, checked_name, do_at_leader, show_rep
 from replog.cli.cluster.tables import print_status
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
-from replog.cli.output import JSON_OPTION, Form, emit_one
+from replog.cli.output import JSON_OPTION, Form, emit_one, say
 from replog.client.admin import AdminClient
 from replog.errors import ReplogError
 from replog.security.finding import DIRECTORY_DEFAULT
@@ -98,6 +97,6 @@ def take(
                 {"address": address, "failed": str(answer)} if failed else {"address": address, "done": answer},
             )
         else:
-            print(f"{address}: {answer}", file=sys.stderr if failed else sys.stdout)
+            say(f"{address}: {answer}", stderr=failed)
     if any(isinstance(answer, ReplogError) for answer in answers.values()):
         raise typer.Exit(EXIT_DAMAGE)

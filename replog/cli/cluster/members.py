@@ -7,12 +7,13 @@ from typing import Annotated, Final
 
 import typer
 
+from replog import parsing
+from replog.cli import values
 from replog.cli.cluster.running import checked_name, do_at_leader, show_report
 from replog.cli.cluster.tables import print_members
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
 from replog.cli.output import JSON_OPTION
 from replog.client.admin import add_learner, add_voter, demote, promote, remove, update_address
-from replog.config import check_address
 from replog.rpc import admin_pb2 as pb
 from replog.security.finding import DIRECTORY_DEFAULT
 
@@ -25,7 +26,11 @@ member = typer.Typer(
 
 CatchUpTimeout = Annotated[
     float,
-    typer.Option("--timeout", min=0.1, help="Seconds to wait. After an interruption the same command goes on."),
+    typer.Option(
+        "--timeout",
+        parser=values.duration(0.1),
+        help="How long to wait. After an interruption the same command goes on.",
+    ),
 ]
 Force = Annotated[
     bool, typer.Option("--force", help="Also when too few of the voters can be reached, or a learner is behind.")
@@ -218,14 +223,15 @@ def _change(where: Where, timeout: float, as_json: bool, changes: list[pb.Member
 
 def parse_change(text: str) -> pb.MemberChange:
     """One ``VERB=NODE[@ADDRESS]``. Raises BadParameter, `ConfigError`."""
-    verb, equals, rest = text.partition("=")
+    verb, equals, rest = parsing.trim(text).partition("=")
+    verb = verb.strip().lower().replace("_", "-")
     node, at, address = rest.partition("@")
     needs_address = verb in ("add-learner", "add-voter", "update")
     if not equals or bool(at) != needs_address:
         raise typer.BadParameter(f"{text!r} is no change; write it as add-learner=n4@host:port or remove=n1")
-    checked_name(node)
+    node = checked_name(node)
     if needs_address:
-        _checked_address(address)
+        address = _checked_address(address)
     match verb:
         case "add-learner":
             return add_learner(node, address)
@@ -245,5 +251,4 @@ def parse_change(text: str) -> pb.MemberChange:
 
 
 def _checked_address(address: str) -> str:
-    check_address("ADDRESS", address)
-    return address
+    return parsing.address("ADDRESS", address)

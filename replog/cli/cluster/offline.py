@@ -16,11 +16,13 @@ from typing import Annotated, Final
 import typer
 
 from replog import wal
+from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
-from replog.cli.output import JSON_OPTION, Form, Json, console, emit, emit_one, format_size
+from replog.cli.output import JSON_OPTION, Form, Json, console, emit, emit_one, format_size, say
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, MalformedMessage, SnapshotDamaged, StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM, join
+from replog.ownership import keeping_owner
 from replog.storage import hard_state as hard_state_file
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX
@@ -29,12 +31,15 @@ from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lo
 from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import DAMAGED_SUFFIX, SnapshotHeader, parse_snapshot_name
 from replog.storage.snapshots.store import SnapshotStore, verify_file
+from replog.text import quote
 from replog.types import SnapshotMeta
 
 _FS: Final = OS_FILE_SYSTEM
 _KEEP_ALL: Final = 100
 
-Directory = Annotated[str, typer.Argument(metavar="DIR", help="Data directory of a stopped node.", show_default=False)]
+Directory = Annotated[
+    str, typer.Argument(metavar="DIR", parser=values.path, help="Data directory of a stopped node.", show_default=False)
+]
 IndexOption = Annotated[
     int | None,
     typer.Option("--index", min=1, help="The index of the snapshot. Default: the newest.", show_default=False),
@@ -62,11 +67,12 @@ def _stopped(directory: str) -> Iterator[str]:
         raise ConfigError(
             "DIR", directory, "the data directory of a node (it has a file hard_state, or a directory snapshots)"
         )
-    lock = lock_directory(_FS, directory)
-    try:
-        yield join(directory, SNAPSHOT_DIRECTORY)
-    finally:
-        lock.release()
+    with keeping_owner(directory):
+        lock = lock_directory(_FS, directory)
+        try:
+            yield join(directory, SNAPSHOT_DIRECTORY)
+        finally:
+            lock.release()
 
 
 # -- snapshots -----------------------------------------------------------------------------------
@@ -91,7 +97,7 @@ def _look(directory: str, as_json: bool, *, whole: bool) -> None:
     if as_json:
         emit(Form.JSON, rows)
     elif not rows:
-        print(f"{directory}: no snapshots")
+        say(f"{directory}: no snapshots")
     else:
         _print_rows(rows, whole=whole)
     if any(row["damage"] for row in rows):
@@ -130,6 +136,8 @@ def _header(path: str) -> SnapshotHeader:
 def _print_rows(rows: list[Json], *, whole: bool) -> None:
     from rich.table import Table
 
+    from replog.cli.rendering import print_table
+
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for name in ("index", "term", "size", "voters"):
         table.add_column(name, justify="left" if name == "voters" else "right", no_wrap=name != "voters")
@@ -148,14 +156,14 @@ def _print_rows(rows: list[Json], *, whole: bool) -> None:
                 "ok",
             )
     if len(damaged) < len(rows):
-        console().print(table)
+        print_table(console(), table)
     for row in damaged:
-        console().print(f"! {row['file']}: {row['damage']}", style="red", markup=False)
+        console().print(f"! {row['file']}: {row['damage']}", style="red", soft_wrap=True)
 
 
 def export(
     directory: Directory,
-    file: Annotated[str, typer.Argument(metavar="FILE", help="New file.", show_default=False)],
+    file: Annotated[str, typer.Argument(metavar="FILE", parser=values.path, help="New file.", show_default=False)],
     index: IndexOption = None,
     as_json: bool = JSON_OPTION,
 ) -> None:
@@ -187,13 +195,22 @@ def _chosen(store: SnapshotStore, directory: str, index: int | None) -> Snapshot
 def import_(
     directory: Directory,
     file: Annotated[
-        str, typer.Argument(metavar="FILE", help="What `replog snapshot export` wrote.", show_default=False)
+        str,
+        typer.Argument(
+            metavar="FILE", parser=values.path, help="What `replog snapshot export` wrote.", show_default=False
+        ),
     ],
     node_id: Annotated[
-        str, typer.Option("--node-id", help="For a new directory: the node it is for.", show_default=False)
+        str,
+        typer.Option(
+            "--node-id", parser=values.word, help="For a new directory: the node it is for.", show_default=False
+        ),
     ] = "",
     cluster_id: Annotated[
-        str, typer.Option("--cluster-id", help="For a new directory: the cluster's name.", show_default=False)
+        str,
+        typer.Option(
+            "--cluster-id", parser=values.word, help="For a new directory: the cluster's name.", show_default=False
+        ),
     ] = "",
     as_json: bool = JSON_OPTION,
 ) -> None:
@@ -204,13 +221,17 @@ def import_(
     if not Path(file).is_file():
         raise ConfigError("FILE", file, "a file that can be read")
     cluster, node = _identity(directory, node_id, cluster_id)
-    storage = DiskStorage.open(directory, cluster, node, _FS, prepare_segments=False)
-    try:
-        meta = storage.import_snapshot(os.path.realpath(file))
-    except MalformedMessage as error:
-        raise ConfigError("FILE", file, f"a snapshot that is newer than what is in {directory} ({error})") from None
-    finally:
-        storage.close()
+    is_new = not os.path.exists(directory)
+    with keeping_owner(directory):
+        storage = DiskStorage.open(directory, cluster, node, _FS, prepare_segments=False)
+        try:
+            meta = storage.import_snapshot(os.path.realpath(file))
+        except MalformedMessage as error:
+            raise ConfigError("FILE", file, f"a snapshot that is newer than what is in {directory} ({error})") from None
+        finally:
+            storage.close()
+    if is_new and os.geteuid() == 0 and "SUDO_UID" in os.environ:
+        say(f"! the new directory belongs to root; for another user: chown -R USER {quote(directory)}", stderr=True)
     _print_done(
         as_json,
         meta,
@@ -242,7 +263,7 @@ def _print_done(as_json: bool, meta: SnapshotMeta, message: str) -> None:
     if as_json:
         emit_one(Form.JSON, {"done": message, "index": meta.index, "term": meta.term, "size_bytes": meta.size_bytes})
     else:
-        print(message)
+        say(message)
 
 
 # -- lost quorum ---------------------------------------------------------------------------------
@@ -253,7 +274,10 @@ def recover(
     address: Annotated[
         str,
         typer.Option(
-            "--address", help="host:port at which this node will be reached. Default: as it was.", show_default=False
+            "--address",
+            parser=values.address,
+            help="host:port at which this node will be reached. Default: as it was.",
+            show_default=False,
         ),
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", help="Do it. Without this nothing is changed.")] = False,
@@ -268,20 +292,23 @@ def recover(
     """
     if not hard_state_file.exists(_FS, directory):
         raise ConfigError("DIR", directory, "the data directory of a node (it has a file hard_state)")
-    plan = plan_lost_quorum_recovery(directory, address=address or None)
+    with keeping_owner(directory):
+        plan = plan_lost_quorum_recovery(directory, address=address or None)
     if not as_json:
-        print(plan.describe())
+        for line in plan.describe().splitlines():
+            say(line)
     if not yes:
         if as_json:
             emit_one(Form.JSON, {**plan.as_dict(), "executed": False})
         else:
-            print("nothing was changed; --yes does it")
+            say("nothing was changed; --yes does it")
         return
-    done = execute_lost_quorum_recovery(plan)
+    with keeping_owner(directory):
+        done = execute_lost_quorum_recovery(plan)
     if as_json:
         emit_one(Form.JSON, {**plan.as_dict(), "executed": True, "membership_index": done.index})
     else:
-        print(
+        say(
             f"done: start {plan.node_id} again, wipe the others' directories, and add them as learners "
             "(replog member add-learner)"
         )
@@ -319,4 +346,4 @@ def moved(
     if as_json:
         emit_one(Form.JSON, {"node_id": stored.node_id, "is_copy": is_copy, "executed": is_copy and yes})
     else:
-        print(message)
+        say(message)

@@ -9,10 +9,11 @@ from typing import Final, TypeVar
 
 import typer
 
+from replog import parsing
 from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import Where
-from replog.cli.output import Form, console, emit_one
+from replog.cli.output import Form, console, emit_one, say
 from replog.client.admin import AdminClient
 from replog.client.cluster_report import ClusterReport, newest, report_of
 from replog.config import check_name
@@ -57,7 +58,7 @@ def do_at_leader(
     if as_json:
         emit_one(Form.JSON, {"done": message})
     else:
-        print(message)
+        say(message)
 
 
 def show_report(where: Where, timeout: float, as_json: bool, show: Callable[..., None]) -> None:
@@ -77,6 +78,7 @@ def show_report(where: Where, timeout: float, as_json: bool, show: Callable[...,
 
 def checked_name(name: str) -> str:
     """`name`, if it may be a node's. Raises `ConfigError`."""
+    name = parsing.trim(name)
     check_name("NODE", name)
     return name
 
@@ -89,4 +91,4 @@ async def _print_progress(calls: ClusterCalls, node: str) -> None:
         peers = best["peers"] if best is not None else ()
         for peer in peers:
             if best is not None and peer["node"] == node:
-                print(f"  {node} has {peer['match_index']:,} of {best['last_index']:,} entries", file=sys.stderr)
+                say(f"  {node} has {peer['match_index']:,} of {best['last_index']:,} entries", stderr=True)

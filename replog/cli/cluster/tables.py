@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
+from replog.cli.rendering import print_table, styled
 from replog.client.cluster_report import ClusterReport
 
 _GROUPED_MAX = 10_000_000
@@ -25,7 +27,7 @@ def print_status(console: Console, report: ClusterReport) -> None:
     for row in report.nodes:
         if not row.answers:
             table.add_row(
-                row.node if row.node != "?" else row.address, "[red]no answer[/red]", *[""] * 5, number(row.lag)
+                row.node if row.node != "?" else row.address, styled("no answer", "red"), *[""] * 5, number(row.lag)
             )
             continue
         role = (
@@ -39,10 +41,8 @@ def print_status(console: Console, report: ClusterReport) -> None:
         )
         style = _ROLE_STYLES.get(row.role or "", "")
         numbers = (row.committed_index, row.applied_index, row.last_index, row.snapshot_index, row.lag)
-        table.add_row(
-            row.node, f"[{style}]{role}[/{style}]" if style else role, number(row.term), *map(number, numbers)
-        )
-    console.print(table)
+        table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
+    print_table(console, table)
     _print_notes(console, report)
 
 
@@ -60,27 +60,33 @@ def print_members(console: Console, report: ClusterReport) -> None:
             row.address,
             str(row.incarnation or "-"),
             _number(row.lag),
-            f"[{style}]{now}[/{style}]" if style else now,
+            styled(now, style),
         )
-    console.print(table)
+    print_table(console, table)
     _print_notes(console, report)
 
 
-def _headline(report: ClusterReport) -> str:
+def _headline(report: ClusterReport) -> Text:
     if report.cluster_id is None:
-        return "[red]no node answers[/red]"
-    leads = f"{report.leader} leads" if report.leader else "[red]nobody leads[/red]"
+        return styled("no node answers", "red")
+    leads = styled(f"{report.leader} leads") if report.leader else styled("nobody leads", "red")
     voters = f"{len(report.voters)} voter{'s' if len(report.voters) != 1 else ''}"
     if report.joint:
-        voters = f"[yellow]joint[/yellow]: voters {' '.join(report.voters)} and {' '.join(report.voters_outgoing)}"
+        voters = f"joint: voters {' '.join(report.voters)} and {' '.join(report.voters_outgoing)}"
     learners = f", {len(report.learners)} learner{'s' if len(report.learners) != 1 else ''}" if report.learners else ""
     epoch = f", epoch {report.epoch}" if report.epoch else ""
-    return f"cluster {report.cluster_id}: {leads}, term {report.term}, {voters}{learners}{epoch}"
+    return Text.assemble(
+        styled(f"cluster {report.cluster_id}: "),
+        leads,
+        styled(f", term {report.term}, "),
+        styled(voters, "yellow" if report.joint else ""),
+        styled(f"{learners}{epoch}"),
+    )
 
 
 def _print_notes(console: Console, report: ClusterReport) -> None:
     for note in report.notes:
-        console.print(f"! {note}", style="yellow", markup=False)
+        console.print(styled(f"! {note}", "yellow"))
 
 
 def _table(*names: str, left: tuple[str, ...], narrow: bool = False) -> Table:

@@ -16,7 +16,9 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 from rich.table import Table
 from rich.text import Text
 
+from replog.cli import values as parsers
 from replog.cli.output import JSON_OPTION, YAML_OPTION, Form, Json, console, emit, form_of
+from replog.cli.rendering import print_table
 from replog.cli.wal import measure as wal_measure
 from replog.cli.wal.measure import MIB, Bench, Values
 from replog.wal import ChecksumType
@@ -130,23 +132,28 @@ class Figure:
 
 
 def bench(
-    directory: Path = typer.Option(
-        Path(), "--directory", "-d", help="Where the disk to measure is mounted; a temporary directory in it is used."
+    directory: str = typer.Option(
+        ".",
+        "--directory",
+        "-d",
+        parser=parsers.path,
+        help="Where the disk to measure is mounted; a temporary directory in it is used.",
     ),
     rounds: int = typer.Option(
         5, "--rounds", min=1, help="Everything is measured so often; the table has the medians."
     ),
-    size: int = typer.Option(_OPEN_MIB, "--open-mib", min=1, help="MiB of the log that is opened and verified."),
+    size: int = typer.Option(
+        _OPEN_MIB, "--open-mib", parser=parsers.size(MIB, "mib"), help="MiB of the log that is opened and verified."
+    ),
     full: bool = typer.Option(False, "--full", help=f"Open and verify {_FULL_MIB} MiB."),
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
     """Measure the log on this machine, beside bare writes and syncs of the same run."""
     form = form_of(as_json, as_yaml)
-    open_mib = _FULL_MIB if full else size
-    figures = measure(str(directory), rounds, open_mib * MIB)
+    figures = measure(directory, rounds, _FULL_MIB * MIB if full else size)
     if form is Form.TABLE:
-        print_figures(figures, rounds, str(directory.resolve()))
+        print_figures(figures, rounds, str(Path(directory).resolve()))
     else:
         emit(form, (figure.as_json() for figure in figures))
 
@@ -204,7 +211,7 @@ def print_figures(figures: list[Figure], rounds: int, directory: str) -> None:
         ]
         ratio = "" if figure.ratio is None else f"{figure.ratio:.2f} x"
         table.add_row(figure.row.name, f"{value} {figure.row.unit}", ratio, figure.target, verdict, figure.row.go)
-    out.print(table)
+    print_table(out, table)
     crc32, crc64 = library_of(ChecksumType.CRC32), library_of(ChecksumType.CRC64)
     lines = (
         "ratio  to the bare write of 100 B (of 1 KiB where that is appended), the bare",

@@ -7,19 +7,18 @@ the log; 2 wrong usage or input.
 
 from __future__ import annotations
 
-import sys
 from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import replace
 from enum import StrEnum
-from pathlib import Path
 from typing import Final
 
 import typer
 
 from replog import wal
+from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
-from replog.cli.output import JSON_OPTION, YAML_OPTION, Form, Json, emit, emit_one, form_of, parse_size, progress
+from replog.cli.output import JSON_OPTION, YAML_OPTION, Form, Json, emit, emit_one, form_of, progress, say
 from replog.cli.wal import bench as wal_bench
 from replog.cli.wal import render as wal_render
 from replog.cli.wal import repair as wal_repair
@@ -27,6 +26,7 @@ from replog.cli.wal import report as wal_report
 from replog.cli.wal import rewrite as wal_rewrite
 from replog.cli.wal.entries import Batch, Walk, segment_firsts
 from replog.filesystem import OS_FILE_SYSTEM, join
+from replog.ownership import keeping_owner
 from replog.wal.opening import lock_log
 from replog.wal.options import SEQUENCE_MAX, ChecksumType, LengthEncoding, WalOptions
 from replog.wal.recovery import inspect
@@ -60,21 +60,25 @@ class Checksum(StrEnum):
     CRC64 = "crc64"
 
 
-DIRECTORY = typer.Argument(..., help="The log's directory.", show_default=False, file_okay=False)
-LIMIT = typer.Option("64MiB", "--entry-limit", help="A longer length in a file counts as damage.")
+DIRECTORY = typer.Argument(..., help="The log's directory.", show_default=False, parser=values.path)
+LIMIT = typer.Option("64MiB", "--entry-limit", parser=values.size(), help="A longer length in a file counts as damage.")
 
 
 @app.command()
 def init(
-    directory: Path = DIRECTORY,
+    directory: str = DIRECTORY,
     length_encoding: Encoding = typer.Option(
-        Encoding.UINT32, "--length-encoding", "-e", help="How lengths are written."
+        Encoding.UINT32, "--length-encoding", "-e", parser=values.member_of(Encoding), help="How lengths are written."
     ),
     checksum: Checksum = typer.Option(
-        Checksum.CRC32, "--checksum", "-c", help="Which checksum stands behind each entry."
+        Checksum.CRC32,
+        "--checksum",
+        "-c",
+        parser=values.member_of(Checksum),
+        help="Which checksum stands behind each entry.",
     ),
-    preallocate: str = typer.Option(
-        "64MiB", "--preallocate", help="Blocks given to the first segment at once; 0 for none."
+    preallocate: int = typer.Option(
+        "64MiB", "--preallocate", parser=values.size(), help="Blocks given to the first segment at once; 0 for none."
     ),
     first_sequence: int = typer.Option(
         0, "--first-sequence", min=0, max=SEQUENCE_MAX - 1, help="Sequence number of the first entry."
@@ -87,13 +91,14 @@ def init(
     options = WalOptions(
         length_encoding=LengthEncoding[length_encoding.name],
         checksum_type=ChecksumType[checksum.name],
-        preallocate_bytes=parse_size(preallocate),
+        preallocate_bytes=preallocate,
         first_sequence=first_sequence,
     )
-    wal.create(str(directory), options)
-    report = wal_report.describe(_FS, str(directory), options)
+    with keeping_owner(directory):
+        wal.create(directory, options)
+    report = wal_report.describe(_FS, directory, options)
     if form is Form.TABLE:
-        print(
+        say(
             f"made an empty log in {directory}: "
             f"{length_encoding.value}, {checksum.value}, first sequence {first_sequence}"
         )
@@ -103,74 +108,74 @@ def init(
 
 @app.command(short_help="Segments, settings, ranges and sizes.")
 def describe(
-    directory: Path = DIRECTORY, limit: str = LIMIT, as_json: bool = JSON_OPTION, as_yaml: bool = YAML_OPTION
+    directory: str = DIRECTORY, limit: int = LIMIT, as_json: bool = JSON_OPTION, as_yaml: bool = YAML_OPTION
 ) -> None:
     """Segments, settings, ranges and sizes, from the headers and the last segment."""
     form = form_of(as_json, as_yaml)
-    _finish(form, wal_report.describe(_FS, str(directory), WalOptions(entry_bytes_max=parse_size(limit))))
+    _finish(form, wal_report.describe(_FS, directory, WalOptions(entry_bytes_max=limit)))
 
 
 @app.command()
 def verify(
-    directory: Path = DIRECTORY, limit: str = LIMIT, as_json: bool = JSON_OPTION, as_yaml: bool = YAML_OPTION
+    directory: str = DIRECTORY, limit: int = LIMIT, as_json: bool = JSON_OPTION, as_yaml: bool = YAML_OPTION
 ) -> None:
     """Read everything, and say what is wrong and where."""
     form = form_of(as_json, as_yaml)
-    options = WalOptions(entry_bytes_max=parse_size(limit))
-    with progress("verifying", _size(str(directory))) as on_bytes:
-        report = wal_report.verify(_FS, str(directory), options, on_bytes)
+    options = WalOptions(entry_bytes_max=limit)
+    with progress("verifying", _size(directory)) as on_bytes:
+        report = wal_report.verify(_FS, directory, options, on_bytes)
     _finish(form, report)
 
 
 @app.command()
 def dump(
-    directory: Path = DIRECTORY,
+    directory: str = DIRECTORY,
     data: bool = typer.Option(False, "--data", help="With the data: base64 for programs, its beginning for people."),
     first: int = typer.Option(0, "--from", min=0, help="First sequence number."),
     last: int | None = typer.Option(None, "--to", min=0, help="Last sequence number.", show_default=False),
-    limit: str = LIMIT,
+    limit: int = LIMIT,
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
     """Every entry: sequence, segment, offset, length."""
     form = form_of(as_json, as_yaml)
-    entry_limit = parse_size(limit)
-    walk = Walk(_FS, str(directory), entry_limit)
+    walk = Walk(_FS, directory, limit)
     batches = walk.batches(first, last)
     if form is Form.TABLE:
         wal_render.print_batches(batches, with_data=data)
     else:
         emit(form, _entry_objects(batches, with_data=data))
     if not walk.is_whole:
-        _explain(str(directory), walk.next_sequence, entry_limit)
+        _explain(directory, walk.next_sequence, limit)
         raise typer.Exit(EXIT_DAMAGE)
 
 
 @app.command(short_help="Cut a damaged log; keep what is cut.")
 def repair(
-    directory: Path = DIRECTORY,
+    directory: str = DIRECTORY,
     yes: bool = typer.Option(False, "--yes", help="Do it. Without this, only say what would be done."),
-    limit: str = LIMIT,
+    limit: int = LIMIT,
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
     """Cut a damaged log at the damage; what is cut is kept in files named `broken-...`."""
     form = form_of(as_json, as_yaml)
-    name, options = str(directory), WalOptions(entry_bytes_max=parse_size(limit))
+    name, options = directory, WalOptions(entry_bytes_max=limit)
     segment_firsts_or_reset(name)
-    lock = lock_log(_FS, name)
-    try:
-        with progress("reading", _size(name)) as on_bytes:
-            inspection = inspect.inspect(_FS, name, options, on_bytes)
-        plan = wal_repair.plan_repair(_FS, inspection)
-        if yes and plan.steps:
-            wal_repair.repair(_FS, plan, wal_repair.settings_of(inspection, options))
-            plan = replace(plan, done=True)
-            assert not wal_repair.plan_repair(_FS, inspect.inspect(_FS, name, options)).steps, (
-                "the repaired log does not verify"
-            )
-    finally:
-        lock.release()
+    with keeping_owner(name):
+        lock = lock_log(_FS, name)
+        try:
+            with progress("reading", _size(name)) as on_bytes:
+                inspection = inspect.inspect(_FS, name, options, on_bytes)
+            plan = wal_repair.plan_repair(_FS, inspection)
+            if yes and plan.steps:
+                wal_repair.repair(_FS, plan, wal_repair.settings_of(inspection, options))
+                plan = replace(plan, done=True)
+                assert not wal_repair.plan_repair(_FS, inspect.inspect(_FS, name, options)).steps, (
+                    "the repaired log does not verify"
+                )
+        finally:
+            lock.release()
     if form is Form.TABLE:
         wal_render.print_plan(plan)
     else:
@@ -181,42 +186,50 @@ def repair(
 
 @app.command(short_help="Write a log again with other settings.")
 def rewrite(
-    source: Path = typer.Argument(..., help="The log to read; it is not changed.", show_default=False),
-    target: Path = typer.Argument(
-        ..., help="The new log's directory; must not exist, or be empty.", show_default=False
+    source: str = typer.Argument(
+        ..., parser=values.path, help="The log to read; it is not changed.", show_default=False
+    ),
+    target: str = typer.Argument(
+        ..., parser=values.path, help="The new log's directory; must not exist, or be empty.", show_default=False
     ),
     length_encoding: Encoding | None = typer.Option(
-        None, "--length-encoding", "-e", help="Default: the source's.", show_default=False
+        None,
+        "--length-encoding",
+        "-e",
+        parser=values.member_of(Encoding),
+        help="Default: the source's.",
+        show_default=False,
     ),
     checksum: Checksum | None = typer.Option(
-        None, "--checksum", "-c", help="Default: the source's.", show_default=False
+        None, "--checksum", "-c", parser=values.member_of(Checksum), help="Default: the source's.", show_default=False
     ),
-    segment_size: str = typer.Option(
-        "64MiB", "--segment-size", "-s", help="Segments end at the first entry that reaches it."
+    segment_size: int = typer.Option(
+        "64MiB", "--segment-size", "-s", parser=values.size(), help="Segments end at the first entry that reaches it."
     ),
-    preallocate: str = typer.Option("0", "--preallocate", help="Blocks given to a segment at once."),
-    limit: str = LIMIT,
+    preallocate: int = typer.Option(
+        "0", "--preallocate", parser=values.size(), help="Blocks given to a segment at once."
+    ),
+    limit: int = LIMIT,
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
     """Copy a log to another directory, with other settings and the same entries."""
     form = form_of(as_json, as_yaml)
-    read_limit = parse_size(limit)
-    firsts = segment_firsts(_FS, str(source))
-    described = wal_report.describe(_FS, str(source), WalOptions(entry_bytes_max=read_limit)).segments[-1]
+    firsts = segment_firsts(_FS, source)
+    described = wal_report.describe(_FS, source, WalOptions(entry_bytes_max=limit)).segments[-1]
     options = WalOptions(
         length_encoding=LengthEncoding[
             (length_encoding.value if length_encoding else described.length_encoding or "uint32").upper()
         ],
         checksum_type=ChecksumType[(checksum.value if checksum else described.checksum or "crc32").upper()],
-        segment_bytes_max=parse_size(segment_size),
-        preallocate_bytes=parse_size(preallocate),
-        entry_bytes_max=read_limit,
+        segment_bytes_max=segment_size,
+        preallocate_bytes=preallocate,
+        entry_bytes_max=limit,
         first_sequence=firsts[0],
         prepare_next=False,
     )
-    with progress("rewriting", 2 * _size(str(source))) as on_bytes:
-        result = wal_rewrite.rewrite(_FS, str(source), str(target), options, read_limit, on_bytes)
+    with keeping_owner(source), progress("rewriting", 2 * _size(source)) as on_bytes:
+        result = wal_rewrite.rewrite(_FS, source, target, options, limit, on_bytes)
     if form is Form.TABLE:
         wal_render.print_rewritten(result)
     else:
@@ -255,11 +268,11 @@ def _explain(directory: str, reached: int, entry_limit: int) -> None:
     for finding in report.findings:
         if finding.severity != "note":
             where = f"{finding.segment}: offset {finding.offset}, sequence {finding.sequence}"
-            print(f"replog: {finding.severity}: {where}: {finding.detail}", file=sys.stderr)
+            say(f"replog: {finding.severity}: {where}: {finding.detail}", stderr=True)
             return
-    print(
+    say(
         f"replog: {directory}: the log changed while it was read; entries up to {reached - 1} were dumped",
-        file=sys.stderr,
+        stderr=True,
     )
 
 

@@ -14,10 +14,12 @@ from rich.table import Table
 from rich.text import Text
 
 from replog.cli.output import console, format_size
+from replog.cli.rendering import print_table, styled
 from replog.cli.wal.entries import Batch
 from replog.cli.wal.repair import CUT, Plan
 from replog.cli.wal.report import CLEAN, DAMAGED, NOT_READ, LogReport, SegmentReport
 from replog.cli.wal.rewrite import Rewritten
+from replog.text import quote
 
 _STYLES = {CLEAN: "green", DAMAGED: "bold red", NOT_READ: "dim", "torn": "yellow"}
 _SEVERITY_STYLES = {"damage": "bold red", "torn": "yellow", "unfinished": "yellow", "note": "dim"}
@@ -33,7 +35,7 @@ def print_report(report: LogReport) -> None:
     """`describe` and `verify`: settings, segments, findings, and the result in one line."""
     out = console()
     settings = sorted({f"{s.length_encoding} / {s.checksum}" for s in report.segments if s.length_encoding})
-    out.print(Text(report.directory, style="bold"), soft_wrap=True)
+    out.print(styled(report.directory, style="bold"), soft_wrap=True)
     last = None if report.next_sequence is None else report.next_sequence - 1
     span = "none" if report.entries == 0 else f"{report.first_sequence} to {'?' if last is None else last}"
     used = format_size(report.used_bytes) if report.used_bytes is not None else "?"
@@ -42,7 +44,7 @@ def print_report(report: LogReport) -> None:
     out.print(f"  entries              {number(report.entries)} ({span}), the next one is {following}")
     count = len(report.segments)
     out.print(f"  size                 {used} used of {format_size(report.size_bytes)} in {count} segment{_s(count)}")
-    out.print(_segment_table(report.segments))
+    print_table(out, _segment_table(report.segments))
     for finding in report.findings:
         at = (
             ""
@@ -51,7 +53,8 @@ def print_report(report: LogReport) -> None:
         )
         error = f" [{finding.error}]" if finding.error else ""
         line = Text.assemble(
-            (finding.severity, _SEVERITY_STYLES[finding.severity]), f" {finding.segment}{at}: {finding.detail}{error}"
+            (finding.severity, _SEVERITY_STYLES[finding.severity]),
+            styled(f" {finding.segment}{at}: {finding.detail}{error}"),
         )
         out.print(line, soft_wrap=True)
     out.print(_verdict(report), soft_wrap=True)
@@ -73,23 +76,23 @@ def _segment_table(segments: Iterable[SegmentReport]) -> Table:
             number(segment.entries),
             "-" if segment.used_bytes is None else format_size(segment.used_bytes),
             format_size(segment.size_bytes),
-            Text(segment.state, style=_STYLES.get(segment.state, "")),
+            styled(segment.state, style=_STYLES.get(segment.state, "")),
         )
     return table
 
 
 def _verdict(report: LogReport) -> Text:
     if report.is_well and report.verified:
-        return Text(f"all is well: {number(report.entries)} entries read and verified", style="green")
+        return styled(f"all is well: {number(report.entries)} entries read and verified", style="green")
     if report.is_well:
-        return Text("only headers and the last segment were read; `replog wal verify` reads everything", style="dim")
+        return styled("only headers and the last segment were read; `replog wal verify` reads everything", style="dim")
     worst = [finding.severity for finding in report.findings]
     if "damage" in worst:
-        return Text(
-            f"damaged: open refuses this log; `replog wal repair {report.directory}` shows what could be kept",
+        return styled(
+            f"damaged: open refuses this log; `replog wal repair {quote(report.directory)}` shows what could be kept",
             style="bold red",
         )
-    return Text("left by a crash: the next open clears it away; nothing that was synced is missing", style="yellow")
+    return styled("left by a crash: the next open clears it away; nothing that was synced is missing", style="yellow")
 
 
 def print_batches(batches: Iterable[Batch], *, with_data: bool) -> None:
@@ -115,16 +118,16 @@ def print_plan(plan: Plan) -> None:
     """`repair`: what would be done, or was."""
     out = console()
     if not plan.steps:
-        out.print(Text(f"{plan.directory}: nothing to repair", style="green"), soft_wrap=True)
+        out.print(styled(f"{plan.directory}: nothing to repair", style="green"), soft_wrap=True)
         return
     lost = sum(step.entries for step in plan.steps)
-    out.print(Text(f"{plan.directory}: {'repaired' if plan.done else 'to repair'}", style="bold"), soft_wrap=True)
+    out.print(styled(f"{plan.directory}: {'repaired' if plan.done else 'to repair'}", style="bold"), soft_wrap=True)
     for step in plan.steps:
         what = f"cut at offset {step.offset}" if step.action == CUT else step.action
         kept = f", kept as {step.kept_as}" if step.kept_as else ""
         readable = f", {number(step.entries)} readable entries" if step.entries else ""
-        out.print(Text(f"  {step.segment}: {what} ({format_size(step.bytes)}{readable}){kept}"), soft_wrap=True)
-        out.print(Text(f"    because: {step.reason}", style="dim"), soft_wrap=True)
+        out.print(styled(f"  {step.segment}: {what} ({format_size(step.bytes)}{readable}){kept}"), soft_wrap=True)
+        out.print(styled(f"    because: {step.reason}", style="dim"), soft_wrap=True)
     if plan.next_sequence == plan.first_sequence:
         end = "is empty" if plan.done else "would then be empty"
     else:
@@ -133,13 +136,13 @@ def print_plan(plan: Plan) -> None:
     gone = f"; {entries} after the damage {'are' if plan.done else 'would be'} out of it" if lost else ""
     out.print(f"the log {end}{gone}", soft_wrap=True)
     if not plan.done:
-        out.print(Text("nothing was changed; say --yes to do it", style="yellow"))
+        out.print(styled("nothing was changed; say --yes to do it", style="yellow"))
 
 
 def print_rewritten(result: Rewritten) -> None:
     """`rewrite`: what was written."""
     out = console()
-    out.print(Text(result.target, style="bold"), soft_wrap=True)
+    out.print(styled(result.target, style="bold"), soft_wrap=True)
     span = "none" if not result.entries else f"{result.first_sequence} to {result.next_sequence - 1}"
     out.print(f"  entries   {number(result.entries)} ({span}), the same in both, compared one by one")
     out.print(f"  segments  {result.segments_before} before, {result.segments_after} now")
