@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Final
 
+from replog.compat import settings as old_settings
 from replog.errors import ConfigError
 from replog.types import NodeId
 
@@ -199,6 +200,7 @@ def first_difference(field_name: str, found: str, expected: str) -> tuple[str, s
     return field_name, found, expected
 
 
+@old_settings.of_node_config
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     """What belongs to one node."""
@@ -294,6 +296,8 @@ class NodeConfig:
 
     False: learners wait for `promote`.
     """
+    _deprecated: tuple[tuple[str, object], ...] = field(default=(), repr=False, compare=False)
+    """The deprecated settings that were given (`replog.compat.settings`), with their values."""
 
     def __post_init__(self) -> None:
         check_name("node_id", self.node_id)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from operator import attrgetter
 from typing import Any, TypeVar
 
-from replog.compat.deprecation import add_internal, current_names
+from replog.compat.deprecation import add_internal, add_property, current_names
 
 _Class = TypeVar("_Class", bound=type[Any])
 
@@ -35,4 +38,16 @@ def of_node(cls: _Class) -> _Class:
             "until_restored": "use query() or read_barrier()",
         },
     )
+    add_property(cls, "bound_http_address", "use bound_address", lambda n: n._host and n._host.bound_http_address)
+    for name, metric, path in (
+        ("turns", "replog_turns", "turns"),
+        ("persists", "replog_persists", "persister.persists"),
+        ("inline_persists", "replog_persists_inline", "persister.inline_persists"),
+    ):
+        add_property(cls, name, f"use the metric {metric}_total", partial(_count, attrgetter(path)))
     return cls
+
+
+def _count(read: Callable[[Any], int], node: Any) -> int:
+    owner = node._group.owner
+    return read(owner) if owner is not None else 0

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 _T = TypeVar("_T")
-_INTERMEDIARIES: Final = frozenset({"replog", "dataclasses", "importlib", "enum"})
+_INTERMEDIARIES: Final = frozenset({"replog", "dataclasses", "importlib", "abc", "pkgutil"})
 """Packages whose frames lie between the application's line and the warning."""
 
 
@@ -74,6 +74,30 @@ def _add_internal(cls: type, name: str, advice: str) -> None:
         old = f"{cls.__name__}.{name}"
         alias = Alias(old, advice, lambda self: getattr(self, new), lambda self, value: setattr(self, new, value))
         setattr(cls, name, alias)
+
+
+def accept_keywords(function: Callable[..., _T], label: str, renamed: Mapping[str, str]) -> Callable[..., _T]:
+    """`function`, also accepting the former names of keyword arguments. Not for hot paths."""
+
+    @functools.wraps(function)
+    def accepting(*args: Any, **kwargs: Any) -> _T:
+        for old in renamed.keys() & kwargs.keys():
+            if renamed[old] in kwargs:
+                raise TypeError(f"{label}() got both {renamed[old]} and its former name {old}")
+            warn(f"{label}({old}=)", f"use {renamed[old]}=")
+            kwargs[renamed[old]] = kwargs.pop(old)
+        return function(*args, **kwargs)
+
+    parameters = inspect.signature(function).parameters
+    declare_keywords(accepting, {old: parameters[new].default for old, new in renamed.items()})
+    return accepting
+
+
+def declare_keywords(function: Callable[..., Any], defaults: Mapping[str, object]) -> None:
+    """Show additional keyword arguments to `inspect.signature`."""
+    signature = inspect.signature(function)
+    more = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=each) for name, each in defaults.items()]
+    function.__signature__ = signature.replace(parameters=[*signature.parameters.values(), *more])  # type: ignore[attr-defined]
 
 
 def current_names(instance: object) -> list[str]:

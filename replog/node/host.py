@@ -11,6 +11,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
+from replog.compat import http_address
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, NodeStopped
 from replog.log_lines import named_logger, say_left_out
@@ -184,6 +185,10 @@ class Host:
             places=Places(allowed - of_peers, config.caller_bytes_max),
             audit=audit,
         )
+        self._http_listener = http_address.listener(
+            config, registry, self._not_alive_reason, node.not_ready_reason, roles, certificates
+        )
+        self.bound_http_address: str | None = None
         self._registry = registry
         self.collector: NodeCollector = NodeCollector(registry, self._read)
         self._health: asyncio.Task[None] | None = None
@@ -220,6 +225,9 @@ class Host:
         if self._peer_listener is not None:
             at = await self._peer_listener.bind(self._node.config.peer_bind_address)
             await self._peer_listener.start()
+        if self._http_listener is not None:
+            self.bound_http_address = await self._http_listener.bind(http_address.of(self._node.config))
+            await self._http_listener.start()
         if not self.identity.address:
             self.identity.address = at
         await self._listener.start()
@@ -243,9 +251,12 @@ class Host:
                 await self._services.stop()
             await self._admin_service.close()
             await self.transport.stop()
-            await self._listener.stop()
-            if self._peer_listener is not None:
-                await self._peer_listener.stop()
+            for listener in self._listeners:
+                await listener.stop()
+
+    @property
+    def _listeners(self) -> list[Listener]:
+        return [each for each in (self._listener, self._peer_listener, self._http_listener) if each is not None]
 
     def _renumbered(self, incarnation: int) -> None:
         self.identity.incarnation = incarnation
@@ -273,9 +284,8 @@ class Host:
             if self._certificates is not None:
                 self._certificates.look()
                 removed = self._roles.removed()
-                self._listener.look(removed)
-                if self._peer_listener is not None:
-                    self._peer_listener.look(removed)
+                for listener in self._listeners:
+                    listener.look(removed)
             self._look_at_health()
             self.identity.epoch = self._replica.core.membership.epoch
             await asyncio.sleep(_HEALTH_SECONDS)
@@ -297,7 +307,7 @@ class Host:
         if owner is None:
             raise NodeStopped("the node has not been started")
         seen = node._observations
-        places = [listener.places for listener in (self._listener, self._peer_listener) if listener is not None]
+        places = [listener.places for listener in self._listeners]
         refused_for_room = (
             sum(each.requests_refused for each in places)
             + self._client_service.refused_for_room

@@ -38,6 +38,7 @@ from dataclasses import MISSING, dataclass, fields, replace
 from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
+from replog.compat import settings as old_settings
 from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_whole
 from replog.errors import ConfigError
 from replog.exposure import writers_of_open
@@ -168,6 +169,7 @@ def _section(
 ) -> _T:
     """The frozen config of one section: defaults, then the file, then the environment."""
     kinds = _field_kinds(section_type)
+    current = tuple(each for each in kinds if each not in old_settings.KINDS)
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
     table = document.get(name, {})
@@ -176,13 +178,14 @@ def _section(
     for field_name, value in table.items():
         source = f"{path}: {name}.{field_name}"
         if field_name not in kinds:
-            raise ConfigError(source, field_name, _nearest(field_name, tuple(kinds)))
+            raise ConfigError(source, field_name, _nearest(field_name, current))
         _check_kind(source, value, kinds[field_name])
         values[field_name], sources[field_name] = value, source
     for field_name, kind in kinds.items():
         variable = PREFIX + field_name.upper()
         if variable in environment:
             values[field_name], sources[field_name] = _parse(variable, environment[variable], kind), variable
+    old_settings.resolve_renamed(values, environment)
     process = document.get("process")
     is_plain_text = PREFIX + "INSECURE" in environment or (isinstance(process, dict) and "insecure" in process)
     _check_required(name, section_type, values, path, is_plain_text=is_plain_text)
@@ -200,7 +203,9 @@ def _field_kinds(section_type: type) -> dict[str, type]:
         name: get_args(hint)[0] if get_origin(hint) is UnionType else hint
         for name, hint in get_type_hints(section_type).items()
     }
-    return {field.name: get_origin(hints[field.name]) or hints[field.name] for field in fields(section_type)}
+    names = [field.name for field in fields(section_type) if not field.name.startswith("_")]
+    kinds = {name: get_origin(hints[name]) or hints[name] for name in names}
+    return kinds | old_settings.KINDS if section_type is NodeConfig else kinds
 
 
 def _check_required(

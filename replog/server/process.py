@@ -29,6 +29,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 
+from replog.compat import settings as old_settings
 from replog.errors import CallerError, OperatorError
 from replog.filesystem import join
 from replog.kv.etcd.api import EtcdApi
@@ -80,6 +81,8 @@ def run(configuration: Configuration, make: MakeNode = make_node, *, control: Co
     _allow_descriptors()
     for variable in unknown_variables(os.environ):
         logger.warning("%s in the environment names no field of the configuration; it is ignored", variable)
+    for notice in old_settings.notices(configuration.node, configuration.process.app):
+        print(f"warning: {notice}", file=sys.stderr, flush=True)  # at every log level
     audit_file = configuration.process.audit_file or join(configuration.node.directory, "audit.log")
     with audit_to(audit_file), asyncio.Runner(loop_factory=loop_factory()) as runner:
         try:
@@ -179,6 +182,8 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
         "app": configuration.process.app,
         "started_unix": time.time(),
     }
+    if node._host is not None and node._host.bound_http_address:
+        content["http_address"] = node._host.bound_http_address
     write_atomically(path, json.dumps(content) + "\n")
 
 

@@ -7,6 +7,7 @@ import os
 import sys
 from typing import Final
 
+from replog.compat import settings as old_settings
 from replog.errors import ConfigError, WrongClass
 from replog.statemachine import StateMachine
 
@@ -18,7 +19,7 @@ def check_machine(field: str, name: str) -> None:
     """Raise `ConfigError` unless `name` may name a state machine; nothing is imported."""
     module, colon, class_name = name.partition(":")
     is_path = bool(colon) and all(part.isidentifier() for part in (*module.split("."), *class_name.split(".")))
-    if name != KEY_VALUE and not is_path:
+    if name != KEY_VALUE and name not in old_settings.APPS and not is_path:
         raise ConfigError(field, name, _ALLOWED)
 
 
@@ -35,7 +36,7 @@ def make_machine(name: str) -> StateMachine:
     check_machine("state machine", name)
     if name == KEY_VALUE:
         return KeyValueStore()
-    module_name, _, class_name = name.partition(":")
+    module_name, _, class_name = old_settings.current_app(name).partition(":")
     if os.getcwd() not in sys.path and "" not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:

@@ -1,0 +1,110 @@
+"""Deprecated settings: arguments of `NodeConfig`, keys of a config file and their variables."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from replog.compat.deprecation import add_property, current_names, declare_keywords, warn
+
+if TYPE_CHECKING:
+    from replog.config import NodeConfig
+
+_Class = TypeVar("_Class", bound=type[Any])
+
+
+class _Setting(NamedTuple):
+    default: object
+    advice: str
+    renamed_to: str = ""
+
+
+_SETTINGS: Final = {
+    "direct_port": _Setting(0, "it has no effect; peers use bind_address, or peer_bind_address for a separate port"),
+    "http_address": _Setting("", "use bind_address, which also serves /metrics, /livez and /readyz"),
+    "log_tail_entries": _Setting(100_000, "use trailing_entries", "trailing_entries"),
+    "snapshot_from_follower": _Setting(
+        True, "it has no effect; the leader sends snapshots, and snapshot_bytes_per_second limits that load"
+    ),
+}
+KINDS: Final[dict[str, type]] = {name: type(setting.default) for name, setting in _SETTINGS.items()}
+APPS: Final = {"counter": "replog.compat.counter:CommandCounter"}
+"""Former values of `app`."""
+_APP_ADVICE: Final = 'name a state machine as app = "module:Class"'
+
+
+def of_node_config(cls: _Class) -> _Class:
+    """Class decorator: accept the deprecated settings as arguments and attributes."""
+    cls.__init__ = _accepting_settings(cls.__init__)
+    for name, setting in _SETTINGS.items():
+        add_property(cls, name, setting.advice, functools.partial(value, name))
+    add_property(cls, "advertised", "use advertise_address or bind_address", _advertised)
+    cls.__dir__ = current_names  # type: ignore[assignment]
+    return cls
+
+
+def _advertised(config: NodeConfig) -> str:
+    return config.advertise_address or config.bind_address
+
+
+def _accepting_settings(init: Callable[..., None]) -> Callable[..., None]:
+    @functools.wraps(init)
+    def accepting(self: NodeConfig, /, *args: Any, **kwargs: Any) -> None:
+        given = {name: kwargs.pop(name) for name in _SETTINGS if name in kwargs}
+        for name, found in given.items():
+            _check(name, found)
+            warn(f"NodeConfig({name}=)", _SETTINGS[name].advice)
+            if _SETTINGS[name].renamed_to:
+                # The old name wins, since `dataclasses.replace` always passes the new one too.
+                kwargs[_SETTINGS[name].renamed_to] = found
+        kwargs["_deprecated"] = tuple((dict(kwargs.get("_deprecated", ())) | given).items())
+        init(self, *args, **kwargs)
+
+    declare_keywords(accepting, {name: setting.default for name, setting in _SETTINGS.items()})
+    return accepting
+
+
+def _check(name: str, found: object) -> None:
+    from replog.config import check_address, check_flag, check_whole  # that module imports this one
+
+    match name:
+        case "direct_port":
+            check_whole(name, found, -1, 65535)
+        case "http_address" if found != "":
+            check_address(name, found)
+        case "log_tail_entries":
+            check_whole(name, found, 0, 2**53)
+        case "snapshot_from_follower":
+            check_flag(name, found)
+
+
+def value(name: str, config: NodeConfig) -> Any:
+    """The value of a deprecated setting, without a warning."""
+    setting = _SETTINGS[name]
+    if setting.renamed_to:
+        return getattr(config, setting.renamed_to)
+    return dict(config._deprecated).get(name, setting.default)
+
+
+def resolve_renamed(values: dict[str, Any], environment: Mapping[str, str]) -> None:
+    """Decide between both names of a setting: a variable wins over the file, then the new name."""
+    for old, (_, _, new) in _SETTINGS.items():
+        is_overridden = f"REPLOG_{old.upper()}" in environment and f"REPLOG_{new.upper()}" not in environment
+        if old in values and new in values and not is_overridden:
+            values[old] = values[new]
+
+
+def current_app(app: str) -> str:
+    if app in APPS:
+        warn(f'app = "{app}"', _APP_ADVICE)
+    return APPS.get(app, app)
+
+
+def notices(config: NodeConfig, app: str) -> list[str]:
+    """The warnings for an operator, from whom Python hides a `DeprecationWarning`."""
+    found = [
+        f"the setting {name} (REPLOG_{name.upper()}) is deprecated: {_SETTINGS[name].advice}"
+        for name, _ in config._deprecated
+    ]
+    return [*found, f'app = "{app}" is deprecated: {_APP_ADVICE}'] if app in APPS else found
