@@ -181,6 +181,7 @@ def test_what_is_no_regular_file_is_refused_and_nobody_hangs(tmp_path: Path) -> 
         OsFileSystem().open(str(tmp_path / "pipe"))
 
 
+@pytest.mark.platform
 def test_a_copy_of_a_file_has_another_number_and_a_renamed_one_has_not(tmp_path: Path) -> None:
     fs = OsFileSystem()
     file = fs.create(str(tmp_path / "first"))

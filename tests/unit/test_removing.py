@@ -15,6 +15,8 @@ import pytest
 from replog import removing
 from replog.removing import LARGE_BYTES, remove
 
+pytestmark = pytest.mark.platform
+
 
 @pytest.fixture
 def large(tmp_path: Path) -> Path:

@@ -101,6 +101,7 @@ def test_a_left_over_temporary_file_is_no_obstacle() -> None:
     assert hard_state.load(files, "data") == STATE
 
 
+@pytest.mark.platform
 def test_a_copied_file_is_known_as_one_until_it_is_stored_again(tmp_path: Path) -> None:
     (tmp_path / "first").mkdir()
     first, copy = str(tmp_path / "first"), str(tmp_path / "copy")

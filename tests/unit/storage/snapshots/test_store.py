@@ -171,6 +171,8 @@ def test_memory_stays_flat_over_a_large_state(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.platform
+@pytest.mark.skipif(shutil.which("fincore") is None, reason="needs fincore")
 def test_a_snapshot_that_is_written_does_not_fill_the_systems_cache(tmp_path: Path) -> None:
     def cached_bytes(path: Path) -> int:
         return int(subprocess.check_output(["fincore", "--bytes", "--noheadings", "--output", "RES", path]))
@@ -180,8 +182,8 @@ def test_a_snapshot_that_is_written_does_not_fill_the_systems_cache(tmp_path: Pa
     other.sync()
     other.drop_cache()
     other.close()
-    if shutil.which("fincore") is None or cached_bytes(tmp_path / "other"):
-        pytest.skip("needs fincore, and files on a disk")
+    if cached_bytes(tmp_path / "other"):
+        pytest.skip("this filesystem keeps its files in memory")
 
     class Large:
         def write(self, sink: BinaryIO) -> None:

@@ -1,0 +1,46 @@
+"""CI cannot pass without running its tests."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests import ROOT
+
+SKIPS = """
+import pytest
+
+@pytest.mark.skipif(True, reason="needs a tool")
+def test_tool(): pass
+
+@pytest.mark.platform
+def test_platform(): pytest.skip("another filesystem")
+"""
+
+
+@pytest.mark.hunt
+@pytest.mark.parametrize(("setting", "summary"), [("", "3 skipped"), ("1", "1 skipped, 2 errors")])
+def test_a_skipped_test_or_module_fails_in_ci(tmp_path, setting, summary):
+    shutil.copy(ROOT / "tests" / "conftest.py", tmp_path)
+    (tmp_path / "test_skips.py").write_text(SKIPS)
+    (tmp_path / "test_module.py").write_text("import pytest\npytest.importorskip('not_installed')\n")
+
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "--continue-on-collection-errors"],
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": str(ROOT), "FAIL_ON_SKIP": setting},
+        capture_output=True,
+        text=True,
+    )
+
+    assert done.stdout.splitlines()[-1].startswith(summary), done.stdout
+    assert done.returncode == bool(setting)
+
+
+def test_an_unknown_step_is_refused_before_any_step_runs():
+    done = subprocess.run(["bash", ROOT / ".ci" / "run", "lint", "tset"], capture_output=True, text=True)
+
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "Unknown step 'tset'" in done.stderr
