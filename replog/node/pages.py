@@ -51,7 +51,7 @@ class Pages:
         if answer is not None:
             return answer
         if request.method not in ("GET", "HEAD"):
-            return Response(405, b"GET or HEAD\n")
+            return Response(405, b"GET or HEAD\n", headers=(("allow", "GET, HEAD"),))
         match request.path:
             case "/metrics":
                 return self._metrics()

@@ -8,9 +8,10 @@ from typing import Final
 
 from replog.net import streams
 from replog.net.grpc.conversation import Conversation, Converse
-from replog.net.grpc.status import status_block
+from replog.net.grpc.status import POST_ONLY, status_block
 from replog.net.grpc.unary import Answer, PartialCall, Refusal, SmallCall, status_for
 from replog.net.http1 import Handle
+from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.net.http2.headers import Head
 from replog.net.http2.pages import PageRequest
 from replog.net.http2.small import MakeSmall
@@ -53,19 +54,29 @@ class GrpcMethods:
         head = stream.head
         if not _is_grpc(head.fields.get("content-type", "")):
             return PageRequest(stream, self._otherwise)
+        if head.method != "POST":
+            stream.place.refused("gRPC", f"a call with the HTTP method {head.method[:20]!r}")
+            return _Refused(stream, POST_ONLY)
+        if "origin" in head.fields:
+            stream.place.refused(head.path, FROM_WEB_PAGE)
+            return _Refused(stream, status_block(streams.PERMISSION_DENIED, FROM_WEB_PAGE, with_head=True))
         reason = self._refusal(stream.caller, stream.peer, head.path)
         if reason:
-            return _Refused(stream, status_for(stream.caller), reason)
+            return _Refused(stream, status_block(status_for(stream.caller), reason, with_head=True))
         answer = self.unary.get(head.path)
         if answer is not None:
             return PartialCall(stream, answer, self._message_bytes_max)
         converse = self.streaming.get(head.path)
         if converse is not None:
             return Conversation(stream, converse, self._message_bytes_max)
-        return _Refused(stream, streams.UNIMPLEMENTED, f"unknown method {head.path[:100]}")
+        return _Refused(
+            stream, status_block(streams.UNIMPLEMENTED, f"unknown method {head.path[:100]}", with_head=True)
+        )
 
     def find_small(self, head: Head) -> MakeSmall | None:
         """As `serve`, for a request that may be small. None: it is another one."""
+        if head.method != "POST" or "origin" in head.fields:
+            return None
         return self._small.get(head.path) if _is_grpc(head.fields.get("content-type", "")) else None
 
 
@@ -79,10 +90,9 @@ class _Refused:
 
     is_patient = False
 
-    def __init__(self, stream: Stream, status: int, text: str) -> None:
+    def __init__(self, stream: Stream, block: bytes) -> None:
         self._stream = stream
-        self._status = status
-        self._text = text
+        self._block = block
         self._timer = asyncio.get_running_loop().call_later(REFUSAL_SECONDS_MAX, self.end)
 
     def data(self, data: bytes) -> None:
@@ -90,7 +100,7 @@ class _Refused:
 
     def end(self) -> None:
         self._timer.cancel()
-        self._stream.refuse(status_block(self._status, self._text, with_head=True))
+        self._stream.refuse(self._block)
 
     def late(self) -> None:
         self.end()

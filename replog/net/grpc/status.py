@@ -9,6 +9,15 @@ from replog.net.http2.headers import write_headers
 
 HEAD: Final = write_headers(200, [("content-type", "application/grpc")])
 DONE: Final = write_headers(None, [("grpc-status", "0")])
+POST_ONLY: Final = write_headers(
+    405,
+    [
+        ("allow", "POST"),
+        ("content-type", "application/grpc"),
+        ("grpc-status", "13"),
+        ("grpc-message", "a gRPC call must be a POST"),
+    ],
+)
 _READ: Final = "identity,deflate,gzip"
 """What a request may be compressed with. Who has used something else is told by it."""
 _TEXT_SHOWN_MAX: Final = 1_000

@@ -10,6 +10,7 @@ from typing import Final
 from replog.net.places import Place
 from replog.security.callers import STRANGER, Caller
 
+FROM_WEB_PAGE: Final = "web pages may not send this: the request has the header Origin"
 _PROBES: Final = ("/livez", "/readyz")
 
 

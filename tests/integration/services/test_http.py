@@ -212,3 +212,14 @@ async def test_stopping_ends_open_connections() -> None:
             with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
                 await reader.readexactly(1)
         writer.close()
+
+
+async def test_a_wrong_method_is_told_the_allowed_ones() -> None:
+    async with serving() as site:
+        reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
+        writer.write(b"DELETE /livez HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        response = await reader.read()
+        writer.close()
+
+    assert response.startswith(b"HTTP/1.1 405")
+    assert b"allow: GET, HEAD\r\n" in response
