@@ -2,7 +2,7 @@
 
 A socket that is closed while unread bytes lie in it resets the connection. The other end may then
 lose what was sent before: an answer, or why it was refused. So only our half is closed at first.
-What still comes is dropped, until the other end closes too or time is up.
+What still comes is dropped, until the other end closes too, or stops taking our data.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import select
 from typing import Final
 
 from replog.net.places import Place
+from replog.net.progress import abort_when_stalled
 
 _ENDED: Final = getattr(select, "POLLRDHUP", 0)
 """The system's word for it; 0: it has none."""
@@ -20,14 +21,14 @@ _ENDED: Final = getattr(select, "POLLRDHUP", 0)
 def close_gently(transport: asyncio.Transport, seconds_max: float, place: Place | None = None) -> None:
     """Close behind what was written. The protocol on `transport` hears nothing from now on.
 
-    `place` may be taken by somebody else from now on.
+    It is aborted after `seconds_max` without progress. `place` may be reused from now on.
     """
     if place is not None:
         place.release()
     if transport.is_closing():
         return
     transport.set_protocol(asyncio.Protocol())
-    asyncio.get_running_loop().call_later(seconds_max, transport.abort)
+    abort_when_stalled(transport, seconds_max)
     if not transport.can_write_eof():
         transport.close()
         return

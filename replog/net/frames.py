@@ -23,6 +23,7 @@ from replog.errors import Busy, MalformedMessage
 from replog.log_lines import named_logger
 from replog.net.farewell import close_gently
 from replog.net.places import Place
+from replog.net.progress import SendProgress, abort_when_stalled
 
 logger = named_logger("replog.net")
 
@@ -42,11 +43,11 @@ _TEXT_BYTES_MAX: Final = 1_000
 _PAYLOADS_AT_ONCE_MAX: Final = 1_024
 """More wait for the next iteration of the loop, and nothing is read meanwhile."""
 _CONTROLS_AT_ONCE_MAX: Final = 1_000
-"""Pings in one read. More is a flood."""
+"""Pings and pongs in one read, beside those that piled up under backpressure. More is a flood."""
 _LIFE_SECONDS: Final = 0.1
 """So often an end that receives a large frame says that it is alive."""
 _CLOSE_SECONDS_MAX: Final = 5.0
-"""For what was written last, when the connection is closed."""
+"""Without progress, for what was written last when the connection is closed."""
 _LOOKS: Final = 4
 """How often silence is looked for within the time that is allowed."""
 
@@ -115,8 +116,10 @@ class Frames(asyncio.Protocol):
         self._is_pinged = False
         """A ping was among what is being read."""
         self._shown_at = 0.0
-        self._waiting_bytes = 0
-        """Written and not taken by the system yet, at the last look."""
+        self._progress = SendProgress()
+        self._paused_at = 0.0
+        self._piled_up_max = 0
+        """So many pings and pongs may have piled up while reading was paused."""
         self._watch: asyncio.TimerHandle | None = None
 
     # -- writing ----------------------------------------------------------------------------------
@@ -159,7 +162,7 @@ class Frames(asyncio.Protocol):
             return
         transport.close()
         if transport.get_write_buffer_size():
-            loop.call_later(_CLOSE_SECONDS_MAX, transport.abort)
+            abort_when_stalled(transport, _CLOSE_SECONDS_MAX)
 
     def abort(self, error: Exception) -> None:
         """End the connection now, because of `error`."""
@@ -170,12 +173,15 @@ class Frames(asyncio.Protocol):
 
     def pause_reading(self) -> None:
         """Take nothing more for now; the other end comes to stand."""
-        self._is_paused = True
+        if not self._is_paused:
+            self._is_paused, self._paused_at = True, asyncio.get_running_loop().time()
         if self._transport is not None and not self._transport.is_closing():
             self._transport.pause_reading()
 
     def resume_reading(self) -> None:
-        self._is_paused = False
+        if self._is_paused:
+            self._is_paused = False
+            self._piled_up_max += int(2 * (asyncio.get_running_loop().time() - self._paused_at) / _LIFE_SECONDS)
         if self._transport is not None and not self._transport.is_closing() and not self._is_going_on_later:
             self._transport.resume_reading()
 
@@ -305,7 +311,7 @@ class Frames(asyncio.Protocol):
             begin = at + _LENGTH_BYTES
             if length >= CONTROL_MIN:
                 controls += 1
-                if controls > _CONTROLS_AT_ONCE_MAX:
+                if controls > _CONTROLS_AT_ONCE_MAX + self._piled_up_max:
                     raise MalformedMessage(f"more than {_CONTROLS_AT_ONCE_MAX} pings at once")
                 at = self._control(length, data, begin)
                 if at < 0:
@@ -322,6 +328,8 @@ class Frames(asyncio.Protocol):
             if len(payloads) >= _PAYLOADS_AT_ONCE_MAX:
                 self._go_on_later()
                 break
+        if controls > _CONTROLS_AT_ONCE_MAX:
+            self._piled_up_max -= controls - _CONTROLS_AT_ONCE_MAX
         if self._is_pinged and self._transport is not None and not self.is_blocked:
             self._transport.write(_PONG)  # one sign of life answers all of them
         return at
@@ -362,10 +370,9 @@ class Frames(asyncio.Protocol):
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        waiting, before = transport.get_write_buffer_size(), self._waiting_bytes
-        self._waiting_bytes = waiting
+        has_advanced, waiting = self._progress.check(transport), transport.get_write_buffer_size()
         is_owed = self._is_owed or self._is_waiting()
-        if self._is_heard or waiting < before or (self._is_paused and not waiting):
+        if self._is_heard or has_advanced or (self._is_paused and not waiting):
             self._silent_looks = 0
             if not is_owed and not waiting:
                 return  # nobody waits for anything; the next write looks again

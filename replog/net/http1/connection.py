@@ -22,17 +22,19 @@ from replog.log_lines import named_logger
 from replog.net.farewell import close_gently
 from replog.net.http1.messages import Handle, Request, Response, Upgrade, path_of, until_time_for
 from replog.net.places import Place
+from replog.net.progress import SendProgress
 
 logger = named_logger("replog.net")
 
 HEAD_BYTES_MAX: Final = 16 * 1024
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 REQUEST_SECONDS_MAX: Final = 5.0
-"""From a request's first byte (or the connection's opening) to its last."""
+"""For a request's head, from its first byte or the connection's opening; then between two parts of
+its body."""
 IDLE_SECONDS_MAX: Final = 75.0
 """Between two requests."""
 ANSWER_SECONDS_MAX: Final = 30.0
-"""For making an answer, and again for its way to the client; of a stream, for each part."""
+"""For making a response, and for a client to take the next part of one."""
 _CLOSE_SECONDS_MAX: Final = 1.0
 """For our last word to get through."""
 _FED_BYTES_MAX: Final = 4 * 1024
@@ -60,6 +62,8 @@ class Http1(asyncio.Protocol):
         self._body = bytearray()
         """Counted by the place."""
         self._deadline: asyncio.TimerHandle | None = None
+        self._deadline_seconds = 0.0
+        self._progress = SendProgress()
         self._answering: asyncio.Task[None] | None = None
         self._is_idle = True
         """Nothing of the next request has come."""
@@ -90,7 +94,7 @@ class Http1(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._transport is None:
             return
-        if self._is_idle:
+        if self._is_idle or (self._head is not None and self._answering is None):  # a first byte, or more of a body
             self._is_idle = False
             self._end_within(REQUEST_SECONDS_MAX)
         self._received += data
@@ -348,10 +352,11 @@ class Http1(asyncio.Protocol):
         self._transport = None
         self._end_within(None)
         self._forget_body()
-        if self._has_ended and not self._is_blocked:
+        is_sending = transport.get_write_buffer_size() > 0
+        if self._has_ended and not is_sending:
             transport.close()
         else:
-            close_gently(transport, ANSWER_SECONDS_MAX if self._is_blocked else _CLOSE_SECONDS_MAX, self._place)
+            close_gently(transport, ANSWER_SECONDS_MAX if is_sending else _CLOSE_SECONDS_MAX, self._place)
 
     def _switch(self, name: str, protocol: asyncio.Protocol) -> None:
         """`protocol` has the connection from now on, and what came behind the request."""
@@ -373,19 +378,25 @@ class Http1(asyncio.Protocol):
         self._transport.write(self._connection.send(event) or b"")
 
     def _end_within(self, seconds: float | None) -> None:
-        """Abort the connection after `seconds`, unless another deadline is set before."""
+        """Abort the connection after `seconds` without progress, unless another deadline is set."""
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
         if seconds is not None:
+            if self._transport is not None and self._transport.get_write_buffer_size():
+                self._progress.check(self._transport)
+            self._deadline_seconds = seconds
             self._deadline = asyncio.get_running_loop().call_later(seconds, self._too_late)
 
     def _too_late(self) -> None:
         if self._transport is None:
             return
+        if self._progress.check(self._transport) or self._is_in_line:  # the latter delay is ours
+            self._end_within(self._deadline_seconds)
+            return
         if self._is_blocked or not self._is_idle:  # an idle one owes nothing
             self._place.was_late()
         if self._answering is None and not self._is_idle and not self._is_blocked:
-            self._refuse(408, f"no whole request within {REQUEST_SECONDS_MAX:g} s")
+            self._refuse(408, f"request timeout: incomplete after waiting {REQUEST_SECONDS_MAX:g} s for more")
         else:
             self._transport.abort()
