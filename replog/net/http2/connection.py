@@ -16,8 +16,7 @@ from replog.log_lines import named_logger
 from replog.net.http2 import settings, wire
 from replog.net.http2.allowance import STREAMS_MAX, Allowance
 from replog.net.http2.framing import FRAME_BYTES_MAX
-from replog.net.http2.headers import HEADERS_BYTES_MAX, BadHeaders, Head, HeaderReader
-from replog.net.http2.nuisances import Nuisances
+from replog.net.http2.headers import HEADERS_BYTES_MAX, NO_TABLE, TABLE_BYTES_FIRST, BadHeaders, Head, HeaderReader
 from replog.net.http2.small import FindSmall, MakeSmall, SmallRequest
 from replog.net.http2.streams import STREAM_WINDOW, Serve, Stream
 from replog.net.http2.watch import Watch
@@ -27,8 +26,10 @@ from replog.net.places import Place
 
 logger = named_logger("replog.net")
 
-_SETTINGS_NUISANCE: Final = 20
+_SETTINGS_COST: Final = 20
 """New settings may concern every stream, so they count for more."""
+_RAPID_RESET_SECONDS: Final = 0.05
+"""A request that is cancelled later than this has cost its client a stream, like any other."""
 _BLOCK_BYTES_MAX: Final = 64 * 1024
 """Of a header block with its continuations. Already a shorter one may be too long to be read."""
 _PREFACE_SECONDS_MAX: Final = 5.0
@@ -65,20 +66,29 @@ class Http2(Windows):
         """Stream, flags and bytes of a header block that goes on in the next frame."""
         self._is_set = False
         """The client's first settings have come."""
-        self._nuisances = Nuisances()
         self._watch = Watch(self)
         self._deadline: asyncio.TimerHandle | None = None
         """For the client's first settings."""
         self._is_draining = False
+        self._last_accepted = 0
+        """The stream that the first GOAWAY named. No later one may name a higher one."""
+        self._has_shrunk_table = False
+        """The table of the response headers, which is never used."""
 
     # -- asyncio.Protocol -------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self._deadline = asyncio.get_running_loop().call_later(_PREFACE_SECONDS_MAX, self.place.cut_as_late)
+        self._deadline = asyncio.get_running_loop().call_later(_PREFACE_SECONDS_MAX, self._preface_is_late)
         self.place.drain = self.drain
         widened = wire.U32.pack(CONNECTION_WINDOW - wire.WINDOW_FIRST)
         self.send(frame(wire.SETTINGS, 0, 0, _OURS) + frame(wire.WINDOW_UPDATE, 0, 0, widened))
+
+    def _preface_is_late(self) -> None:
+        if self.is_postponed:  # the delay is ours
+            self._deadline = asyncio.get_running_loop().call_later(_PREFACE_SECONDS_MAX, self._preface_is_late)
+        else:
+            self.place.cut_as_late()
 
     def connection_lost(self, error: Exception | None) -> None:
         super().connection_lost(error)
@@ -125,7 +135,7 @@ class Http2(Windows):
             case wire.CONTINUATION:
                 self._on_continuation(flags, stream, payload)
             case _:
-                self._nuisances.add()  # a frame of an extension is ignored
+                self.floods.charge()  # a frame of an extension is ignored
 
     def _on_headers(self, flags: int, stream: int, payload: bytes) -> None:
         if not stream:
@@ -144,7 +154,7 @@ class Http2(Windows):
             raise ConnectionFault(Code.PROTOCOL_ERROR, "a continuation of nothing")
         _, first_flags, block = self._block
         block += payload
-        self._nuisances.add()
+        self.floods.charge()
         if len(block) > _BLOCK_BYTES_MAX:
             raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"a header block of more than {_BLOCK_BYTES_MAX} bytes")
         if flags & wire.END_HEADERS:
@@ -220,7 +230,7 @@ class Http2(Windows):
                     self._watch.begin()
                 _, (make, method), head, timeout = newest
                 numbers.next = number + 2
-                streams[number] = make(method, self, number, head, timeout, self.stream_window)
+                streams[number] = make(method, self, number, head, timeout, self.stream_window, self.read_at)
             else:
                 break
             at = end
@@ -241,7 +251,7 @@ class Http2(Windows):
     def as_stream(self, request: SmallRequest) -> Stream:
         """`request` is not small: a stream takes its place, and its receiver is asked for."""
         stream = Stream(self, request.number, request.head, request.timeout)
-        stream.window = request.window
+        stream.window, stream.opened_at = request.window, request.opened_at
         self.streams[stream.number] = stream
         stream.receiver = self._serve(stream)
         return stream
@@ -268,7 +278,7 @@ class Http2(Windows):
             stream.receive_end()
         else:
             if not payload:
-                self._nuisances.add()
+                self.floods.charge()
             stream.receive(payload, size)
 
     def _judge_late(self, number: int, what: str) -> None:
@@ -276,13 +286,13 @@ class Http2(Windows):
         if number in self.streams:
             raise StreamFault(number, Code.STREAM_CLOSED, f"{what} behind the end of the request")
         self._numbers.judge(number, what)
-        self._nuisances.add()
+        self.floods.charge()
 
     def _on_priority(self, stream: int, payload: bytes) -> None:
         """Priorities are advice, and not taken."""
         if not stream:
             raise ConnectionFault(Code.PROTOCOL_ERROR, "a priority for stream 0")
-        self._nuisances.add()
+        self.floods.charge()
         if len(payload) != 5:
             code, text = Code.FRAME_SIZE_ERROR, "a priority has 5 bytes"
         elif wire.U32.unpack_from(payload)[0] & wire.STREAM_MASK == stream:
@@ -298,8 +308,9 @@ class Http2(Windows):
             raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a reset has 4 bytes")
         if self._numbers.is_idle(number):
             raise ConnectionFault(Code.PROTOCOL_ERROR, f"a reset of stream {number}, which is idle")
-        self._nuisances.add()
         stream = self.streams.get(number)
+        if stream is None or self.read_at - stream.opened_at < _RAPID_RESET_SECONDS:
+            self.floods.charge()
         if stream is not None:
             self._numbers.was_reset(number, by_us=False)
             self.forget(stream)
@@ -309,11 +320,11 @@ class Http2(Windows):
         if stream:
             raise ConnectionFault(Code.PROTOCOL_ERROR, "settings belong to stream 0")
         if self._is_set:
-            self._nuisances.add(_SETTINGS_NUISANCE)
+            self.floods.charge(_SETTINGS_COST)
         if flags & wire.ACK:
             if payload:
                 raise ConnectionFault(Code.FRAME_SIZE_ERROR, "an acknowledgement has no settings")
-            self._reader.forget_table()
+            self._reader.settings_acknowledged()
             return
         wanted = settings.read(payload)
         if not self._is_set:
@@ -324,6 +335,9 @@ class Http2(Windows):
         self.stream_window = wanted.get(wire.INITIAL_WINDOW_SIZE, before)
         self.frame_bytes_max = min(wanted.get(wire.MAX_FRAME_SIZE, self.frame_bytes_max), FRAME_BYTES_MAX)
         self.send(frame(wire.SETTINGS, wire.ACK, 0))
+        if wanted.get(wire.HEADER_TABLE_SIZE, TABLE_BYTES_FIRST) < TABLE_BYTES_FIRST and not self._has_shrunk_table:
+            self._has_shrunk_table = True
+            self.begin_next_block_with(NO_TABLE)  # RFC 7541, section 4.2; nghttp2 insists on it
         if self.stream_window != before:
             self.widen_streams(self.stream_window - before)
 
@@ -332,7 +346,7 @@ class Http2(Windows):
             raise ConnectionFault(Code.PROTOCOL_ERROR, "a ping belongs to stream 0")
         if len(payload) != 8:
             raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a ping has 8 bytes")
-        self._nuisances.add()
+        self.floods.charge_ping()
         if not flags & wire.ACK:
             self.send(frame(wire.PING, wire.ACK, 0, payload))
 
@@ -352,6 +366,7 @@ class Http2(Windows):
     def end_small(self, number: int, frames: bytes) -> None:
         """`frames` are the answer to a `SmallRequest`, of which nothing else is kept."""
         del self.streams[number]
+        self.floods.responses += 1
         self._out.append(frames)
         if not self.streams:
             self._rest()
@@ -369,7 +384,7 @@ class Http2(Windows):
     def blame(self, fault: StreamFault) -> None:
         self.reset(fault.stream, fault.code)
         if fault.code is not Code.REFUSED_STREAM:
-            self._nuisances.add()  # who has us reset its requests may as well do it itself
+            self.floods.charge()  # who has us reset its requests may as well do it itself
 
     def reset(self, number: int, code: Code) -> None:
         """End a stream from our side."""
@@ -385,7 +400,7 @@ class Http2(Windows):
     def drain(self) -> None:
         """Take no new requests; the connection ends when the open ones are answered."""
         if not self._is_draining and self.transport is not None:
-            self._is_draining = True
+            self._is_draining, self._last_accepted = True, self._numbers.last
             self._allowance.end()
             self.send(self.goodbye(Code.NO_ERROR, ""))
             if not self.streams:
@@ -393,4 +408,5 @@ class Http2(Windows):
 
     def goodbye(self, code: Code, text: str) -> bytes:
         told = text.encode("utf-8", "replace")[:200]
-        return frame(wire.GOAWAY, 0, 0, wire.U32.pack(self._numbers.last) + wire.U32.pack(code) + told)
+        last = self._last_accepted if self._is_draining else self._numbers.last
+        return frame(wire.GOAWAY, 0, 0, wire.U32.pack(last) + wire.U32.pack(code) + told)

@@ -35,7 +35,9 @@ _BESIDE_CALLS_MAX: Final = 16
 _SENT_TOGETHER_MAX: Final = 64
 """Frames that may wait for the end of the iteration. Then it is seen whether the client reads."""
 _CLOSE_SECONDS_MAX: Final = 1.0
-"""For our last word to get through."""
+"""For the GOAWAY to reach a client that broke a rule."""
+_STALL_SECONDS_MAX: Final = 30.0
+"""Without progress, for the last responses of a connection that ends in order."""
 
 
 class Framing(asyncio.Protocol):
@@ -64,6 +66,14 @@ class Framing(asyncio.Protocol):
         self._is_reading = True
         self._out: list[bytes | memoryview] = []
         self._is_flushing_later = False
+        self._block_prefix = b""
+        self.read_at = self._loop.time()
+        """When the frames that are being taken were read."""
+
+    @property
+    def is_postponed(self) -> bool:
+        """Received frames wait for time on the loop, and nothing is read meanwhile."""
+        return self._is_working_later
 
     # -- for the subclass -------------------------------------------------------------------------
 
@@ -142,7 +152,8 @@ class Framing(asyncio.Protocol):
             self._is_greeted = True
             at = len(PREFACE)
         clock, unpack = self._loop.time, wire.HEAD.unpack_from
-        until, count = clock() + _SLICE_SECONDS_MAX, 0
+        self.read_at = clock()
+        until, count = self.read_at + _SLICE_SECONDS_MAX, 0
         shares_all = self._is_stranger or (size > self._uncounted_bytes and not self.place.slices.allows(self, size))
         while size - at >= wire.HEAD_BYTES:
             if shares_all:
@@ -252,8 +263,27 @@ class Framing(asyncio.Protocol):
         if self._out:
             data = b"".join(self._out)
             self._out.clear()
+            if self._block_prefix:
+                data = self._with_block_prefix(data)
             if self.transport is not None:
                 self.transport.write(data)
+
+    def begin_next_block_with(self, prefix: bytes) -> None:
+        """Put `prefix` in front of the next header block that is sent, whichever stream has it."""
+        self.flush()
+        self._block_prefix = prefix
+
+    def _with_block_prefix(self, data: bytes) -> bytes:
+        at = 0
+        while at < len(data):
+            high, low, kind, flags, stream = wire.HEAD.unpack_from(data, at)
+            begin = at + wire.HEAD_BYTES
+            end = begin + (high << 8 | low)
+            if kind == wire.HEADERS:
+                prefix, self._block_prefix = self._block_prefix, b""
+                return data[:at] + wire.frame(kind, flags, stream, prefix + data[begin:end]) + data[end:]
+            at = end
+        return data
 
     def pause_writing(self) -> None:
         self.is_blocked = True
@@ -274,5 +304,5 @@ class Framing(asyncio.Protocol):
             self._out.append(self.goodbye(code, text))
         self.flush()
         self.transport = None
-        close_gently(transport, _CLOSE_SECONDS_MAX, self.place)
+        close_gently(transport, _CLOSE_SECONDS_MAX if code else _STALL_SECONDS_MAX, self.place)
         self.connection_lost(None)

@@ -1,8 +1,11 @@
 """Header blocks: read, judged and remembered; and written.
 
-This server announces a header table of size 0. Once a client has taken notice, a block means the
-same wherever it stands, so what it was read as can be remembered: a gRPC client sends the same
-headers with every call. Only ``grpc-timeout`` changes, so it is cut out first.
+This server announces a header table of size 0. Once a client has shrunk its table, a block means
+the same wherever it stands, so its decoded form can be cached: a gRPC client sends the same headers
+with every call. Only ``grpc-timeout`` changes, so it is cut out first.
+
+A client that acknowledges the setting and does not signal the new size keeps its table. Go's client
+did so for years, and Prometheus with it. Its blocks are cached only if they never touch the table.
 
 `hpack` does the reading. What is written is never compressed: an answer has few headers, and their
 bytes are made once.
@@ -26,6 +29,9 @@ from replog.net.http2.wire import Code
 
 HEADERS_BYTES_MAX: Final = 16 * 1024
 """Of all names and values of a request, with 32 bytes for each pair (RFC 9113, section 6.5.2)."""
+TABLE_BYTES_FIRST: Final = 4_096
+NO_TABLE: Final = b"\x20"
+"""A dynamic table size update to 0 (RFC 7541, section 6.3)."""
 _BLOCK_BYTES_REMEMBERED_MAX: Final = 1_024
 _BLOCKS_REMEMBERED_MAX: Final = 4_096
 _NAME_LETTERS: Final = frozenset(
@@ -69,22 +75,29 @@ class HeaderReader:
     def __init__(self) -> None:
         self._decoder = Decoder(max_header_list_size=HEADERS_BYTES_MAX)
         self._has_table = True
+        self._is_acknowledged = False
 
-    def forget_table(self) -> None:
-        """The client has taken notice that the table's size is 0.
+    def settings_acknowledged(self) -> None:
+        """The client knows that the limit of the table is 0. Any size update must obey it now."""
+        self._is_acknowledged = True
+        if not self._decoder.header_table_size:
+            self._drop_table()
 
-        Its next block has to say so too. One that does not is read all the same, without a table.
-        """
+    def _drop_table(self) -> None:
         self._decoder.max_allowed_table_size = self._decoder.header_table_size = 0
         self._has_table = False
 
+    def _notice_size_update(self, block: bytes) -> None:
+        if self._has_table and self._is_acknowledged and _is_size_update(block):
+            self._drop_table()
+
     def known(self, block: bytes) -> tuple[Head, str] | None:
         """As `request`, for a block that is remembered. None: `request` has to read it."""
-        if self._has_table:
-            return None
-        head = _remembered.get((block, b""))
+        head = _remembered.get((block, None if self._has_table else b""))
         if head is not None:
             return head, head.fields.get(_TIMEOUT, "")
+        if self._has_table:
+            return None
         front, timeout, rest = _cut_timeout(block)
         head = _remembered.get((front, rest))
         return (head, timeout or head.fields.get(_TIMEOUT, "")) if head is not None else None
@@ -94,12 +107,12 @@ class HeaderReader:
 
         Raises `BadHeaders`.
         """
-        if self._has_table:
-            first = judge(self._decode(block))
-            return first, first.fields.get(_TIMEOUT, "")
+        self._notice_size_update(block)
         known = self.known(block)
         if known is not None:
             return known
+        if self._has_table:
+            return self._request_with_table(block)
         front, timeout, rest = _cut_timeout(block)
         head = _remembered.get((front, rest))
         if head is None:
@@ -114,6 +127,14 @@ class HeaderReader:
             _remember((front, rest), head)
         return head, timeout or head.fields.get(_TIMEOUT, "")
 
+    def _request_with_table(self, block: bytes) -> tuple[Head, str]:
+        table = self._decoder.header_table
+        was_unused = not table.dynamic_entries and table.maxsize == TABLE_BYTES_FIRST
+        head = judge(self._decode(block))
+        if was_unused and not table.dynamic_entries and not _is_size_update(block):
+            _remember((block, None), head)  # any entry of a block that is short enough would have fitted
+        return head, head.fields.get(_TIMEOUT, "")
+
     def skip(self, block: bytes) -> None:
         """Read a block that nobody wants, as later ones may refer to it."""
         self._decode(block)
@@ -125,6 +146,7 @@ class HeaderReader:
                 raise BadHeaders(f"{name[:50]!r} among the trailers")
 
     def _decode(self, block: bytes) -> list[tuple[str, str]]:
+        self._notice_size_update(block)
         decoder = self._decoder
         if _MANY_TABLE_SIZES.match(block):
             raise HPACKError("more than 8 new sizes for the table")
@@ -142,12 +164,20 @@ class HeaderReader:
             raise HPACKError(f"the header block ends too early: {error}") from None
 
 
-_remembered: dict[tuple[bytes, bytes], Head] = {}
-"""Of all connections: block without its timeout -> what it says."""
+def _is_size_update(block: bytes) -> bool:
+    return bool(block) and block[0] & 0xE0 == _TABLE_SIZE
 
 
-def _remember(key: tuple[bytes, bytes], head: Head) -> None:
-    if len(key[0]) + len(key[1]) <= _BLOCK_BYTES_REMEMBERED_MAX:
+_remembered: dict[tuple[bytes, bytes | None], Head] = {}
+"""Decoded blocks of all connections.
+
+For those without a table, the key is the block in front of its timeout and behind it. For those
+with one, it is the whole block and None.
+"""
+
+
+def _remember(key: tuple[bytes, bytes | None], head: Head) -> None:
+    if len(key[0]) + len(key[1] or b"") <= _BLOCK_BYTES_REMEMBERED_MAX:
         if len(_remembered) >= _BLOCKS_REMEMBERED_MAX:
             _remembered.clear()
         _remembered[key] = head
@@ -221,7 +251,7 @@ def _cut_timeout(block: bytes) -> tuple[bytes, str, bytes]:
         if block[begin] & 0x80:
             value = decode_huffman(value)
         rest = block[begin + 1 + length :]
-        if rest and rest[0] & 0xE0 == _TABLE_SIZE:
+        if _is_size_update(rest):
             break  # which has no place behind a header
         return block[: at - 1], value.decode("latin-1"), rest
     return block, "", b""

@@ -69,6 +69,8 @@ class SmallRequest(Struct, eq=False):
     """As `Stream.timeout`."""
     window: int
     """As `Stream.window`."""
+    opened_at: float
+    """As `Stream.opened_at`."""
     is_received: bool = False
     """The body has come, and `take` has found it good."""
     is_sent: bool = False
@@ -119,7 +121,7 @@ class SmallRequest(Struct, eq=False):
         """One that takes the place of this request, for an answer that needs more care."""
         connection = self.connection
         stream = Stream(connection, self.number, self.head, self.timeout)
-        stream.window = self.window
+        stream.window, stream.opened_at = self.window, self.opened_at
         stream.is_received = True
         stream.receiver = NOBODY
         connection.streams[self.number] = stream
@@ -136,10 +138,10 @@ class SmallRequest(Struct, eq=False):
     def unconsumed(self) -> int:
         return 0
 
-    def look(self, late_looks_max: int) -> None:
-        """A body that takes its time is looked at as that of a `Stream`."""
+    def check_stall(self, checks_max: int, *, is_busy: bool, is_sending: bool) -> None:
+        """A request whose body is late becomes a `Stream`, and is checked as one."""
         if not self.is_received:
-            self.connection.as_stream(self).look(late_looks_max)
+            self.connection.as_stream(self).check_stall(checks_max, is_busy=is_busy, is_sending=is_sending)
 
 
 MakeSmall = tuple[type[SmallRequest], Any]

@@ -82,9 +82,9 @@ class Stream:
         "_connection",
         "_counted_bytes",
         "_is_over",
-        "_late_looks",
         "_received_bytes",
         "_room",
+        "_stalled_checks",
         "_taken",
         "_trailers",
         "_waiting",
@@ -93,6 +93,7 @@ class Stream:
         "is_received",
         "is_sent",
         "number",
+        "opened_at",
         "receiver",
         "timeout",
         "window",
@@ -105,6 +106,8 @@ class Stream:
         """``grpc-timeout`` as the client wrote it; empty where there is none."""
         self.window = connection.stream_window
         """Bytes that the client takes; may be negative (RFC 9113, section 6.9.2)."""
+        self.opened_at = connection.read_at
+        """On the loop's clock."""
         self.is_received = False
         """The request is whole, or its last part is being handed over."""
         self.is_sent = False
@@ -117,7 +120,7 @@ class Stream:
         """Bytes that it does not know yet that it may send."""
         self._received_bytes = 0
         self._is_over = False
-        self._late_looks = 0
+        self._stalled_checks = 0
         self._waiting: deque[memoryview] | None = None
         """Data that waits for a window; None: never any."""
         self._waiting_bytes = 0
@@ -153,6 +156,8 @@ class Stream:
         if size > len(data):
             self.consumed(size - len(data))
         if data:
+            if not self.is_received and not self.receiver.is_patient:
+                self._connection.bulk_bytes += len(data)
             self.receiver.data(data)
 
     def receive_end(self) -> None:
@@ -190,14 +195,19 @@ class Stream:
             self._room += self._taken
             self._taken = 0
 
-    def look(self, late_looks_max: int) -> None:
-        """Count a look at which the client owes the rest of its request, or room for its answer."""
+    def check_stall(self, checks_max: int, *, is_busy: bool, is_sending: bool) -> None:
+        """End the stream if, for `checks_max` checks, the client owed it data or window.
+
+        Time in which other streams fill the link does not count. `is_busy`: the connection has
+        moved bulk data since the last check; `is_sending`: it has sent a part of any response.
+        """
         is_unsent = self._trailers is not None
-        if not is_unsent and (self.is_received or self.receiver.is_patient):
-            self._late_looks = 0
+        is_owed = is_unsent or not (self.is_received or self.receiver.is_patient)
+        if not is_owed or is_busy or (is_sending and self.can_send()):
+            self._stalled_checks = 0
             return
-        self._late_looks += 1
-        if self._late_looks > late_looks_max:
+        self._stalled_checks += 1
+        if self._stalled_checks > checks_max:
             self.place.was_late()
             if is_unsent:
                 self.reset(Code.CANCEL)
@@ -246,6 +256,7 @@ class Stream:
     def begin(self, head: bytes) -> None:
         """Send the block of the answer's headers; data follows."""
         if not self.is_sent:
+            self._connection.floods.responses += 1
             self._connection.send(frame(wire.HEADERS, wire.END_HEADERS, self.number, head))
 
     def write(self, data: bytes) -> bool:
@@ -282,6 +293,7 @@ class Stream:
             return False
         self.window -= size
         connection.send_window -= size
+        connection.floods.responses += 1
         connection.send(wire.HEAD.pack(size >> 8, size & 0xFF, wire.DATA, 0, self.number) + data)
         return True
 
@@ -324,6 +336,9 @@ class Stream:
                 waiting[0] = data[size:]
         self.window -= share
         connection.send_window -= share
+        connection.floods.responses += 1
+        if self._trailers is not None:
+            connection.bulk_bytes += share
         self._waiting_bytes -= share
         if self._counted_bytes:
             self._count_waiting()
@@ -354,6 +369,7 @@ class Stream:
     def _sent(self) -> None:
         """The answer has left. What may still come of the request interests nobody."""
         self.is_sent = True
+        self._connection.floods.responses += 1
         if self.is_received:
             self._connection.forget(self)
             del self.receiver  # which has this stream: both are freed at once, without a search for cycles

@@ -1,7 +1,6 @@
-"""Gives up clients that are gone, and requests that take too long.
+"""Keepalive and stall timeouts of an HTTP/2 connection. Only time without progress counts.
 
-A connection is looked at every few seconds while a request is open on it. A client that was silent
-is asked for a sign of life by a ping.
+A connection is checked every few seconds while a request is open on it. A silent client is pinged.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from replog.log_lines import named_logger
 from replog.net.http2 import wire
+from replog.net.progress import SendProgress
 
 if TYPE_CHECKING:
     from replog.net.http2.connection import Http2
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 logger = named_logger("replog.net")
 
 LOOK_SECONDS: Final = 5.0
-_SILENT_LOOKS_MAX: Final = 4
-"""The client is gone when it was silent for so many."""
-_LATE_LOOKS_MAX: Final = 6
-"""For the rest of a request, or for an answer that the client makes no room for."""
+_SILENT_LOOKS_MAX: Final = 5
+"""The first one sends a ping, so the client has 20 s to answer it: gRPC's keepalive timeout."""
+_STALLED_LOOKS_MAX: Final = 6
+"""For the rest of a request, or for a response that the client gives no window for."""
 
 
 class Watch:
@@ -30,8 +30,9 @@ class Watch:
         self._connection = weakref.ref(connection)  # which has this: no cycle
         self._timer: asyncio.TimerHandle | None = None
         self._silent_looks = 0
-        self._unread_bytes = 0
-        """Written and not taken by the system yet, at the last look."""
+        self._progress = SendProgress()
+        self._bulk_bytes = self._responses = 0
+        """The connection's counters at the last check."""
 
     def begin(self) -> None:
         """A request is open."""
@@ -51,14 +52,19 @@ class Watch:
         transport = connection.transport
         if transport is None or not (connection.streams or connection.is_blocked):
             return  # nobody waits for anything; the next request looks again
-        unread, before = transport.get_write_buffer_size(), self._unread_bytes
-        self._unread_bytes = unread
-        if connection.is_heard or unread < before:
+        # What the client sends may wait behind our own backlog, so it owes nothing meanwhile.
+        is_excused = self._progress.check(transport) or connection.is_postponed
+        is_busy = is_excused or connection.bulk_bytes != self._bulk_bytes
+        is_sending = connection.floods.responses != self._responses
+        self._bulk_bytes, self._responses = connection.bulk_bytes, connection.floods.responses
+        if connection.is_heard or is_excused:
             self._silent_looks = 0
         else:
             self._silent_looks += 1
             if self._silent_looks >= _SILENT_LOOKS_MAX:
-                logger.debug("%s: no sign of life, %d bytes are unread", connection.place.peer, unread)
+                logger.debug(
+                    "%s: keepalive timeout, %d bytes unsent", connection.place.peer, self._progress.backlog_bytes
+                )
                 connection.place.was_late()
                 transport.abort()
                 return
@@ -67,4 +73,4 @@ class Watch:
         connection.is_heard = False
         self.begin()
         for stream in [*connection.streams.values()]:
-            stream.look(_LATE_LOOKS_MAX)
+            stream.check_stall(_STALLED_LOOKS_MAX, is_busy=is_busy, is_sending=is_sending)

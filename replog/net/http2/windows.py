@@ -9,6 +9,7 @@ from typing import Final
 
 from replog.net.http2 import wire
 from replog.net.http2.ended import StreamNumbers
+from replog.net.http2.floods import FloodBudget
 from replog.net.http2.framing import Framing
 from replog.net.http2.small import SmallRequest
 from replog.net.http2.streams import Stream
@@ -40,6 +41,9 @@ class Windows(Framing):
         self._taken = 0
         """Bytes that it does not know yet that it may send."""
         self._turns = Turns(self)
+        self.floods = FloodBudget()
+        self.bulk_bytes = 0
+        """Moved so far, of requests and responses that end and take more than one step."""
 
     # -- what we send -----------------------------------------------------------------------------
 

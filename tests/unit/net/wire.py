@@ -53,6 +53,13 @@ class Wire(asyncio.Transport):
             assert isinstance(self._protocol, asyncio.Protocol)
             self._protocol.resume_writing()
 
+    def read_some(self, size):
+        """Take `size` bytes, as a slow link does."""
+        self.unread_bytes = max(0, self.unread_bytes - size)
+        if self._is_blocked and self.unread_bytes <= self._high // 4:
+            self._is_blocked = False
+            self._protocol.resume_writing()
+
     def close(self) -> None:
         self._lose()
 

@@ -1,0 +1,57 @@
+"""Flood protection: limits frames that cost the client nothing and the server something.
+
+These are pings, settings, priorities, empty frames and rapid resets (CVE-2023-44487). Real clients
+send them too, in proportion to their work: grpc-go pings after each response to measure the link.
+So the budget is refilled by time and by responses, and only frames beyond both end the connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from replog.net.http2.wire import Code, ConnectionFault
+
+COST_MAX: Final = 10_000
+REFILL_PER_SECOND: Final = 1_000
+_REFILL_PER_RESPONSE: Final = 4
+"""A few only, so that an occasional request cannot hide a flood."""
+
+
+class FloodBudget:
+    """One connection's."""
+
+    __slots__ = ("_cost", "_pings", "_refilled_at", "_responses_at_ping", "_responses_at_refill", "responses")
+
+    def __init__(self) -> None:
+        self.responses = 0
+        """Responses and parts of responses sent so far. The senders increment it."""
+        self._cost = 0
+        self._pings = 0
+        """The part of the cost that is for pings since the last response."""
+        self._responses_at_ping = 0
+        self._responses_at_refill = 0
+        self._refilled_at = asyncio.get_running_loop().time()
+
+    def charge(self, cost: int = 1) -> None:
+        """Raises `ConnectionFault` when the budget is used up."""
+        self._cost += cost
+        if self._cost <= COST_MAX:
+            return
+        now = asyncio.get_running_loop().time()
+        refill = int((now - self._refilled_at) * REFILL_PER_SECOND)
+        refill += (self.responses - self._responses_at_refill) * _REFILL_PER_RESPONSE
+        self._cost = max(0, self._cost - refill)
+        self._pings = min(self._pings, self._cost)
+        self._refilled_at, self._responses_at_refill = now, self.responses
+        if self._cost > COST_MAX:
+            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, "too many pings, settings, resets or empty frames")
+
+    def charge_ping(self) -> None:
+        """As `charge`. Sending headers or data resets the count of pings (gRPC proposal A8)."""
+        if self.responses != self._responses_at_ping:
+            self._responses_at_ping = self.responses
+            self._cost -= self._pings
+            self._pings = 0
+        self._pings += 1
+        self.charge()
