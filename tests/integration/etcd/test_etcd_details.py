@@ -56,15 +56,6 @@ async def test_a_sort_that_nobody_has_asked_for_is_within_the_page(etcd: EtcdCal
     assert found.more
 
 
-async def test_a_watch_from_a_negative_revision_begins_with_the_first_write(etcd: EtcdCaller) -> None:
-    await etcd.put(b"a", b"1")
-    stream = etcd.watch()
-
-    await stream.create(b"a", start_revision=-1)
-
-    assert await stream.events(1) == [(2, "PUT", b"a=1")]
-
-
 async def test_a_watch_of_the_past_gets_some_large_values_in_one_answer(etcd: EtcdCaller) -> None:
     """Few clients count on it, and etcd's own tests do."""
     for key in (b"a", b"b", b"c"):

@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
 from replog.errors import Busy
 from replog.kv.commands import TO_THE_END
+from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call, Method, next_message
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.telling import Telling
@@ -35,6 +38,14 @@ _AT_ONCE: Final = 500
 _PART_BYTES: Final = 128 * 1024
 _SMALL_BYTES: Final = 16 * 1024
 """So much may be told without the stream's task, which costs more than an event."""
+_RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024 - 1024
+"""Events in one response. With the header they fit into gRPC's default receive limit."""
+_RESPONSE_REVISIONS_MAX: Final = 1_000
+"""Revisions in one response, as in etcd."""
+_EVENT_BYTES: Final = 128
+"""An upper bound for an encoded event, apart from its keys and values."""
+_GO_CLIENT: Final = "client-api-version"
+"""Metadata that etcd's Go client sends. That client accepts messages of up to 2 GiB."""
 _CODES: Final = {
     streams.INVALID_ARGUMENT: "InvalidArgument",
     streams.PERMISSION_DENIED: "PermissionDenied",
@@ -81,12 +92,24 @@ class WatchService:
 class _Watched:
     """What a client has asked of one watch."""
 
-    __slots__ = ("filters", "has_news", "in_fragments", "name", "number", "tells_progress", "watch", "with_previous")
+    __slots__ = (
+        "filters",
+        "has_news",
+        "in_fragments",
+        "name",
+        "number",
+        "start",
+        "tells_progress",
+        "watch",
+        "with_previous",
+    )
 
     def __init__(self, number: int, watch: Watch, request: pb.WatchCreateRequest) -> None:
         self.number = number
         self.name = watch_id(number)
         self.watch = watch
+        self.start = request.start_revision
+        """No progress is reported below this revision: a client would resume from there."""
         self.filters = _FILTERS.intersection(request.filters)
         self.with_previous = request.prev_kv
         self.in_fragments = request.fragment
@@ -115,7 +138,9 @@ class _Watching:
         """Answers to requests, which go before events."""
         self._telling = Telling(stream, api.answers, call.client)
         self._has_said = asyncio.Event()
-        self._wants_progress = False
+        self._progress_requests = 0
+        self._seen = 0
+        """The store's revision at the last request. Progress is never reported below it."""
         self._is_time = False
         """To tell quiet watches how far they are."""
 
@@ -155,23 +180,19 @@ class _Watching:
             case "cancel_request":
                 self._cancel(request.cancel_request.watch_id)
             case "progress_request":
-                self._wants_progress = True
+                self._progress_requests = min(self._progress_requests + 1, _SAID_MAX)
+        self._seen = self._api.store.revision
         self._queue.wake()
 
     def _create(self, request: pb.WatchCreateRequest) -> None:
         """The answer promises every event behind its revision."""
         header = self._api.header()
         key, end = request.key or b"\0", request.range_end
-        reason = self._refusal(key, end)
-        if end and end != TO_THE_END and key >= end:
-            reason = "mvcc: watcher range is empty"
-        elif request.watch_id in self._watched and request.watch_id:
-            reason = "mvcc: duplicate watch ID provided on the WatchStream"
-        if reason:
+        if reason := self._refusal(request, key, end):
             self._refuse(header, reason)
             return
         try:
-            watch = self._queue.watch(key, end, request.start_revision and max(1, request.start_revision))
+            watch = self._queue.watch(key, end, request.start_revision)
         except Busy as busy:
             self._refuse(header, f"etcdserver: {busy}")
             return
@@ -189,13 +210,20 @@ class _Watching:
             pb.WatchResponse(header=header, watch_id=_NOBODY, created=True, canceled=True, cancel_reason=reason)
         )
 
-    def _refusal(self, key: bytes, end: bytes) -> str:
+    def _refusal(self, request: pb.WatchCreateRequest, key: bytes, end: bytes) -> str:
+        """Why the watch cannot be created, checked in etcd's order; empty if it can."""
+        if request.start_revision < 0:
+            return errors.COMPACTED[1]
         try:
             self._api.guard.check_range(self._call, key, end)
         except Refused as refused:
             self._api.tell_refused("Watch/Watch", self._call, refused)
             # Go's client looks for the whole text, and asks for a new token then.
             return f"rpc error: code = {_CODES[refused.status]} desc = {refused.text}"
+        if end and end != TO_THE_END and key >= end:
+            return "mvcc: watcher range is empty"
+        if request.watch_id and request.watch_id in self._watched:
+            return "mvcc: duplicate watch ID provided on the WatchStream"
         return ""
 
     def _cancel(self, number: int) -> None:
@@ -226,11 +254,11 @@ class _Watching:
                     await self._api.query_time.wait()  # thousands of streams may be behind
                 if queue.behind and not self._said:
                     await self._catch_up(next(iter(queue.behind)))
-            elif self._wants_progress and queue.hub.has_handed_on(queue):
-                self._wants_progress = False
-                if not self._watched:
-                    continue  # as etcd does: there is nobody to be told
-                await self._send(pb.WatchResponse(header=self._progress(), watch_id=_NOBODY))
+            elif (self._progress_requests or self._is_time) and self._is_hub_behind():
+                queue.hub.look()
+                await asyncio.sleep(0)
+            elif self._progress_requests and queue.hub.has_handed_on(queue):
+                await self._answer_progress_requests()
             elif self._is_time and queue.hub.has_handed_on(queue):
                 self._is_time = False
                 await self._tell_quiet_ones()
@@ -276,7 +304,8 @@ class _Watching:
             while self._api.hub.has_history_of(watch):
                 versions = self._queue.catch_up(watch, bytes_max)
                 is_whole = not watch.skipped
-                await self._tell(watched, versions, watch.next - is_whole)
+                is_cut = _GO_CLIENT not in self._call.metadata
+                await self._tell(watched, versions, watch.next - is_whole, is_cut_by_size=is_cut)
                 if is_whole:
                     await telling.send()
                     await asyncio.sleep(0)
@@ -298,12 +327,22 @@ class _Watching:
                 await self._tell(watched, versions, revision)
                 await telling.send()
 
-    async def _tell(self, watched: _Watched, versions: list[Version], revision: int) -> None:
+    async def _tell(
+        self, watched: _Watched, versions: list[Version], revision: int, *, is_cut_by_size: bool = True
+    ) -> None:
+        """Send all responses but the last, which the caller may extend within its revision."""
         if watched.filters:
             versions = [version for version in versions if watched.passes(version)]
         if not versions:
             return
         watched.has_news = True
+        *earlier, last = _batches(versions, watched, is_cut_by_size=is_cut_by_size and not watched.in_fragments)
+        for batch in earlier:
+            await self._add_events(watched, batch, batch[-1].revision)
+            await self._telling.send()
+        await self._add_events(watched, last, revision)
+
+    async def _add_events(self, watched: _Watched, versions: list[Version], revision: int) -> None:
         begins, with_previous = self._header(revision) + watched.name, watched.with_previous
         parts: Iterable[list[Version]] = (versions,)
         if watched.in_fragments or with_previous or len(versions) > _AT_ONCE:
@@ -324,6 +363,20 @@ class _Watching:
         """Nothing is queued or behind, so everything up to this revision has left."""
         return self._api.header(self._api.hub.delivered)
 
+    def _is_hub_behind(self) -> bool:
+        """Whether the hub has yet to deliver writes that preceded the stream's last request."""
+        return self._api.hub.delivered < min(self._seen, self._api.store.revision)
+
+    async def _answer_progress_requests(self) -> None:
+        """Progress must hold for all watches of the stream; as in etcd, none is sent otherwise."""
+        header = self._progress()
+        if self._watched and all(watched.start <= header.revision for watched in self._watched.values()):
+            self._progress_requests -= 1
+            await self._send(pb.WatchResponse(header=header, watch_id=_NOBODY))
+            await self._api.query_time.wait()
+        else:
+            self._progress_requests = 0
+
     async def tell_progress(self) -> None:
         while True:
             await asyncio.sleep(self._api.options.progress_seconds)
@@ -333,6 +386,29 @@ class _Watching:
     async def _tell_quiet_ones(self) -> None:
         header = self._progress()  # only now: events may be queued while these answers leave
         for watched in [*self._watched.values()]:
-            if watched.tells_progress and not watched.has_news:
+            if watched.tells_progress and not watched.has_news and watched.start <= header.revision:
                 await self._send(pb.WatchResponse(header=header, watch_id=watched.number))
             watched.has_news = False
+
+
+def _batches(versions: list[Version], watched: _Watched, *, is_cut_by_size: bool) -> Iterator[list[Version]]:
+    """The events of each response. A revision is never split, however large it is."""
+    if versions[0].revision == versions[-1].revision:
+        yield versions
+        return
+    batch: list[Version] = []
+    batch_bytes = revisions = 0
+    for _, group in groupby(versions, attrgetter("revision")):
+        events = [*group]
+        size_bytes = sum(_event_bytes(each, watched) for each in events) if is_cut_by_size else 0
+        if batch and (revisions == _RESPONSE_REVISIONS_MAX or batch_bytes + size_bytes > _RESPONSE_BYTES_MAX):
+            yield batch
+            batch, batch_bytes, revisions = [], 0, 0
+        batch += events
+        batch_bytes, revisions = batch_bytes + size_bytes, revisions + 1
+    yield batch
+
+
+def _event_bytes(version: Version, watched: _Watched) -> int:
+    previous = version.previous if watched.with_previous else None
+    return _EVENT_BYTES + version.size_bytes + (previous.size_bytes if previous is not None else 0)
