@@ -154,7 +154,10 @@ class Auth(Struct, array_like=True):
         return name in self.users and ROOT in self.users[name].roles
 
     def allows(self, name: str, key: bytes, end: bytes, *, writes: bool) -> bool:
-        """Whether a user may read, or write, all of a range."""
+        """Whether a user may read, or write, all of a range.
+
+        An empty range needs the permission for its start key, as in etcd.
+        """
         if self.is_root(name):
             return True
         allowed = [
@@ -170,7 +173,7 @@ class Auth(Struct, array_like=True):
             if ends is None:
                 return True
             at = max(at, ends)
-        return last is not None and at >= last
+        return last is not None and at >= last and at > key
 
 
 def _end_of(key: bytes, end: bytes) -> bytes | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -38,7 +39,7 @@ from replog.net.http1 import Request, Response
 from replog.net.streams import Refused, Stream
 from replog.node.services.budget import Budget, Room
 from replog.node.services.queries import QueryTime
-from replog.node.services.roles import in_session
+from replog.node.services.roles import in_session, missing_role
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.identity import Role
@@ -55,6 +56,8 @@ _KNOWN_SECONDS_MAX: Final = 1.0
 """For a follower to learn of a write that was answered."""
 _LEAVING_PARTS: Final = 8
 """The quota may be exceeded by one such part while the memory of what was compacted is freed."""
+_FREED_PER_STEP: Final = 2048
+"""`free_compacted` does as much in one step as a batch of so many writes would."""
 _WITHOUT_REVISION: Final = Alarm | AuthCommand | Compact
 """Commands that change what may be read, but no key."""
 _LEADERLESS_LOOKS: Final = 4
@@ -202,12 +205,27 @@ class EtcdApi:
 
         `copied_bytes`: what the command writes beside its own bytes.
         """
+        self.check_not_corrupt()
         if any(kind == pb.NOSPACE for _, kind in self.store.alarms):
             raise Refused(*errors.NO_SPACE)
         if not self.has_room(len(command) + copied_bytes):
             await self.ask(Alarm(self.member_number, pb.NOSPACE, True))
             raise Refused(*errors.NO_SPACE)
         return await self.propose(command)
+
+    def check_not_corrupt(self) -> None:
+        """Raise `Refused` while a CORRUPT alarm is active, which freezes keys and leases."""
+        if any(kind == pb.CORRUPT for _, kind in self.store.alarms):
+            raise Refused(*errors.CORRUPT)
+
+    async def free_compacted(self) -> None:
+        """Free the memory of compacted history on this node now, not after the grace period."""
+        while True:
+            with self.store.changing:
+                if not self.store.versions.hurry():
+                    return
+                self.store.versions.clean(_FREED_PER_STEP)
+            await self.query_time.wait()
 
     async def propose(self, command: bytes) -> bytes:
         if len(command) > self.options.request_bytes_max:
@@ -220,6 +238,8 @@ class EtcdApi:
         if needs_room:
             answer = decode_answer(await self.write(payload, copied_bytes_max(self.store.versions, command)))
         else:
+            if not isinstance(command, Alarm | AuthCommand):
+                self.check_not_corrupt()
             answer = decode_answer(await self.propose(payload))
         await self.until_known(None if isinstance(command, _WITHOUT_REVISION) else answer.revision)
         return answer
@@ -289,17 +309,29 @@ class EtcdApi:
 
     async def run(self, method: Method, request: Message, call: Call, seconds: float | None = None) -> Message:
         """Answer a request. Raises `Refused`, and nothing else."""
+        if method.role_for is not None:
+            method = self._authorized(method, method.role_for(request), call)
         try:
             response = await self._run(method, request, call, seconds)
         except Refused as refused:
             self._tell(method, call, refused.text)
             self.tell_refused(method.path, call, refused)
+            if method.package != "etcdserverpb":
+                raise errors.without_status(refused) from None
             raise
         except asyncio.CancelledError:
             self._tell(method, call, GIVEN_UP)
             raise
         self._tell(method, call, "done")
         return response
+
+    def _authorized(self, method: Method, role: Role, call: Call) -> Method:
+        """`method` with the role that this request needs. The listener checked the least one."""
+        identity = call.caller.identity
+        if identity is not None and identity.role is not None and (reason := missing_role(identity.role, role)):
+            self._audit.refused(call.address, call.caller, f"/{method.package}.{method.path}", reason)
+            raise Refused(streams.PERMISSION_DENIED, reason)
+        return replace(method, role=role)
 
     def _tell(self, method: Method, call: Call, result: str) -> None:
         """What operators do leaves a trace."""

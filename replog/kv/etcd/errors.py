@@ -23,9 +23,11 @@ from replog.kv.errors import StoreRefusal
 from replog.net import streams
 from replog.net.streams import Refused
 
+UNKNOWN: Final = 2
 NOT_FOUND: Final = 5
 FAILED_PRECONDITION: Final = 9
 OUT_OF_RANGE: Final = 11
+DATA_LOSS: Final = 15
 _INVALID: Final = streams.INVALID_ARGUMENT
 
 KEY_MISSING: Final = _INVALID, "etcdserver: key is not provided"
@@ -34,6 +36,8 @@ VALUE_GIVEN: Final = _INVALID, "etcdserver: value is provided"
 LEASE_GIVEN: Final = _INVALID, "etcdserver: lease is provided"
 TOO_LARGE: Final = _INVALID, "etcdserver: request is too large"
 TTL_TOO_LARGE: Final = OUT_OF_RANGE, "etcdserver: too large lease TTL"
+COMPACTED: Final = OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
+CORRUPT: Final = DATA_LOSS, "etcdserver: corrupt cluster"
 NO_LEADER: Final = streams.UNAVAILABLE, "etcdserver: no leader"
 TIMED_OUT: Final = streams.UNAVAILABLE, "etcdserver: request timed out"
 STOPPED: Final = streams.UNAVAILABLE, "etcdserver: server stopped"
@@ -63,7 +67,7 @@ NOT_ALLOWED: Final = frozenset((AUTH_FAILED, BAD_TOKEN, USER_EMPTY, PERMISSION_D
 _INVALID_AUTH: Final = {"user name is empty", "role name is empty", "invalid auth management"}
 
 _REFUSALS: Final = {
-    "RevisionCompacted": (OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"),
+    "RevisionCompacted": COMPACTED,
     "RevisionInFuture": (OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"),
     "LeaseUnknown": LEASE_UNKNOWN,
     "LeaseExists": (FAILED_PRECONDITION, "etcdserver: lease already exists"),
@@ -111,6 +115,17 @@ def refused(error: Exception, *, has_leader: bool) -> Refused | None:
         case MembershipRefused():
             return Refused(FAILED_PRECONDITION, f"etcdserver: {error}")
     return None
+
+
+def without_status(refused: Refused) -> Refused:
+    """`refused` as the Lock and Election services report it.
+
+    etcd implements them with its own client, whose errors keep their text and lose their status.
+    Errors that call for a retry or another node keep theirs here.
+    """
+    if refused.status == streams.UNAVAILABLE or (refused.status, refused.text) == TOO_MANY_REQUESTS:
+        return refused
+    return Refused(UNKNOWN, refused.text)
 
 
 def _auth_refused(reason: str) -> Refused:

@@ -61,7 +61,9 @@ class Method:
     """Of JSON, below ``/v3/``."""
     request: type[Message]
     role: Role
-    """Of replog's, which the caller's certificate must name."""
+    """The least role that the caller's certificate must name."""
+    role_for: Callable[[Any], Role] | None = None
+    """The role for one request, where that depends on whether the request writes."""
     answer: Unary | None = None
     converse: Converse | None = None
     """In place of `answer`, for a method with streams."""

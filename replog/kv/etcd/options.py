@@ -8,8 +8,10 @@ from typing import Final
 from replog.config import MIB, check_flag, check_range, check_whole
 from replog.kv.commands import OPERATIONS_MAX
 
-VERSION: Final = "3.5.16"
-"""The version of etcd whose API this is. Clients choose by it what they ask for."""
+VERSION: Final = "3.5.30"
+"""The newest etcd that the differential test has run against. Clients select features by it."""
+STORAGE_VERSION: Final = "3.5.0"
+"""The schema of the database file that `Snapshot` returns."""
 _OVERHEAD_BYTES: Final = MIB // 2
 """A message may be so much larger than its request is in the log. etcd allows the same."""
 

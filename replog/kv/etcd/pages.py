@@ -12,10 +12,12 @@ import json
 import re
 from collections import deque
 from collections.abc import AsyncGenerator, Sequence
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qs
 
 from google.protobuf import json_format
+from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from replog.errors import Busy
@@ -42,6 +44,9 @@ _ALIASES: Final = {
 _JSON: Final = "application/json"
 _BASE64_DIGITS: Final = re.compile(r"[\w+/-]*", re.ASCII)
 """Of either alphabet."""
+_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,4})?")
+"""JSON's grammar, which also holds inside quotes. Python's `int` would take ``1_0`` and ``+1``."""
+_INTEGERS: Final = (FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64)
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """Of a request. A comma or a bracket stands in front of each, and base64 has neither."""
 _TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
@@ -49,9 +54,10 @@ _TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
 _REQUESTS_MAX: Final = 1_000
 """In the body of such a stream."""
 _SPACE: Final = re.compile(r"\s*", re.ASCII)
-_UNREADABLE: Final = (json_format.ParseError, ValueError, OverflowError, RecursionError, SystemError)
+_UNREADABLE: Final = (json_format.ParseError, ValueError, ArithmeticError, RecursionError, SystemError)
 """What a bad body causes. protobuf raises the last one for text with a lone surrogate."""
-_decoder: Final = json.JSONDecoder()
+_decoder: Final = json.JSONDecoder(parse_float=Decimal)
+"""A float would round a lease ID such as ``9007199254740993.0`` to another one."""
 SOON_SECONDS: Final = 0.5
 _HTTP_STATUS: Final = {
     streams.CANCELLED: 408,
@@ -103,7 +109,7 @@ class JsonPages:
         if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
             return _failure(Refused(*errors.TOO_LARGE))
         try:
-            objects = _objects_in(request.body) if method.path in _TAKE_MANY else [json.loads(request.body or b"{}")]
+            objects = _objects_in(request.body) if method.path in _TAKE_MANY else [_object_in(request.body)]
             messages = [_message_of(fields, method) for fields in objects]
         except _UNREADABLE as error:
             return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))
@@ -160,7 +166,7 @@ class JsonPages:
                 yield json.dumps({"result": _fields(response)}, separators=(",", ":")).encode() + b"\n"
             if not task.cancelled() and isinstance(error := task.exception(), Refused):
                 status = _HTTP_STATUS.get(error.status, 500)
-                body = {"grpc_code": error.status, "http_code": status, "message": error.text}
+                body = {"code": error.status, "grpc_code": error.status, "http_code": status, "message": error.text}
                 yield json.dumps({"error": body}).encode() + b"\n"
         finally:
             task.cancel()
@@ -216,6 +222,11 @@ async def _is_done_soon(task: asyncio.Task[Message]) -> bool:
     return bool(done)
 
 
+def _object_in(body: bytes) -> Any:
+    """The request of a unary call. Raises ValueError."""
+    return json.loads(body.strip() or b"{}", parse_float=Decimal)
+
+
 def _objects_in(body: bytes) -> list[Any]:
     """The requests of a stream. Raises ValueError."""
     text, objects, at = body.decode("utf-8-sig").strip() or "{}", list[Any](), 0
@@ -231,16 +242,13 @@ def _objects_in(body: bytes) -> list[Any]:
 def _message_of(fields: Any, method: Method) -> Message:
     """Raises one of `_UNREADABLE`."""
     message = method.request()
-    _clean_bytes(fields, message.DESCRIPTOR)
+    _normalize(fields, message.DESCRIPTOR)
     json_format.ParseDict(fields, message, ignore_unknown_fields=True)
     return message
 
 
-def _clean_bytes(fields: Any, kind: Any) -> None:
-    """Take the ends of lines out of base64.
-
-    Raises ValueError for no object, and for bytes that are no base64: protobuf drops those.
-    """
+def _normalize(fields: Any, kind: Any) -> None:
+    """Validate in place what protobuf's parser would drop or misread. Raises ValueError."""
     if not isinstance(fields, dict):
         raise ValueError(f"{kind.name}: an object is expected")  # noqa: TRY004 - the caller has sent it
     for name, value in fields.items():
@@ -249,11 +257,35 @@ def _clean_bytes(fields: Any, kind: Any) -> None:
             continue
         if field.message_type is not None:
             for each in value if isinstance(value, list) else (value,):
-                _clean_bytes(each, field.message_type)
+                _normalize(each, field.message_type)
+        elif field.type in _INTEGERS:  # no request has a list of them
+            fields[name] = _integer(name, value)
+        elif field.enum_type is not None:
+            for each in value if isinstance(value, list) else (value,):
+                _check_enum(name, each, field.enum_type)
         elif field.type == field.TYPE_BYTES and isinstance(value, str):  # no request has a list of them
             fields[name] = value.replace("\r", "").replace("\n", "")
             if not _is_base64(fields[name]):
                 raise ValueError(f"invalid value for bytes field {name}: {value[:64]!r} is not base64")
+
+
+def _integer(name: str, value: Any) -> int:
+    """A whole number, bare or in quotes. Raises ValueError."""
+    if type(value) is int:
+        return value
+    if isinstance(value, str | Decimal) and _NUMBER.fullmatch(str(value)):
+        number = Decimal(value)
+        if -(2**63) <= number < 2**64 and number == int(number):
+            return int(number)
+    raise ValueError(f"invalid value for integer field {name}: {str(value)[:64]!r}")
+
+
+def _check_enum(name: str, value: Any, kind: Any) -> None:
+    """A misspelt name must not silently stand for the default. Raises ValueError."""
+    is_known = value in kind.values_by_name if isinstance(value, str) else type(value) is int and abs(value) < 2**31
+    if not is_known:
+        allowed = ", ".join(each.name for each in kind.values)
+        raise ValueError(f"invalid value for enum field {name}: {str(value)[:64]!r}; allowed: {allowed}")
 
 
 def _is_base64(text: str) -> bool:

@@ -169,10 +169,14 @@ class Roles:
                 return "this needs the certificate of a member, or of a client"
             self._served.add(identity.name)
             return ""
-        needed = need if isinstance(need, Role) else Role.READER
-        if identity.role.allows(needed):
-            return ""
-        return f"this needs the role {needed.value}, and the certificate has the role {identity.role.value}"
+        return missing_role(identity.role, need if isinstance(need, Role) else Role.READER)
+
+
+def missing_role(role: Role, needed: Role) -> str:
+    """Why a client with `role` is refused; empty if its role suffices."""
+    if role.allows(needed):
+        return ""
+    return f"this needs the role {needed.value}, and the certificate has the role {role.value}"
 
 
 def is_here(request: Request) -> bool:

@@ -114,7 +114,7 @@ async def test_a_lock_that_is_refused_at_once_has_the_status_of_an_error() -> No
 
         status, refused = await asyncio.to_thread(post, address, "/v3/lock/lock", {"name": text(b"l"), "lease": "5"})
 
-        assert status == 404
+        assert (status, refused["code"]) == (500, 2)
         assert refused["message"] == "etcdserver: requested lease not found"
 
 

@@ -155,11 +155,11 @@ class AuthService:
         await self._api.read()
         self._api.guard.check_role(call, request.role)
         roles = self._api.store.auth.roles
+        if request.role not in roles:
+            raise Refused(errors.FAILED_PRECONDITION, "etcdserver: role name not found")
         if request.role == ROOT:
             everything = pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")
             return pb.AuthRoleGetResponse(header=self._api.header(), perm=[everything])
-        if request.role not in roles:
-            raise Refused(errors.FAILED_PRECONDITION, "etcdserver: role name not found")
         return pb.AuthRoleGetResponse(header=self._api.header(), perm=map(permission, roles[request.role]))
 
     async def roles(self, _request: pb.AuthRoleListRequest, call: Call) -> pb.AuthRoleListResponse:
@@ -175,6 +175,8 @@ async def _added(request: pb.AuthUserAddRequest) -> AuthCommand:
 
 
 async def _changed(request: pb.AuthUserChangePasswordRequest) -> AuthCommand:
+    if not request.password and not request.hashedPassword:
+        return ChangePassword(request.name, b"")  # as in etcd, this disables login by password
     return ChangePassword(request.name, await _password_of(request))
 
 
@@ -188,7 +190,7 @@ def _granted(request: pb.AuthRoleGrantPermissionRequest) -> AuthCommand:
     asked = request.perm
     if not request.HasField("perm") or asked.permType not in _PERMISSIONS:
         raise Refused(*errors.PERMISSION_MISSING)
-    if asked.range_end and asked.range_end != TO_THE_END and asked.range_end <= asked.key:
+    if not asked.key or (asked.range_end and asked.range_end != TO_THE_END and asked.range_end <= asked.key):
         raise Refused(*errors.PERMISSION_WRONG)
     reads, writes = _PERMISSIONS[asked.permType]
     return GrantPermission(request.name, Permission(asked.key, asked.range_end, reads, writes))

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from google.protobuf.message import DecodeError
 
 from replog.kv.commands import Answer, Compare, Decided, Delete, Field, Put, Relation, Transaction, end_of
+from replog.kv.etcd import errors
 from replog.kv.etcd.convert import key_value
 from replog.kv.etcd.methods import Call, Method, next_message
 from replog.kv.etcd.queue import below, check_reader, line_up, until_first
@@ -21,10 +22,9 @@ from replog.security.identity import Role
 if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
 
-_UNKNOWN = 2
-_NO_LEADER = _UNKNOWN, "election: no leader"
-_NOT_LEADER = _UNKNOWN, "election: not leader"
-_NO_KEY = _UNKNOWN, '"leader" field must be provided'
+_NO_LEADER = errors.UNKNOWN, "election: no leader"
+_NOT_LEADER = errors.UNKNOWN, "election: not leader"
+_NO_KEY = errors.UNKNOWN, '"leader" field must be provided'
 
 
 class Election:
@@ -86,19 +86,23 @@ class Election:
         except BaseException:
             api.later(api.ask(Delete(key)))
             raise
+        if api.store.versions.live(key) is None:  # its lease has ended while it waited
+            raise Refused(*_NOT_LEADER)
         leader = pb.LeaderKey(name=request.name, key=key, rev=created, lease=lease)
         return pb.CampaignResponse(header=api.header(), leader=leader)
 
     async def proclaim(self, request: pb.ProclaimRequest, call: Call) -> pb.ProclaimResponse:
-        leader = _checked(request.leader)
-        answer = await self._if_leader(call, leader, Put(leader.key, request.value, leader.lease))
+        """Without a lease in the request the key keeps its own, so that it still expires."""
+        leader = _leader_in(request)
+        lease = None if leader.rev and not leader.lease else leader.lease
+        answer = await self._if_leader(call, leader, Put(leader.key, request.value, lease))
         assert isinstance(answer.result, Decided)
         if not answer.result.succeeded:
             raise Refused(*_NOT_LEADER)
         return pb.ProclaimResponse(header=self._api.header(answer.revision))
 
     async def resign(self, request: pb.ResignRequest, call: Call) -> pb.ResignResponse:
-        leader = _checked(request.leader)
+        leader = _leader_in(request)
         answer = await self._if_leader(call, leader, Delete(leader.key))
         return pb.ResignResponse(header=self._api.header(answer.revision))
 
@@ -164,7 +168,9 @@ class Election:
         await stream.write(pb.LeaderResponse(header=self._api.header(), kv=key_value(leader)).SerializeToString())
 
 
-def _checked(leader: pb.LeaderKey) -> pb.LeaderKey:
-    if not leader.key:
+def _leader_in(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
+    if not request.HasField("leader"):
         raise Refused(*_NO_KEY)
-    return leader
+    if not request.leader.key:
+        raise Refused(*errors.KEY_MISSING)
+    return request.leader

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from replog.kv.commands import (
@@ -57,7 +58,14 @@ class Keys:
                 role=writer,
                 answer=self.delete,
             ),
-            Method(path="KV/Txn", page="kv/txn", request=pb.TxnRequest, role=writer, answer=self.transaction),
+            Method(
+                path="KV/Txn",
+                page="kv/txn",
+                request=pb.TxnRequest,
+                role=reader,
+                role_for=_role_for,
+                answer=self.transaction,
+            ),
             Method(
                 path="KV/Compact", page="kv/compaction", request=pb.CompactionRequest, role=admin, answer=self.compact
             ),
@@ -114,22 +122,46 @@ class Keys:
         _check_count(request)
         transaction = transaction_of(request)
         check_size(transaction, api.options.operations_max)
-        api.guard.check(call, transaction)
-        check_operation(transaction)
         kinds = _kinds_in(transaction)
         if kinds <= {Range}:
             await api.read(stale=_may_be_stale(request))
+            api.guard.check(call, transaction)
             answer = api.store.look(transaction)
         else:
+            api.guard.check(call, transaction)
+            check_operation(transaction)
             answer = await api.ask(transaction, needs_room=Put in kinds)
         assert isinstance(answer.result, Decided)
         return decided(api.header(answer.revision), answer.result.succeeded, answer.result.results)
 
     async def compact(self, request: pb.CompactionRequest, _call: Call) -> pb.CompactionResponse:
+        api = self._api
         if request.revision < 0:
-            raise Refused(errors.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
-        answer = await self._api.ask(Compact(request.revision))
-        return pb.CompactionResponse(header=self._api.header(answer.revision))
+            raise Refused(*errors.COMPACTED)
+        if request.revision == 0:  # a no-op, which etcd accepts until the first compaction
+            await api.read()
+            api.check_not_corrupt()
+            if not api.store.versions.compacted:
+                return pb.CompactionResponse(header=api.header())
+        answer = await api.ask(Compact(request.revision))
+        if request.physical:
+            await api.free_compacted()
+        return pb.CompactionResponse(header=api.header(answer.revision))
+
+
+def _role_for(request: pb.TxnRequest) -> Role:
+    """A transaction needs the writer role if any branch, taken or not, writes."""
+    count, nested = 0, [request]
+    for each in nested:
+        for operation in chain(each.success, each.failure):
+            kind, count = operation.WhichOneof("request"), count + 1
+            if kind in ("request_put", "request_delete_range"):
+                return Role.WRITER
+            if count > OPERATIONS_MAX:
+                return Role.READER  # `_check_count` refuses it
+            if kind == "request_txn":
+                nested.append(operation.request_txn)
+    return Role.READER
 
 
 def _may_be_stale(request: pb.TxnRequest) -> bool:

@@ -51,7 +51,7 @@ class Locks:
             api.later(api.ask(Delete(key)))
             raise
         if api.store.versions.live(key) is None:
-            raise Refused(*errors.LEASE_UNKNOWN)
+            raise Refused(errors.UNKNOWN, "mutex: session is expired")
         return pb.LockResponse(header=api.header(), key=key)
 
     async def unlock(self, request: pb.UnlockRequest, call: Call) -> pb.UnlockResponse:

@@ -19,7 +19,7 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.database.buckets import write_database
 from replog.kv.etcd.methods import Call, Method, Unary, next_message
 from replog.kv.etcd.numbers import number_of
-from replog.kv.etcd.options import VERSION
+from replog.kv.etcd.options import STORAGE_VERSION, VERSION
 from replog.kv.etcd.services.members import Members
 from replog.kv.versions import Place, Version, all_at, mark_of, written_to
 from replog.net import streams
@@ -51,7 +51,6 @@ class Maintenance:
     def methods(self) -> list[Method]:
         reader, admin = Role.READER, Role.ADMIN
         found: list[tuple[str, str, type[Message], Role, Unary]] = [
-            ("Alarm", "alarm", pb.AlarmRequest, admin, self.alarm),
             ("Status", "status", pb.StatusRequest, reader, self.status),
             ("Defragment", "defragment", pb.DefragmentRequest, admin, self.defragment),
             ("Hash", "hash", pb.HashRequest, reader, self.hash),
@@ -70,7 +69,15 @@ class Maintenance:
             role=admin,
             converse=self.snapshot,
         )
-        return [*unary, snapshot]
+        alarm = Method(
+            path="Maintenance/Alarm",
+            page="maintenance/alarm",
+            request=pb.AlarmRequest,
+            role=reader,
+            role_for=lambda request: reader if request.action == pb.AlarmRequest.GET else admin,
+            answer=self.alarm,
+        )
+        return [alarm, *unary, snapshot]
 
     async def status(self, _request: pb.StatusRequest, _call: Call) -> pb.StatusResponse:
         api, status = self._api, self._api.node.status()
@@ -87,11 +94,17 @@ class Maintenance:
             raftAppliedIndex=status.applied_index,
             errors=[*([] if status.leader is not None else [errors.NO_LEADER[1]]), *alarms],
             isLearner=status.node_id not in status.membership.voters,
+            storageVersion=STORAGE_VERSION,
+            dbSizeQuota=api.options.quota_bytes,
+            downgradeInfo=pb.DowngradeInfo(enabled=False),
         )
 
     async def alarm(self, request: pb.AlarmRequest, call: Call) -> pb.AlarmResponse:
         api = self._api
         api.guard.check_token(call)
+        if request.action not in pb.AlarmRequest.AlarmAction.values():
+            known = ", ".join(pb.AlarmRequest.AlarmAction.keys())
+            raise Refused(streams.INVALID_ARGUMENT, f"action: found {request.action}, allowed: {known}")
         await api.read()
         of_all = request.action == pb.AlarmRequest.GET or not request.memberID
         wanted = {
@@ -119,8 +132,8 @@ class Maintenance:
         return pb.AlarmResponse(header=api.header(), alarms=alarms)
 
     async def defragment(self, _request: pb.DefragmentRequest, call: Call) -> pb.DefragmentResponse:
-        """There is nothing to do: memory is freed by itself."""
         self._api.guard.check_admin(call)
+        await self._api.free_compacted()
         return pb.DefragmentResponse()
 
     async def move_leader(self, request: pb.MoveLeaderRequest, call: Call) -> pb.MoveLeaderResponse:
@@ -160,7 +173,9 @@ class Maintenance:
                 await api.query_time.wait()
                 if compacted != store.versions.compacted:
                     break
-        return pb.HashKVResponse(header=api.header(), hash=found, compact_revision=compacted, hash_revision=revision)
+        return pb.HashKVResponse(
+            header=api.header(), hash=found, compact_revision=compacted or -1, hash_revision=revision
+        )
 
     async def snapshot(self, stream: Stream, call: Call) -> None:
         """A database file of etcd, and its SHA-256 behind it."""
@@ -210,7 +225,9 @@ class Maintenance:
         with file:
             while part := await asyncio.to_thread(file.read, _PART_BYTES):
                 size_bytes -= len(part)
-                response = pb.SnapshotResponse(header=header, remaining_bytes=size_bytes, blob=part)
+                response = pb.SnapshotResponse(
+                    header=header, remaining_bytes=size_bytes, blob=part, version=STORAGE_VERSION
+                )
                 self._copies[place] = asyncio.get_running_loop().time()
                 await stream.write(response.SerializeToString())
                 if place not in self._copies:
