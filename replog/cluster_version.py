@@ -9,9 +9,18 @@ from __future__ import annotations
 
 from typing import Final
 
+from replog.errors import FormatUnknown
+
 VERSION_2: Final = 2
 """In force until a log records another one: earlier releases did not record a version."""
 VERSION_3: Final = 3
 """Request limits are checked before a command is proposed, and not in `apply`."""
 NEWEST_VERSION: Final = VERSION_3
 """The newest one that this release supports."""
+
+
+def check_supported(version: int, where: str) -> int:
+    """Return `version`, which was found in `where`. Raises `FormatUnknown`."""
+    if not VERSION_2 <= version <= NEWEST_VERSION:
+        raise FormatUnknown(where, version, NEWEST_VERSION, "cluster version")
+    return version

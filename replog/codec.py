@@ -19,15 +19,64 @@ from __future__ import annotations
 
 import json
 import struct
+from enum import IntEnum
 from typing import Any, Final
 
-from replog.errors import MalformedMessage
+from replog.cluster_version import check_supported
+from replog.errors import FormatUnknown, MalformedMessage
 from replog.types import Entry, EntryKind, Member, Membership
 
 ENTRY_HEAD: Final = struct.Struct("<QQBQQq")
 ORIGIN: Final = struct.Struct("<QQq")
 """Its last three fields."""
 ENTRY_HEAD_BYTES: Final = ENTRY_HEAD.size
+_CLUSTER_VERSION: Final = struct.Struct("<BH")
+
+
+class SystemEntry(IntEnum):
+    """The first byte of a SYSTEM entry's payload. An empty payload only advances the clock."""
+
+    OPEN_SESSION = 1
+    ACKNOWLEDGE = 2
+    """These two: `replog.replica.sessions.format`."""
+    COMMANDS = 3
+    """The rest is for `VersionedStateMachine.announce`."""
+    CLUSTER_VERSION = 4
+    """A u16 follows: the `replog.cluster_version` of the entries after this one."""
+    RECOVERY = 0x10
+
+
+_SYSTEM_ENTRIES: Final = frozenset(SystemEntry)
+
+
+class UnknownEntryKind(MalformedMessage):
+    """An entry verifies, and has a kind that this release does not know."""
+
+    def __init__(self, entry: str, kind: int) -> None:
+        self.kind = kind
+        super().__init__(f"{entry} has kind {kind}; known are 1 to {max(EntryKind)}")
+
+    def raise_if_newer(self, path: str) -> None:
+        """For an entry on disk, which may be that of a newer release. Raises `FormatUnknown`."""
+        if self.kind > max(EntryKind):
+            raise FormatUnknown(path, self.kind, int(max(EntryKind)), "entry kind") from None
+
+
+def encode_cluster_version(version: int) -> bytes:
+    """The payload of the SYSTEM entry that raises the cluster version to `version`."""
+    return _CLUSTER_VERSION.pack(SystemEntry.CLUSTER_VERSION, version)
+
+
+def decode_cluster_version(payload: bytes, where: str) -> int | None:
+    """The cluster version that a SYSTEM entry sets; None if it is about something else.
+
+    Raises `FormatUnknown`, naming `where`, for a SYSTEM entry of a newer release.
+    """
+    if payload and payload[0] not in _SYSTEM_ENTRIES:
+        raise FormatUnknown(where, payload[0], int(SystemEntry.CLUSTER_VERSION), "system entry type")
+    if not payload or payload[0] != SystemEntry.CLUSTER_VERSION:
+        return None
+    return check_supported(int.from_bytes(payload[1 : _CLUSTER_VERSION.size], "little"), where)
 
 
 def decode_entry(data: bytes) -> Entry:
@@ -41,9 +90,7 @@ def decode_entry(data: bytes) -> Entry:
     try:
         return Entry(index, term, EntryKind(kind), bytes(data[ENTRY_HEAD_BYTES:]), time)
     except ValueError:
-        raise MalformedMessage(
-            f"entry {index} of term {term} has kind {kind}; known are 1 to {max(EntryKind)}"
-        ) from None
+        raise UnknownEntryKind(f"entry {index} of term {term}", kind) from None
 
 
 def encode_membership(membership: Membership) -> bytes:

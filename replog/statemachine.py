@@ -8,12 +8,12 @@ or on anything else but the entries.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import BinaryIO
 
 from replog.errors import QueryFailed
 from replog.interrupts import pass_on_ctrl_c
-from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time, readable
+from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time, readable
 
 __all__ = ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine"]
 
@@ -186,7 +186,27 @@ class StateMachine(ABC):
         """Called once when the node stops."""
 
 
-class VersionedStateMachine(StateMachine):
+class BuiltInStateMachine(StateMachine):
+    """One of replog's own, whose rules and formats follow `replog.cluster_version`. Internal."""
+
+    def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
+        """On the leader, from cluster version 3 on: what to log for these proposed commands.
+
+        A command that exceeds a limit is replaced by one that only returns the refusal. It keeps
+        its number in the client's session, so a retry of a command that an earlier leader has
+        accepted still gets its first result. Default: all commands are logged as they are.
+        """
+        return payloads
+
+    def ambiguity(self, payload: bytes) -> str:  # noqa: ARG002 - for subclasses
+        """Why builds without a cluster version disagree on this command; empty: they agree."""
+        return ""
+
+    def check_snapshot(self, source: BinaryIO) -> None:
+        """Raise `FormatUnknown` if a newer release wrote this state. Changes nothing."""
+
+
+class VersionedStateMachine(BuiltInStateMachine):
     """One of which several versions can run side by side (`replog.objects.versions`)."""
 
     @property
@@ -197,6 +217,13 @@ class VersionedStateMachine(StateMachine):
     @abstractmethod
     def known_commands(self) -> bytes:
         """What this node tells the others of its version."""
+
+    def announcement(self, members: Sequence[NodeId], known: Mapping[NodeId, bytes]) -> bytes | None:  # noqa: ARG002
+        """On the leader: what to log for `announce`; None if the state says it already.
+
+        `known`: the `known_commands` of those members that have connected.
+        """
+        return None
 
     @abstractmethod
     def announce(self, news: bytes) -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import BinaryIO, Final, NamedTuple, Protocol
 
+from replog.cluster_version import VERSION_2
 from replog.interrupts import pass_on_ctrl_c
 
 NodeId = str
@@ -191,6 +192,8 @@ class SnapshotMeta:
     """The newest *committed* membership at `index`."""
     size_bytes: int = 0
     """Length of the state machine's bytes, and of the sessions in front of them."""
+    cluster_version: int = VERSION_2
+    """The one in force at `index`."""
 
 
 class SnapshotWriter(Protocol):

@@ -84,14 +84,17 @@ class DirectoryCopied(StorageError):
 
 
 class FormatUnknown(StorageError):
-    """The file is whole, but of another version of replog. Use the version that wrote it."""
+    """The data is intact, but another release of replog wrote it. Use that release."""
 
-    def __init__(self, path: str, version: int, known: int) -> None:
-        self.path, self.version, self.known = path, version, known
-        super().__init__(
-            f"{path}: written in format {version}, this replog reads {known}; nothing is damaged: "
-            "use the replog that wrote it"
-        )
+    def __init__(self, path: str, version: int, known: int, name: str = "format") -> None:
+        """`name`: what `version` is a version of. `known`: the newest one of this release."""
+        self.path, self.version, self.known, self.name = path, version, known, name
+        if version > known:
+            text = f"{name} {version} is newer than this release supports (up to {known}); upgrade replog"
+        else:
+            text = f"written in {name} {version}, this replog reads {known}; nothing is damaged: use the replog"
+            text += " that wrote it"
+        super().__init__(f"{path}: {text}")
 
 
 class CommittedEntriesLost(StorageError):

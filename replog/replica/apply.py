@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from replog.codec import decode_membership
+from replog.codec import decode_cluster_version, decode_membership
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
 from replog.replica.guards.state_digest import StateDigests
@@ -216,7 +216,11 @@ class Applier:
         if kind == EntryKind.MEMBERSHIP:
             self.membership = decode_membership(payload)
         elif kind == EntryKind.SYSTEM:
-            if payload.startswith(VERSIONS):
+            version = decode_cluster_version(payload, f"log entry {index}")
+            if version is not None:
+                if version > self._application.cluster_version:
+                    self._application.set_cluster_version(version, index)
+            elif payload.startswith(VERSIONS):
                 self._application.announce(payload[len(VERSIONS) :])
             else:
                 self.sessions.change(decode_changes(payload))

@@ -12,7 +12,6 @@ from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.guards.state_digest import StateDigests
-from replog.replica.sessions.table import Sessions
 from replog.statemachine import StateMachine
 from replog.storage.interface import Recovered, Storage
 from replog.types import Entry, EntryFrames, Index, Member, Membership, SnapshotWriter, Time
@@ -52,24 +51,26 @@ def restore_state(storage: Storage, application: Application) -> None:
     if found.snapshot is not None:
         index = found.snapshot.index
         with storage.open_snapshot(found.snapshot) as body:
-            application.restore(index, body, sessions_only=applied > index)
+            version = found.snapshot.cluster_version
+            application.restore(index, body, cluster_version=version, sessions_only=applied > index)
     if applied > index:
-        _recall_sessions(storage, application.sessions, index, applied)
+        _recall_sessions(storage, application, index, applied)
 
 
-def _recall_sessions(storage: Storage, sessions: Sessions, index: Index, applied: Index) -> None:
+def _recall_sessions(storage: Storage, application: Application, index: Index, applied: Index) -> None:
     """Learn from the log which commands a durable state machine holds beyond the snapshot.
 
-    Their results are not known any more.
+    Their results are not known any more. The state machine is told the cluster version there.
     """
     nothing = Application.quiet(_Nothing())
-    nothing.sessions = sessions
+    nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
     applier = Applier(nothing, _Log(storage), StateDigests("", index, interval_entries=0), index, Membership())
     applier.add(index + 1, applied)
     while applier:
         for _ in applier.apply_some():
             raise AssertionError("nobody waits")
-    sessions.forget_results()
+    application.sessions.forget_results()
+    application.set_cluster_version(nothing.cluster_version, applied)
 
 
 class _Nothing(StateMachine):

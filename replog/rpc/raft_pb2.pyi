@@ -15,7 +15,7 @@ class Envelope(_message.Message):
     def __init__(self, hello: _Optional[_Union[Hello, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("version", "cluster_id", "fingerprint", "members_fingerprint", "source", "target", "incarnation", "epoch", "address", "joining", "promises", "oldest_version", "state_machine", "commands")
+    __slots__ = ("version", "cluster_id", "fingerprint", "members_fingerprint", "source", "target", "incarnation", "epoch", "address", "joining", "promises", "oldest_version", "state_machine", "commands", "cluster_version_max")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
@@ -30,6 +30,7 @@ class Hello(_message.Message):
     OLDEST_VERSION_FIELD_NUMBER: _ClassVar[int]
     STATE_MACHINE_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
     fingerprint: str
@@ -44,7 +45,8 @@ class Hello(_message.Message):
     oldest_version: int
     state_machine: str
     commands: bytes
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ...) -> None: ...
+    cluster_version_max: int
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ...) -> None: ...
 
 class Promises(_message.Message):
     __slots__ = ("run", "run_keys", "term", "last_index")
@@ -67,20 +69,22 @@ class Notice(_message.Message):
     def __init__(self, accepted: _Optional[_Union[Accepted, _Mapping]] = ..., refused: _Optional[_Union[Refused, _Mapping]] = ...) -> None: ...
 
 class Accepted(_message.Message):
-    __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises")
+    __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises", "cluster_version_max")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     JOINING_FIELD_NUMBER: _ClassVar[int]
     PROMISES_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
     version: int
     node: str
     incarnation: int
     epoch: int
     joining: bool
     promises: Promises
-    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ...) -> None: ...
+    cluster_version_max: int
+    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ...) -> None: ...
 
 class Refused(_message.Message):
     __slots__ = ("field", "found", "expected", "incarnation")
@@ -199,16 +203,18 @@ class Vote(_message.Message):
     def __init__(self, granted: bool = ..., conditional: bool = ...) -> None: ...
 
 class SnapshotMeta(_message.Message):
-    __slots__ = ("index", "term", "membership", "size_bytes")
+    __slots__ = ("index", "term", "membership", "size_bytes", "cluster_version")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     MEMBERSHIP_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     index: int
     term: int
     membership: bytes
     size_bytes: int
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., membership: _Optional[bytes] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    cluster_version: int
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., membership: _Optional[bytes] = ..., size_bytes: _Optional[int] = ..., cluster_version: _Optional[int] = ...) -> None: ...
 
 class TimeoutNow(_message.Message):
     __slots__ = ()

@@ -24,7 +24,7 @@ from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final
 
-from replog.codec import ENTRY_HEAD_BYTES, ORIGIN
+from replog.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind
 from replog.config import MIB, ClusterConfig
 from replog.errors import MalformedMessage
 from replog.storage.columns import (
@@ -346,7 +346,7 @@ class EntryFrameCodec:
         unknown = kinds.translate(None, _ENTRY_KINDS)
         if unknown:
             index = first_index + kinds.index(unknown[0])
-            raise MalformedMessage(f"entry {index} has kind {unknown[0]}; known are 1 to {max(EntryKind)}")
+            raise UnknownEntryKind(f"entry {index}", unknown[0])
         terms = term_runs(heads, offset + _TERM_OFFSET, stride, first_index, count)
         origins = origin_runs(heads, offset + _ORIGIN_OFFSET, stride, first_index, count)
         return EntryFrames(first_index, terms, origins, kinds, buffer, ends, payloads)

@@ -2,7 +2,7 @@
 
 ::
 
-    | magic "RPHS" | version u16 = 3 | zero u16 |                                  little-endian
+    | magic "RPHS" | version u16 = 4 | cluster version u16 |                       little-endian
     | term u64 | incarnation u64 | epoch u64 | durable u64 | maybe promised u64 |
     | installing index u64 | installing term u64 |
     | copied from u64 | file number u64 | run u64 |
@@ -19,6 +19,9 @@ guess: a node that forgot its vote could vote twice in a term.
 and then after a sync (a rollover, a compaction, a clean close), and lowered before anything is
 discarded on purpose. Invariant: the log, or a snapshot, reaches at least to `durable`.
 
+At cluster version 2 the file is written in version 3, which has zero in place of the cluster
+version. So the previous release opens the directory exactly as long as it can read all of it.
+
 The file contains its own number (`replog.filesystem.file_number`). A copy of the file has another
 one. So a copied directory is recognised.
 """
@@ -31,6 +34,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from replog.cluster_version import VERSION_2, check_supported
 from replog.errors import FormatUnknown, HardStateDamaged
 from replog.filesystem import FileSystem, file_number, join, write_all
 from replog.runs import NO_RUN, Met, Run
@@ -41,7 +45,8 @@ from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, NodeId, Term
 FILE_NAME: Final = "hard_state"
 TEMPORARY_NAME: Final = "hard_state.tmp"
 MAGIC: Final = b"RPHS"
-VERSION: Final = 3
+VERSION: Final = 4
+_WITHOUT_CLUSTER_VERSION: Final = 3
 KEYS_MAX: Final = 64
 """A copy is recognised by its keys until it has run so many times since it was made."""
 MET_MAX: Final = 255
@@ -53,6 +58,8 @@ _MET: Final = struct.Struct("<QQI")
 _CHECK: Final = struct.Struct("<I")
 _FILE_BYTES_MIN: Final = _FIXED.size + 1 + 3 + 1 + _CHECK.size
 _FILE_BYTES_MAX: Final = _FILE_BYTES_MIN + KEYS_MAX * _KEY.size + 3 * 255 + MET_MAX * (256 + _MET.size)
+_READ_BYTES_MAX: Final = 1 << 20
+"""The file of a newer release may be longer than `_FILE_BYTES_MAX`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,6 +87,8 @@ class StoredHardState:
     run: Run = NO_RUN
     met: tuple[Met, ...] = ()
     """The newest run of each other node that was met."""
+    cluster_version: int = VERSION_2
+    """No entry or snapshot in the directory has a higher one. Raised before either is written."""
     is_copy: bool = field(default=False, compare=False)
     """Whether the file that was loaded is a copy of the one that was stored."""
 
@@ -92,8 +101,7 @@ def encode(state: StoredHardState, number: int = 0) -> bytes:
     installing = state.installing or (0, 0)
     fixed = _FIXED.pack(
         MAGIC,
-        VERSION,
-        0,
+        *((_WITHOUT_CLUSTER_VERSION, 0) if state.cluster_version == VERSION_2 else (VERSION, state.cluster_version)),
         state.hard_state.term,
         state.incarnation,
         state.epoch,
@@ -148,7 +156,7 @@ def _other_version(data: bytes) -> int | None:
         return None
     magic, version = _BEGINNING.unpack_from(data)
     is_whole = _CHECK.unpack_from(data, len(data) - _CHECK.size)[0] == zlib.crc32(data[: -_CHECK.size])
-    return version if magic == MAGIC and version != VERSION and is_whole else None
+    return version if magic == MAGIC and version not in (_WITHOUT_CLUSTER_VERSION, VERSION) and is_whole else None
 
 
 def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
@@ -163,17 +171,18 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
         raise HardStateDamaged(f"{path}: {len(data)} bytes are too few")
     if len(data) > _FILE_BYTES_MAX:
         raise HardStateDamaged(f"{path}: more than {_FILE_BYTES_MAX} bytes")
-    magic, version, zero, term, incarnation, epoch, durable, promised, index, index_term, copied, stored_number, run = (
-        _FIXED.unpack_from(data)
-    )
+    magic, version, cluster_version, *numbers = _FIXED.unpack_from(data)
+    term, incarnation, epoch, durable, promised, index, index_term, copied, stored_number, run = numbers
     if magic != MAGIC:
         raise HardStateDamaged(f"{path}: magic is {magic!r}, expected {MAGIC!r}")
-    if version != VERSION:
+    if version not in (_WITHOUT_CLUSTER_VERSION, VERSION):
         raise HardStateDamaged(f"{path}: version is {version}, known: {VERSION}")
     (stored,) = _CHECK.unpack_from(data, len(data) - _CHECK.size)
     found = zlib.crc32(data[: -_CHECK.size])
     if found != stored:
         raise HardStateDamaged(f"{path}: checksum is {found:#010x}, stored is {stored:#010x}")
+    if version == VERSION:
+        check_supported(cluster_version, path)
     fields = _Fields(data[: -_CHECK.size], _FIXED.size)
     try:
         keys = tuple(fields.numbers(_KEY)[0] for _ in range(fields.byte()))
@@ -187,7 +196,7 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
     if (
         fields.position != len(data) - _CHECK.size
         or len(keys) > KEYS_MAX
-        or zero
+        or (version != VERSION and cluster_version)
         or not incarnation
         or max(term, index_term) > TERM_MAX
         or max(durable, promised, index) > INDEX_MAX
@@ -205,6 +214,7 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
         copied_from=copied,
         run=Run(run, keys),
         met=tuple(met),
+        cluster_version=cluster_version or VERSION_2,
         is_copy=number > 1 and stored_number > 1 and number != stored_number,
     )
 
@@ -222,7 +232,7 @@ def load(fs: FileSystem, directory: str) -> StoredHardState:
     try:
         file = fs.open(path)
         try:
-            return decode(file.pread(_FILE_BYTES_MAX + 1, 0), path, file_number(file))
+            return decode(file.pread(min(file.size(), _READ_BYTES_MAX), 0), path, file_number(file))
         finally:
             file.close()
     except FileNotFoundError:
@@ -282,6 +292,7 @@ def changed(state: StoredHardState, write: Write, last_index: Index) -> StoredHa
     if write.install is not None:
         meta = write.install
         state = replace(state, installing=(meta.index, meta.term), durable_index=min(state.durable_index, meta.index))
+        state = replace(state, cluster_version=max(state.cluster_version, meta.cluster_version))
     if write.discard_from is not None:
         state = replace(state, durable_index=min(state.durable_index, write.discard_from - 1))
     return state
@@ -318,6 +329,10 @@ class KeptHardState:
     def record_durable(self, last_index: Index) -> None:
         """Write down that the log is durable up to `last_index`: a later loss is then noticed."""
         self.write(replace(self.state, durable_index=last_index), last_index)
+
+    def record_cluster_version(self, version: int, last_index: Index) -> None:
+        """Call it before an entry that raises the cluster version is written."""
+        self.write(replace(self.state, cluster_version=max(self.state.cluster_version, version)), last_index)
 
     def remember_later(self, met: Iterable[Met]) -> None:
         """There was no room to write this. It goes with the next write."""

@@ -19,9 +19,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import BinaryIO
 
 from replog import wal
-from replog.codec import decode_membership
+from replog.cluster_version import VERSION_2
+from replog.codec import UnknownEntryKind, decode_cluster_version, decode_membership
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     CommittedEntriesLost,
@@ -92,6 +94,7 @@ def open_directory(
     options: wal.WalOptions,
     draw_incarnation: Callable[[], int],
     draw_run_key: Callable[[], int],
+    check_snapshot: Callable[[BinaryIO], None] | None = None,
 ) -> Opened:
     """Open the directory, or create it. The caller holds its lock.
 
@@ -109,6 +112,9 @@ def open_directory(
     check_identity(directory, stored, cluster.cluster_id, node.node_id)
     snapshots = SnapshotStore.open(fs, join(directory, SNAPSHOT_DIRECTORY), node.snapshots_retained)
     newest = snapshots.newest()
+    if newest is not None and check_snapshot is not None:
+        with snapshots.open_body(newest) as body:
+            check_snapshot(body)
     if not wal.exists(path, fs=fs):
         raise CommittedEntriesLost(
             f"{path}: no log here, but {hard_state_file.FILE_NAME} is; term {stored.hard_state.term}"
@@ -308,7 +314,8 @@ def read_log(
 ) -> tuple[tuple[tuple[Index, Term], ...], tuple[tuple[Index, Membership], ...]]:
     """Runs of equal term, and the memberships, of the whole log.
 
-    Memory does not grow with the log. Raises `WalDamaged` for an entry that is not in its place.
+    Memory does not grow with the log. Raises `WalDamaged` for an entry that is not in its place,
+    `FormatUnknown` for one of a newer release.
     """
     terms: list[tuple[Index, Term]] = []
     memberships: list[tuple[Index, Membership]] = []
@@ -320,7 +327,10 @@ def read_log(
                 frames = codec.from_wal(found)
                 _check_ascent(terms, frames)
                 memberships += _memberships(frames)
+                cluster_version_in(frames, info.path)
             except MalformedMessage as error:
+                if isinstance(error, UnknownEntryKind):
+                    error.raise_if_newer(info.path)
                 raise WalDamaged(info.path, offset, index, f"in the block that begins there: {error}") from None
             terms += frames.terms[1:] if terms and terms[-1][1] == frames.terms[0][1] else frames.terms
             index += frames.count
@@ -343,6 +353,14 @@ def _memberships(frames: EntryFrames) -> list[tuple[Index, Membership]]:
         for at, found in enumerate(frames.kinds)
         if found == kind
     ]
+
+
+def cluster_version_in(frames: EntryFrames, where: str) -> int:
+    """The highest cluster version that these entries set; else 2. Raises `FormatUnknown`."""
+    version, at = VERSION_2, -1
+    while (at := frames.kinds.find(EntryKind.SYSTEM, at + 1)) >= 0:
+        version = max(version, decode_cluster_version(frames.payloads[at], where) or VERSION_2)
+    return version
 
 
 def _check_terms(

@@ -16,6 +16,7 @@ from replog.errors import (
     StorageError,
     StorageFailed,
     WalDamaged,
+    WalFormatUnknown,
 )
 from replog.storage.snapshots.files import is_medium_error
 from replog.types import Index
@@ -98,6 +99,8 @@ def with_way_back(error: StorageError, directory: str, node_id: str) -> StorageE
         f"start {node_id} again, and run "
         f"`replog member readmit {node_id}`. If a majority of the nodes is lost: `replog recover {directory}`"
     )
+    if isinstance(error, WalFormatUnknown):  # its header has no checksum that could tell the two apart
+        way = f"if a newer release wrote it, upgrade replog. Otherwise {way}"
     if isinstance(error, WalDamaged):
         return type(error)(error.segment, error.offset, error.sequence, f"{error.reason}; {way}")
     return type(error)(f"{error}; {way}")

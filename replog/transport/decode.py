@@ -16,6 +16,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.errors import MalformedMessage
 from replog.raft.messages import (
     AppendEntries,
@@ -247,8 +248,17 @@ class Gateway(ShortGateway):
                 kind, "meta.membership", f"{len(meta.membership)} bytes", f"at most {self._limits.membership_bytes_max}"
             )
         size_bytes = checked_index(kind, "meta.size_bytes", meta.size_bytes)
+        version = meta.cluster_version or VERSION_2
+        if not VERSION_2 <= version <= NEWEST_VERSION:
+            raise bad(
+                kind, "meta.cluster_version", version, f"{VERSION_2} to {NEWEST_VERSION}; a newer one needs an upgrade"
+            )
         return SnapshotMeta(
-            index=index, term=meta.term, membership=checked_membership(kind, meta.membership), size_bytes=size_bytes
+            index=index,
+            term=meta.term,
+            membership=checked_membership(kind, meta.membership),
+            size_bytes=size_bytes,
+            cluster_version=version,
         )
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, assert_never
 
+from replog.cluster_version import VERSION_2
 from replog.codec import encode_membership
 from replog.raft.messages import (
     AppendEntries,
@@ -151,3 +152,5 @@ def _encode_meta(meta: SnapshotMeta, into: pb.SnapshotMeta) -> None:
     into.term = meta.term
     into.membership = encode_membership(meta.membership)
     into.size_bytes = meta.size_bytes
+    if meta.cluster_version != VERSION_2:
+        into.cluster_version = meta.cluster_version

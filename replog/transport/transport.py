@@ -199,6 +199,7 @@ class PeerTransport:
     def _forget(self, source: NodeId) -> None:
         """The connection of `source` to us is over."""
         self._callers.pop(source, None)
+        self.identity.on_disconnected(source)
         self._end_answers_to(source)
 
     def _end_answers_to(self, node: NodeId) -> None:

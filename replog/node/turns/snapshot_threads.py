@@ -67,4 +67,4 @@ class SnapshotThreads:
 
     def _read_state(self, meta: SnapshotMeta) -> None:
         with self._replica.storage.open_snapshot(meta) as body:
-            self._replica.application.restore(meta.index, body)
+            self._replica.application.restore(meta.index, body, cluster_version=meta.cluster_version)

@@ -6,14 +6,16 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, BinaryIO, Final
 
-from replog.errors import ApplicationOutdated, ReplogError, StateMachineFailed
+from replog.cluster_version import VERSION_2
+from replog.errors import ApplicationOutdated, MalformedMessage, ReplogError, StateMachineFailed
 from replog.interrupts import pass_on_ctrl_c
 from replog.replica.application.failures import Failures, wrong_type
 from replog.replica.application.state_reader import state_reader
 from replog.replica.effects import Result
+from replog.replica.sessions.format import read_table
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.table import Sessions
-from replog.statemachine import CommandError, StateMachine, VersionedStateMachine, apply_each
+from replog.statemachine import BuiltInStateMachine, CommandError, StateMachine, VersionedStateMachine, apply_each
 from replog.types import Declined, Index, SnapshotWriter, Term, Time, readable
 
 COMMANDS_AT_ONCE_MAX: Final = 512
@@ -50,6 +52,8 @@ class Application:
         """How many commands the next `apply` may have."""
         self.sessions = Sessions()
         """What was applied for whom. It belongs to the state, and is in its snapshots."""
+        self.cluster_version = VERSION_2
+        """The one in force at the applied index."""
 
     @classmethod
     def quiet(cls, state_machine: StateMachine) -> Application:
@@ -173,6 +177,12 @@ class Application:
         if isinstance(self.state_machine, VersionedStateMachine):
             self.state_machine.announce(versions)
 
+    def set_cluster_version(self, version: int, index: Index) -> None:
+        """The entries after `index` are applied under `version`."""
+        self.cluster_version = version
+        with suppress(StateMachineFailed):  # as in `advance`
+            self._call("set_cluster_version", index, lambda: self.state_machine.set_cluster_version(version))
+
     # -- time -------------------------------------------------------------------------------------
 
     def advance(self, time: Time, index: Index) -> None:
@@ -232,14 +242,25 @@ class Application:
             raise self._failed("snapshot", index, f"it returned {type(writer).__name__}, which has no method `write`")
         return _Writer(self, index, writer)
 
-    def restore(self, index: Index, source: BinaryIO, *, sessions_only: bool = False) -> None:
+    def check_snapshot(self, source: BinaryIO) -> None:
+        """Raise `FormatUnknown` if a newer release wrote this body. `restore` reports the rest."""
+        with suppress(MalformedMessage):
+            read_table(source)
+            if isinstance(self.state_machine, BuiltInStateMachine):
+                self.state_machine.check_snapshot(source)
+
+    def restore(
+        self, index: Index, source: BinaryIO, *, cluster_version: int = VERSION_2, sessions_only: bool = False
+    ) -> None:
         """Replace the state by that of the snapshot at `index`.
 
         Raises `StateMachineFailed`. The state is in doubt then.
         """
         self.sessions.restore(source, index)
         if sessions_only:
+            self.cluster_version = cluster_version
             return
+        self.set_cluster_version(cluster_version, index)
         state = state_reader(source)
         self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
 

@@ -3,7 +3,7 @@
 ::
 
     payload of a SYSTEM entry     | operation u8 | session u64 | value u64 | ...
-                               or | 3 u8 | who has which version of the application ... |
+                               or another `replog.codec.SystemEntry`
     in front of a state's bytes   | "RSES" | version u16 | zero u16 | time u64 | term u64 |
                                   | ended term u64 | drawn u64 | count u32 | sessions ... |
 
@@ -17,7 +17,8 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import BinaryIO, Final, NamedTuple
 
-from replog.errors import MalformedMessage
+from replog.codec import SystemEntry
+from replog.errors import FormatUnknown, MalformedMessage
 from replog.replica.sessions.session import Result, Session, size_of
 from replog.types import CommandError, Term, Time
 
@@ -25,9 +26,9 @@ from replog.types import CommandError, Term, Time
 class Operation(IntEnum):
     """What an entry of the kind SYSTEM does, for one session."""
 
-    OPEN = 1
+    OPEN = SystemEntry.OPEN_SESSION.value
     """Open it, unless it is open or may have ended. Its client has drawn its name at `value`."""
-    ACKNOWLEDGE = 2
+    ACKNOWLEDGE = SystemEntry.ACKNOWLEDGE.value
     """Its client has all results up to `value`."""
 
 
@@ -39,7 +40,7 @@ class Change(NamedTuple):
     value: int = 0
 
 
-VERSIONS: Final = b"\3"
+VERSIONS: Final = bytes((SystemEntry.COMMANDS,))
 """In the place of an operation: the rest is for `VersionedStateMachine.announce`."""
 _CHANGE: Final = struct.Struct("<BQQ")
 
@@ -105,9 +106,11 @@ def _pack_result(result: Result) -> bytes:
 def read_table(source: BinaryIO) -> Table:
     """What `Table.write` has written, in front of a state machine's bytes.
 
-    Raises `MalformedMessage`.
+    Raises `MalformedMessage`, `FormatUnknown`.
     """
     magic, version, _, time, leader, ended_leader, drawn_min, count = _HEAD.unpack(_read(source, _HEAD.size))
+    if magic == _MAGIC and version > _VERSION:
+        raise FormatUnknown("snapshot", version, _VERSION, "session table format")
     if magic != _MAGIC or version != _VERSION:
         raise MalformedMessage(f"the sessions of a snapshot begin with {magic!r} {version}, not {_MAGIC!r} {_VERSION}")
     return Table(time, leader, ended_leader, drawn_min, dict([_read_session(source) for _ in range(count)]))

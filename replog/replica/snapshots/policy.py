@@ -110,7 +110,12 @@ class Snapshots:
         self._applier.bytes_since_snapshot = 0
         term = self._core.term_at(index)
         assert term is not None, "the applied index is in the log or at its boundary"
-        meta = SnapshotMeta(index=index, term=term, membership=self._applier.membership)
+        meta = SnapshotMeta(
+            index=index,
+            term=term,
+            membership=self._applier.membership,
+            cluster_version=self._application.cluster_version,
+        )
         try:
             writer = self._application.snapshot(index)
         except StateMachineFailed as error:

@@ -2,11 +2,14 @@
 
 ::
 
-    | magic "RSNP" | version u16 = 1 | zero u16 | index u64 | term u64 |        little-endian
+    | magic "RSNP" | version u16 = 2 | cluster version u16 | index u64 | term u64 |
     | body bytes u64 | body CRC-32 u32 | membership bytes u32 |
     | membership (canonical JSON, `replog.codec`) ... |
     | CRC-32 of all before it u32 |
     | body ... |                                                     ends where the file ends
+
+Numbers are little-endian. At cluster version 2 the header is written in version 1, which has zero
+in place of the cluster version, so that the previous release reads it.
 
 The header is written last, over zeros, because size and checksum of the body are known only then.
 So a file that was left half-written has no magic. A file that is still arriving from another node
@@ -20,12 +23,16 @@ import struct
 import zlib
 from typing import Final, NamedTuple
 
+from replog.cluster_version import VERSION_2, check_supported
 from replog.codec import decode_membership, encode_membership
-from replog.errors import MalformedMessage, SnapshotDamaged
+from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
 from replog.types import INDEX_MAX, TERM_MAX, Index, SnapshotMeta, Term
 
 MAGIC: Final = b"RSNP"
-VERSION: Final = 1
+VERSION: Final = 2
+_WITHOUT_CLUSTER_VERSION: Final = 1
+_PLAUSIBLE_VERSION_MAX: Final = 127
+"""Without a checksum that verifies, a higher number is taken for corruption."""
 MEMBERSHIP_BYTES_MAX: Final = 1 << 20
 """No membership is longer. A length above it counts as damage."""
 
@@ -91,35 +98,56 @@ def header_bytes(meta: SnapshotMeta) -> int:
 def encode_header(meta: SnapshotMeta, body_checksum: int) -> bytes:
     """The header; `meta.size_bytes` is the body's length."""
     membership = encode_membership(meta.membership)
-    fixed = _FIXED.pack(MAGIC, VERSION, 0, meta.index, meta.term, meta.size_bytes, body_checksum, len(membership))
+    versions = (_WITHOUT_CLUSTER_VERSION, 0) if meta.cluster_version == VERSION_2 else (VERSION, meta.cluster_version)
+    fixed = _FIXED.pack(MAGIC, *versions, meta.index, meta.term, meta.size_bytes, body_checksum, len(membership))
     head = fixed + membership
     return head + _CHECK.pack(zlib.crc32(head))
+
+
+def _is_newer(data: bytes, version: int, end: int) -> bool:
+    """Whether a header of an unknown `version` is that of a newer release, and not corrupt.
+
+    `end`: where the checksum is in the known layout. If it verifies with a known version in place
+    of this one, the version field is corrupt.
+    """
+
+    def verifies_as(other: int) -> bool:
+        head = MAGIC + other.to_bytes(2, "little") + data[len(MAGIC) + 2 : end]
+        return _CHECK.pack(zlib.crc32(head)) == data[end : end + _CHECK.size]
+
+    if version <= VERSION or verifies_as(VERSION) or verifies_as(_WITHOUT_CLUSTER_VERSION):
+        return False
+    return version <= _PLAUSIBLE_VERSION_MAX or verifies_as(version)
 
 
 def decode_header(data: bytes, path: str) -> SnapshotHeader:
     """The header that `data` (the file's first `HEADER_BYTES_MAX` bytes, or all) begins with.
 
-    Raises `SnapshotDamaged` naming `path` and the field.
+    Raises `SnapshotDamaged` naming `path` and the field; `FormatUnknown`.
     """
     if len(data) < HEADER_BYTES_MIN:
         raise SnapshotDamaged(f"{path}: {len(data)} bytes where a header has at least {HEADER_BYTES_MIN}")
-    magic, version, zero, index, term, size, body_checksum, membership_bytes = _FIXED.unpack_from(data)
+    magic, version, cluster_version, index, term, size, body_checksum, membership_bytes = _FIXED.unpack_from(data)
     if magic != MAGIC:
         raise SnapshotDamaged(f"{path}: magic is {magic!r}, expected {MAGIC!r}")
-    if version != VERSION:
-        raise SnapshotDamaged(f"{path}: version is {version}, known: {VERSION}")
     end = _FIXED.size + membership_bytes
+    if _is_newer(data, version, end):
+        raise FormatUnknown(path, version, VERSION, "snapshot format")
+    if version not in (_WITHOUT_CLUSTER_VERSION, VERSION):
+        raise SnapshotDamaged(f"{path}: version is {version}, known: {VERSION}")
     if membership_bytes > MEMBERSHIP_BYTES_MAX or end + _CHECK.size > len(data):
         raise SnapshotDamaged(f"{path}: a membership of {membership_bytes} bytes does not fit")
     (stored,) = _CHECK.unpack_from(data, end)
     found = zlib.crc32(data[:end])
     if found != stored:
         raise SnapshotDamaged(f"{path}: checksum of the header is {found:#010x}, stored is {stored:#010x}")
+    zero = cluster_version if version == _WITHOUT_CLUSTER_VERSION else 0
+    cluster_version = check_supported(cluster_version, path) if version == VERSION else VERSION_2
     if zero or not 1 <= index <= INDEX_MAX or term > TERM_MAX:
         raise SnapshotDamaged(f"{path}: index {index}, term {term} or the reserved field {zero} is out of range")
     try:
         membership = decode_membership(data[_FIXED.size : end])
     except MalformedMessage as error:
         raise SnapshotDamaged(f"{path}: {error}") from None
-    meta = SnapshotMeta(index=index, term=term, membership=membership, size_bytes=size)
+    meta = SnapshotMeta(index=index, term=term, membership=membership, size_bytes=size, cluster_version=cluster_version)
     return SnapshotHeader(meta, body_checksum, end + _CHECK.size)

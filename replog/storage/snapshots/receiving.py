@@ -12,7 +12,7 @@ checksum, and asks for the rest.
 
 from __future__ import annotations
 
-from replog.errors import MalformedMessage, SnapshotDamaged
+from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
 from replog.filesystem import File, FileSystem, join, write_all
 from replog.storage.snapshots.chunks import Arrival, check_chunk
 from replog.storage.snapshots.files import SYNC_BYTES, checksum_of, is_medium_error, storage_error
@@ -63,7 +63,7 @@ class Arrivals:
         try:
             header = decode_header(file.pread(min(file.size(), HEADER_BYTES_MAX), 0), path)
             arrival = self._measure(file, header)
-        except SnapshotDamaged:
+        except (SnapshotDamaged, FormatUnknown):  # nothing depends on a part
             file.close()
             return False
         except OSError as error:

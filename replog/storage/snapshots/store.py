@@ -71,16 +71,16 @@ class SnapshotStore:
     def open(cls, fs: FileSystem, directory: str, retained: int, *, sync_bytes: int = SYNC_BYTES) -> SnapshotStore:
         """Clear away what a crash has left unfinished and find the newest snapshot that verifies.
 
-        The caller holds the node's lock.
+        The caller holds the node's lock. Raises `FormatUnknown` for a snapshot of a newer release.
         """
         store = cls(fs, directory, retained, Arrivals(fs, directory, sync_bytes=sync_bytes))
         try:
             fs.make_dirs(directory)
             names = fs.list(directory)
+            store._load(names)
             for name in names:
                 if is_temporary_name(name):
                     fs.remove(join(directory, name))
-            store._load(names)
             store._arrivals.resume(names, store.newest())
             fs.sync_dir(directory)  # the process may have been killed between a rename and its sync
         except OSError as error:

@@ -304,7 +304,7 @@ class OwnerTask(ABC):
             case RestoreState(meta):
                 assert self.replica is not None
                 with self.replica.storage.open_snapshot(meta) as body:
-                    self.replica.application.restore(meta.index, body)
+                    self.replica.application.restore(meta.index, body, cluster_version=meta.cluster_version)
                 self.world.check_restored(self.node, meta.index, self.replica.application)
                 self.world.coverage.add("snapshots installed")
 
