@@ -42,7 +42,7 @@ from replog.raft.rules import election, follower, leader, quickest, read_index, 
 from replog.raft.rules.membership import MembershipChange
 from replog.raft.rules.output import Output
 from replog.raft.rules.reconfiguration import change
-from replog.raft.rules.roles import CAMPAIGN_ASKED, STEPPED_DOWN, non_leading_role, step_down
+from replog.raft.rules.roles import CAMPAIGN_ASKED, STEPPED_DOWN, follow_membership, non_leading_role, step_down
 from replog.raft.rules.short_ways import ShortWays
 from replog.raft.rules.terms import take_term
 from replog.raft.state import ANYTHING, NOTHING, State
@@ -337,6 +337,14 @@ class RaftCore(CoreView, Output, ShortWays):
             s.persist_waiting_ticks = 0
             if s.role is _LEADER:
                 leader.on_persisted(s)
+
+    def recall_commit(self, index: Index) -> None:
+        """An earlier run of this node knew that its log is committed up to `index`.
+
+        Call it before any other verb. The entries are then applied without waiting for a leader.
+        """
+        if self._s.commit_to(index):
+            follow_membership(self._s)
 
     def applied(self, index: Index) -> None:
         """The state machine has applied everything up to `index`."""

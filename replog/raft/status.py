@@ -12,7 +12,7 @@ from replog.raft.invariants import check as check_state
 from replog.raft.messages import AppendEntries, AppendEntriesReply, HeartbeatReply
 from replog.raft.progress import REPLICATE, SNAPSHOT, Progress
 from replog.raft.rules.read_index import is_newest, lease_is_valid
-from replog.raft.rules.replication import is_active
+from replog.raft.rules.replication import is_active, quorum_is_active
 from replog.raft.state import ANYTHING, State
 from replog.types import INDEX_MAX, EntryId, Index, Member, Membership, NodeId, Role, Term
 
@@ -115,6 +115,10 @@ class CoreView:
     @property
     def is_leader(self) -> bool:
         return self._s.role is _LEADER
+
+    def hears_quorum(self, within_ticks: int) -> bool:
+        """Whether this node leads, and a quorum has answered it within so many ticks."""
+        return self._s.role is _LEADER and quorum_is_active(self._s, within_ticks)
 
     def lease_is_valid(self) -> bool:
         return lease_is_valid(self._s, self._s.now_ticks)

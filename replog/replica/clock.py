@@ -1,30 +1,53 @@
 """The cluster's clock, which a leader writes into every entry.
 
 A leader goes on from the newest entry of its log, by its own monotonic clock. So the time never
-goes back, and no wall clock can make it jump. It stands still while nobody leads. It is never
-faster than real time, so nothing expires early.
+goes back, and no wall clock can make it jump. It is never faster than real time, so nothing expires
+early.
+
+The clock stops while there is no working leader, because no lease, lock or session can be renewed
+then. A leader that is frozen, waits for its disk or has lost its quorum still holds the role for a
+while, so it counts only the time in which it takes turns and hears a quorum. Up to `grace_ms` of
+each such outage pass before it is noticed.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
+from replog.config import ClusterConfig
 from replog.types import Term, Time
+
+_GRACE_MS_MIN: Final = 250
+_GRACE_HEARTBEATS: Final = 3
+
+
+def grace_ms(cluster: ClusterConfig) -> int:
+    """The longest silence of a leader or its quorum that does not stop the clock."""
+    return max(_GRACE_MS_MIN, _GRACE_HEARTBEATS * cluster.heartbeat_ticks * cluster.tick_ms)
 
 
 class Clock:
     """Read by a leader for each batch that it appends."""
 
-    def __init__(self, newest: Time, restored: Time = 0) -> None:
+    def __init__(self, newest: Time, restored: Time = 0, *, grace_ms: int = _GRACE_MS_MIN) -> None:
         """`newest`: the time of the log's last entry. `restored`: that of the state."""
+        self.is_stopped = False
+        """This node leads, but does not hear a quorum."""
+        self._grace_ms = grace_ms
+        self._observed_ms = 0
         self._restored = restored
         self._newest = max(newest, restored)
         self._now_ms = 0
+        """`_observed_ms` without the outages."""
         self._term: Term = 0
         self._began: Time = 0
         self._began_ms = 0
 
     def observe_time(self, now_ms: int) -> None:
         """`now_ms`: milliseconds that this node's monotonic clock has counted in full."""
-        self._now_ms = now_ms
+        elapsed, self._observed_ms = now_ms - self._observed_ms, now_ms
+        if not self.is_stopped:
+            self._now_ms += min(elapsed, self._grace_ms)
 
     def ends_with(self, time: Time) -> None:
         """The last entry of the log is of this time.

@@ -31,6 +31,14 @@ class Members:
         was_member = any(node_id in held.nodes for held in recovered)
         self.removed = was_member and _lacks(core.membership, node_id)
         """This node is no member any more. It serves nothing until it is added again."""
+        self.rejection = ""
+        """Why a member has refused this node as a stranger, if no leader was heard since.
+
+        A node that is removed while it is stopped or cut off never gets the entry that says so.
+        This is all it learns. A member that lags behind refuses a new node too, so it counts as a
+        removal only when no leader has called for an election timeout, and only until one does.
+        """
+        self._is_removed_by_log = self.removed
         self.announced: dict[str, str] | None = None
         """The addresses that the transport has; None: it has to be told."""
         self._node_id = node_id
@@ -44,12 +52,25 @@ class Members:
             if isinstance(event, MembershipChanged):
                 yield from self.announce()
                 self._incarnations.follow(event.membership)
-                self.removed = self.removed and _lacks(event.membership, self._node_id)
+                self._is_removed_by_log = self._is_removed_by_log and _lacks(event.membership, self._node_id)
+                self.removed = self._is_removed_by_log
             elif isinstance(event, RemovedFromMembership) and _lacks(self._core.membership, self._node_id):
-                self.removed = True
+                self.removed = self._is_removed_by_log = True
                 yield from self._reads.fail_reads(
                     NodeStopped(f"{self._node_id} was removed from the membership at index {event.index}")
                 )
+
+    def on_rejected(self, node: NodeId, reason: str) -> None:
+        """`node`, a member with its recorded data directory, refuses this one as a stranger."""
+        if self._core.leader is None or self._core.is_cut_off:
+            self.rejection = f"{node} refuses it ({reason})"
+
+    def tick(self) -> None:
+        """Decide what a rejection means by now."""
+        core = self._core
+        if core.leader is not None and not core.is_cut_off:
+            self.rejection = ""
+        self.removed = self._is_removed_by_log or (bool(self.rejection) and core.is_cut_off)
 
     def announce(self) -> Iterator[Effect]:
         """The transport has to reach these. A removed node is one of them until it knows of it."""

@@ -29,18 +29,20 @@ from replog.errors import (
     NotLeader,
     ProposalTooLarge,
     ReplogError,
+    Unavailable,
 )
 from replog.raft.messages import AppendEntries
 from replog.raft.ready import Ready
 from replog.replica.application import Application
 from replog.replica.apply import Applier
-from replog.replica.clock import Clock
+from replog.replica.clock import Clock, grace_ms
 from replog.replica.effects import Effect, Fail, Observe, Persist, Send
 from replog.replica.events import ShutOut
 from replog.replica.guards.bootstrap import Bootstrap
 from replog.replica.guards.epoch import EpochGuard
 from replog.replica.guards.incarnations import Incarnations
 from replog.replica.guards.process_runs import ProcessRuns
+from replog.replica.guards.read_floor import ReadFloor
 from replog.replica.guards.slow_disk import SlowDisk
 from replog.replica.guards.state_digest import StateDigests
 from replog.replica.guards.state_doubt import StateDoubt
@@ -59,7 +61,7 @@ from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restoring import Restoring
 from replog.replica.start import base_membership, initial_applied_index, membership_at, newest_time, start_core
 from replog.statemachine import StateMachine
-from replog.storage.interface import FrameCodec, Storage, Write
+from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
 from replog.types import EntryId, Index, SnapshotMeta, Time
 
 _APPLIED_LATER_MAX: Final = 4_096
@@ -107,7 +109,9 @@ class Replica:
         self.incarnations = Incarnations(self.core, config.node.node_id, found.incarnation)
         self.process_runs = ProcessRuns(self.core, found, tick_ms=config.cluster.tick_ms)
         digests = StateDigests(config.node.node_id, applied_index, interval_entries=config.cluster.state_digest_entries)
-        self._clock = Clock(newest_time(storage), self.application.sessions.time)
+        self._clock = Clock(newest_time(storage), self.application.sessions.time, grace_ms=grace_ms(config.cluster))
+        self._grace_ticks = grace_ms(config.cluster) // config.cluster.tick_ms
+        self._read_floor = ReadFloor(self.core, found, config.cluster)
         self._entries = Entries(config.node, storage, frame_codec, self._clock)
         base = base_membership(config.cluster, found)
         membership = membership_at(applied_index, base, found.memberships)
@@ -136,6 +140,7 @@ class Replica:
             self.state_doubt,
             self._pending_reads,
             self._clock,
+            self._read_floor,
         )
         self._proposals = Proposals(config.node, self.core, self._entries, self._applier, self.state_doubt, self._clock)
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
@@ -204,12 +209,40 @@ class Replica:
         return self._peer_messages.rejected
 
     def refusal(self) -> ReplogError | None:
-        """Why this node does not answer from its state now; None if it does."""
+        """Why this node serves no reads at all, whatever a leader confirms; None if it does."""
         if self.epoch_guard.epoch:
             return NodeStopped(self.epoch_guard.reason())
         if self.members.removed:
             return NodeStopped(f"{self.config.node.node_id} was removed from the membership")
+        if self.members.rejection:
+            return Unavailable(f"{self.config.node.node_id} may have been removed: {self.members.rejection}")
         return self.state_doubt.reason()
+
+    def read_refusal(self) -> ReplogError | None:
+        """Why the state must not be read as it is now; None if it may.
+
+        Beside `refusal` these are the reasons that pass by themselves while the cluster works.
+        """
+        refusal = self.refusal()
+        if refusal is not None:
+            return refusal
+        floor, applied_index = self._read_floor, self._applier.applied_index
+        if self._restoring.is_under_way:
+            return self._behind("is restoring a snapshot")
+        if floor.index is None:
+            floor.confirm(applied_index, self.fresh_tick)
+        if floor.index is None:
+            return self._behind("has not caught up with a leader since its start, so its state may be incomplete")
+        if applied_index < floor.index:
+            return self._behind(f"is replaying its log (at index {applied_index} of {floor.index})")
+        return None
+
+    def _behind(self, reason: str) -> Unavailable:
+        return Unavailable(f"{self.config.node.node_id} {reason}; try again, or ask another node")
+
+    def final_mark(self) -> AppliedMark | None:
+        """What to persist once the node has stopped, so that it can serve after its next start."""
+        return self._read_floor.final_mark(self.applied_index, is_refusing=self.refusal() is not None)
 
     def not_leader(self) -> NotLeader:
         """Where the leader is, as far as this node knows."""
@@ -260,6 +293,17 @@ class Replica:
         self._entries.evict()
         if self._pending_reads:
             yield from self._pending_reads.release(applier.applied_index, core)
+        if inputs.ticks:
+            yield from self._keep_read_floor(inputs.now_ticks)
+
+    def _keep_read_floor(self, now_ticks: int) -> Iterator[Effect]:
+        floor, applied_index = self._read_floor, self.applied_index
+        if floor.index is None:
+            floor.confirm(applied_index, self.fresh_tick)
+            floor.tick(now_ticks)
+        mark = floor.mark_due(applied_index, now_ticks, is_refusing=self.refusal() is not None)
+        if mark is not None:
+            yield Persist(Write(applied=mark))
 
     def _renumber(self) -> Iterator[Effect]:
         """This directory lacks what it has promised, so it gets a new number, without promises."""
@@ -267,6 +311,7 @@ class Replica:
         incarnation = self.storage.recovered.incarnation
         self.incarnations.seen(self.config.node.node_id, incarnation)
         self.process_runs.renumbered(incarnation)
+        self._read_floor.forget(self.read_rounds.now_ticks)
         self.core.step_down()
         yield from self.members.reconnect()  # the peers have to see the new number
 
@@ -334,6 +379,8 @@ class Replica:
 
     def _on_tick(self, now_ticks: int) -> Iterator[Effect]:
         yield from self.snapshots.tick()
+        self._clock.is_stopped = self.core.is_leader and not self.core.hears_quorum(self._grace_ticks)
+        self.members.tick()
         yield from self.members.announce()
         self.bootstrap.tick(now_ticks)
         yield from self.state_repair.tick(now_ticks, self.snapshots.index)

@@ -4,6 +4,7 @@
 
     lock                                    held while the node runs
     hard_state                              `replog.storage.hard_state`
+    applied                                 `replog.storage.applied_mark`
     wal/<20 digits>.wal                     `replog.wal`; sequence number = Raft index
     snapshots/<20 digits>-<term>.snap       `replog.storage.snapshots`
 
@@ -41,6 +42,7 @@ from replog.errors import (
     WalDamaged,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
+from replog.storage import applied_mark
 from replog.storage.batches import append_several
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import KeptHardState, StoredHardState, changed
@@ -85,6 +87,7 @@ class DiskStorage:
     ) -> None:
         """Use `open`."""
         self.directory = directory
+        self._fs = fs
         self._lock = lock
         self._snapshots = opened.snapshots
         self._log = opened.log
@@ -111,6 +114,7 @@ class DiskStorage:
             maybe_promised=stored.maybe_promised if stored.maybe_promised > last else 0,
             run=stored.run,
             met=stored.met,
+            applied=applied_mark.load(fs, directory, stored),
         )
         self._draw_incarnation = draw_incarnation
         self._repairs = tuple(log_repairs(self._log.recovery, self.recovered.maybe_promised))
@@ -216,6 +220,8 @@ class DiskStorage:
                 self._persist_note(write)
             if write.frames:
                 self._append(write)
+            elif write.applied is not None:
+                applied_mark.store(self._fs, self.directory, self._kept.state, write.applied)
         except StorageError as error:
             self._failure = self._failure or error
             raise

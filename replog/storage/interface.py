@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import BinaryIO, Protocol
+from typing import BinaryIO, NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -17,6 +17,7 @@ from replog.storage.repairs import Repair
 from replog.types import (
     NO_NUMBERS,
     EntryFrames,
+    EntryId,
     EntryKind,
     HardState,
     Index,
@@ -27,6 +28,14 @@ from replog.types import (
     Term,
     Time,
 )
+
+
+class AppliedMark(NamedTuple):
+    """An entry that this node has applied; see `replog.storage.applied_mark`."""
+
+    entry: EntryId
+    is_final: bool = False
+    """The node stopped here. It has served nothing newer."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,6 +70,8 @@ class Recovered:
     """This run of the process."""
     met: tuple[Met, ...] = ()
     """The newest run of each other node that this one has met."""
+    applied: AppliedMark | None = None
+    """The last `Write.applied` that has survived. It is final only if the previous run wrote it."""
 
 
 class Write(Struct, frozen=True, kw_only=True):
@@ -91,6 +102,8 @@ class Write(Struct, frozen=True, kw_only=True):
 
     Under that one it has promised nothing.
     """
+    applied: AppliedMark | None = None
+    """A hint for the next start, in a write of its own. It need not be durable, or kept at all."""
 
     @property
     def size_bytes(self) -> int:

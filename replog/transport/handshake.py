@@ -62,6 +62,8 @@ def _ignore_application(_node: NodeId, _state_machine: str, _commands: bytes) ->
 
 _KEYS_READ_MAX: Final = 64
 _NAME_CHARACTERS_MAX: Final = 4000
+_A_MEMBER: Final = "a member of the cluster"
+"""Expected of a stranger. The refused node compares this text, so it is part of the protocol."""
 _OF_PROMISES: Final = frozenset({"run", "acknowledged"})
 
 
@@ -105,6 +107,9 @@ class Identity:
     """Told the member that knows of promises which this node's directory lacks, and what it
     said.
     """
+
+    on_rejected: Callable[[NodeId, str], None] = _ignore
+    """Told the member in whose membership this node has no place, and what it said."""
 
     def hello(self, target: NodeId) -> pb.Hello:
         return pb.Hello(
@@ -189,7 +194,10 @@ class Identity:
         if not refused.incarnation or refused.field in {"cluster_id", "target", "version"}:
             return
         self.on_incarnation_seen(node, refused.incarnation)
-        if refused.field == "incarnation":
+        is_stranger = (refused.field, refused.expected) == ("source", _A_MEMBER)
+        if is_stranger and self.expected_incarnation(node) in (0, refused.incarnation):
+            self.on_rejected(node, describe(refused))
+        elif refused.field == "incarnation":
             self.on_log_seen(node)  # else it would expect none
         elif (
             refused.field == "epoch"
@@ -205,7 +213,7 @@ class Identity:
     def _judge_run(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> pb.Refused | None:
         expected = self.expected_incarnation(node)
         if expected is None:
-            return self._refused("source", node, "a member of the cluster")
+            return self._refused("source", node, _A_MEMBER)
         incarnation, epoch, joining = shown.incarnation, shown.epoch, shown.joining
         self.on_incarnation_seen(node, incarnation)
         if not joining:

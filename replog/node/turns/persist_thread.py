@@ -59,14 +59,20 @@ class Persister:
     async def persist(self, write: Write) -> None:
         """Returns when `write` is durable; raises what the storage raised."""
         if not self.persist_inline(write):
-            self.persists += 1
-            self.measured(await self._loop.run_in_executor(self._thread, self._timed, write), write.size_bytes)
+            is_synced = write.applied is None
+            self.persists += is_synced
+            seconds = await self._loop.run_in_executor(self._thread, self._timed, write)
+            if is_synced:
+                self.measured(seconds, write.size_bytes)
 
     def persist_inline(self, write: Write) -> bool:
         """Make `write` durable now, if no thread is better. False: nothing was done."""
         size_bytes = write.size_bytes
         if not self._is_inline(size_bytes):
             return False
+        if write.applied is not None:  # it is not synced, so it says nothing about the disk's latency
+            self._storage.persist(write)
+            return True
         self.persists += 1
         self.inline_persists += 1
         self.measured(self._timed(write), size_bytes)

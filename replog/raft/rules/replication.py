@@ -229,13 +229,17 @@ def is_active(state: State, peer: Progress) -> bool:
     return state.ticks - peer.active_at_tick < state.config.election_timeout_ticks_min
 
 
-def quorum_is_active(state: State) -> bool:
-    """Whether a majority of each half is active, this node included."""
+def quorum_is_active(state: State, within_ticks: int | None = None) -> bool:
+    """Whether a majority of each half, this node included, has sent a message `within_ticks`.
+
+    The default is the least election timeout, as in `is_active`.
+    """
+    since = state.ticks - (within_ticks or state.config.election_timeout_ticks_min)
     for voters, peers in (
         (state.membership.voters, state.voter_peers),
         (state.membership.voters_outgoing, state.voter_peers_outgoing),
     ):
-        active = sum(1 for peer in peers if is_active(state, peer)) + (state.node_id in voters)
+        active = sum(1 for peer in peers if peer.active_at_tick > since) + (state.node_id in voters)
         if voters and active < len(voters) // 2 + 1:
             return False
     return True

@@ -13,6 +13,7 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.clock import Clock
 from replog.replica.effects import Effect, Persist, RestoreState
+from replog.replica.guards.read_floor import ReadFloor
 from replog.replica.guards.state_doubt import StateDoubt
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.log.entries import Entries
@@ -37,6 +38,7 @@ class Restoring:
         state_doubt: StateDoubt,
         reads: PendingReads,
         clock: Clock,
+        read_floor: ReadFloor,
     ) -> None:
         self.is_under_way = False
         """The state machine is restoring a snapshot now."""
@@ -50,6 +52,7 @@ class Restoring:
         self._state_doubt = state_doubt
         self._reads = reads
         self._clock = clock
+        self._read_floor = read_floor
 
     def installed(self, meta: SnapshotMeta) -> Iterator[Effect]:
         """The leader's snapshot is durable. Our state is replaced unless it is newer and right."""
@@ -78,6 +81,7 @@ class Restoring:
         """Replace the state machine's state by that of a durable snapshot."""
         self._state_doubt.restore_error = None
         self._reads.fresh_tick = None  # the state may go back
+        self._read_floor.before_restore(self._applier.applied_index)
         self.is_under_way = True
         yield RestoreState(meta)
         self.is_under_way = False

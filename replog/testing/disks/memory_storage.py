@@ -24,7 +24,7 @@ from replog.errors import (
 from replog.runs import NO_RUN, Met, Run
 from replog.storage.batches import join
 from replog.storage.hard_state import KEYS_MAX
-from replog.storage.interface import Recovered, Write
+from replog.storage.interface import AppliedMark, Recovered, Write
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.chunks import Arrival, check_chunk
 from replog.types import (
@@ -60,6 +60,7 @@ class MemoryDisk:
     is_open: bool = False
     run: Run = NO_RUN
     met: dict[NodeId, Met] = field(default_factory=dict)
+    applied: AppliedMark | None = None
 
     @property
     def last_index(self) -> Index:
@@ -114,6 +115,9 @@ class MemoryStorage:
             ]
         if disk.maybe_promised <= disk.last_index:
             disk.maybe_promised = 0
+        applied = disk.applied
+        if applied is not None:
+            disk.applied = applied._replace(is_final=False)
         return Recovered(
             hard_state=disk.hard_state,
             incarnation=disk.incarnation,
@@ -133,6 +137,7 @@ class MemoryStorage:
             maybe_promised=disk.maybe_promised,
             run=disk.run,
             met=tuple(disk.met.values()),
+            applied=applied,
         )
 
     @property
@@ -161,7 +166,9 @@ class MemoryStorage:
             disk.hard_state = write.hard_state
         disk.epoch = max(disk.epoch, write.epoch)
         disk.met |= {one.node: one for one in write.met}
+        disk.applied = write.applied or disk.applied
         if write.is_restored:
+            disk.applied = None
             disk.incarnation += 1
             self.recovered = replace(self.recovered, incarnation=disk.incarnation)
         if write.install is not None:

@@ -1,6 +1,6 @@
 """Mutants: bugs that are planted to test the properties. Each breaks one rule, and must be found.
 
-`core_mutants`, `session_mutants` and `log_mutants` list them, `planting` puts one into the shipped
+The modules `*_mutants` list them, `planting` puts one into the shipped
 code, `kills` are the runs that find it, and `judging` checks that they still do.
 """
 
@@ -10,8 +10,9 @@ from replog.testing.mutants.core_mutants import CORE
 from replog.testing.mutants.judging import Verdict, judge
 from replog.testing.mutants.log_mutants import LOG
 from replog.testing.mutants.planting import CannotPlant, Edit, Mutant, planted
+from replog.testing.mutants.read_mutants import READS
 from replog.testing.mutants.session_mutants import SESSIONS
 
-ALL: tuple[Mutant, ...] = (*CORE, *SESSIONS, *LOG)
+ALL: tuple[Mutant, ...] = (*CORE, *SESSIONS, *READS, *LOG)
 
-__all__ = ["ALL", "CORE", "LOG", "SESSIONS", "CannotPlant", "Edit", "Mutant", "Verdict", "judge", "planted"]
+__all__ = ["ALL", "CORE", "LOG", "READS", "SESSIONS", "CannotPlant", "Edit", "Mutant", "Verdict", "judge", "planted"]

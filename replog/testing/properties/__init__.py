@@ -1,6 +1,6 @@
-"""The rules that a cluster must keep: S1 to S17, each in a file of its own.
+"""The rules that a cluster must keep: S1 to S18, each in a file of its own.
 
-S1 to S17 are checked at every step of a simulated run. L1 to L3 are checked after healing, in
+S1 to S18 are checked at every step of a simulated run. L1 to L3 are checked after healing, in
 `replog.testing.simulator.liveness`. Begin with `base`, and with any rule. `ledger` is what the
 rules compare the nodes with.
 """
@@ -14,6 +14,7 @@ from replog.testing.properties.callers.s14_acknowledged_survives import Acknowle
 from replog.testing.properties.callers.s15_equal_states import EqualStates
 from replog.testing.properties.callers.s16_linearizable import Linearizable
 from replog.testing.properties.callers.s17_even_time import EvenTime
+from replog.testing.properties.callers.s18_monotonic_reads import MonotonicReads
 from replog.testing.properties.protocol.s01_one_leader import OneLeader
 from replog.testing.properties.protocol.s02_leader_append_only import LeaderAppendOnly
 from replog.testing.properties.protocol.s03_log_matching import LogMatching
@@ -44,6 +45,7 @@ SAFETY: tuple[type[Property], ...] = (
     EqualStates,
     Linearizable,
     EvenTime,
+    MonotonicReads,
 )
 """In the order of their numbers.
 

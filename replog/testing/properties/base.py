@@ -57,6 +57,9 @@ class Property:
     def on_apply(self, record: NodeRecord, replica: Replica, before: Index, after: Index) -> None:
         """The node's applied index moved."""
 
+    def on_step(self, record: NodeRecord, replica: Replica) -> None:
+        """The node has ended a turn, or waits for its disk in the middle of one."""
+
     def on_state(self, node: NodeId, index: Index, time: Time, digest: int) -> None:
         """After applying the command at `index`, of this time, the node's state has this digest."""
 

@@ -41,6 +41,7 @@ class Watch:
         self._send = self._hooks("on_send")
         self._commit = self._hooks("on_commit")
         self._apply = self._hooks("on_apply")
+        self._step = self._hooks("on_step")
         self._state = self._hooks("on_state")
         self._command = self._hooks("on_command")
         self._acknowledged = self._hooks("on_acknowledged")
@@ -79,6 +80,8 @@ class Watch:
             for hook in self._apply:
                 hook(record, replica, before, applied)
             record.applied_index = applied
+        for hook in self._step:
+            hook(record, replica)
 
     def write(self, record: NodeRecord, replica: Replica, write: Write) -> None:
         if replica.core.is_leader and replica.core.term > record.durable_state.term:

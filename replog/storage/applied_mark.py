@@ -1,0 +1,73 @@
+"""The file `applied`: how far the node had applied its log, as a hint for the next start.
+
+::
+
+    | magic "RPAM" | version u16 = 1 | final u16 |                               little-endian
+    | incarnation u64 | run u64 | term u64 | index u64 | CRC-32 of all before it u32 |
+
+The commit index is not part of Raft's durable state, so a node that restarts without a quorum could
+not replay its log. With this mark it can (`replog.replica.guards.read_floor`).
+
+The file is overwritten in place and never synced. An older mark is still true, and a node without
+a valid one waits for a leader, so losing the file costs availability of stale reads and nothing
+else. Releases that do not know the file ignore it.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from contextlib import closing, suppress
+from typing import Final
+
+from replog.filesystem import FileSystem, join, write_all
+from replog.storage.hard_state import StoredHardState
+from replog.storage.interface import AppliedMark
+from replog.storage.snapshots.files import storage_error
+from replog.types import EntryId
+
+FILE_NAME: Final = "applied"
+MAGIC: Final = b"RPAM"
+VERSION: Final = 1
+
+_FIELDS: Final = struct.Struct("<4sHHQQQQ")
+_CHECK_BYTES: Final = 4
+
+
+def store(fs: FileSystem, directory: str, owner: StoredHardState, mark: AppliedMark) -> None:
+    """Write the mark for the current run of `owner`. Failures are ignored: it is only a hint."""
+    fields = _FIELDS.pack(MAGIC, VERSION, mark.is_final, owner.incarnation, owner.run.number, *mark.entry)
+    path = join(directory, FILE_NAME)
+    with suppress(OSError), closing(fs.open(path, writable=True) if fs.exists(path) else fs.create(path)) as file:
+        write_all(file, _with_checksum(fields), 0)
+
+
+def load(fs: FileSystem, directory: str, owner: StoredHardState) -> AppliedMark | None:
+    """The mark that an earlier run of `owner` left; None if there is no valid one.
+
+    Raises `StorageFailed` if an outdated mark cannot be removed.
+    """
+    path = join(directory, FILE_NAME)
+    try:
+        with closing(fs.open(path)) as file:
+            data = file.pread(_FIELDS.size + _CHECK_BYTES, 0)
+    except OSError:
+        return None
+    if len(data) < _FIELDS.size or data != _with_checksum(data[: _FIELDS.size]):
+        return None
+    magic, version, is_final, incarnation, run, term, index = _FIELDS.unpack_from(data)
+    if (magic, version, incarnation) != (MAGIC, VERSION, owner.incarnation):
+        return None
+    if is_final and run == owner.run.number:
+        # The disk was too full to count this run, so the next one would take the mark for ours.
+        try:
+            fs.remove(path)
+            fs.sync_dir(directory)
+        except OSError as error:
+            raise storage_error(error, f"{path}: removing") from error
+    # A run in between, perhaps of a release without marks, may have applied more.
+    return AppliedMark(EntryId(term, index), is_final=bool(is_final) and run + 1 == owner.run.number)
+
+
+def _with_checksum(fields: bytes) -> bytes:
+    return fields + zlib.crc32(fields).to_bytes(_CHECK_BYTES, "little")
