@@ -94,6 +94,8 @@ class JsonPages:
 
     async def answer(self, request: Request) -> Response | None:
         """None: the request is not for this API."""
+        if request.path in ("/version", "/health") and request.method not in ("GET", "HEAD"):
+            return _not_allowed("GET, HEAD")
         if request.path == "/version":
             return _json(200, {"etcdserver": VERSION, "etcdcluster": VERSION.rpartition(".")[0] + ".0"})
         if request.path == "/health":
@@ -105,7 +107,7 @@ class JsonPages:
         if method is None:
             return _json(404, {"error": "Not Found", "message": "Not Found", "code": 5})
         if request.method != "POST":
-            return _json(405, {"error": "Method Not Allowed", "message": "Method Not Allowed", "code": 12})
+            return _not_allowed("POST")
         if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
             return _failure(Refused(*errors.TOO_LARGE))
         try:
@@ -302,6 +304,11 @@ def _fields(message: Message) -> dict[str, Any]:
 
 def _json(status: int, content: dict[str, Any]) -> Response:
     return Response(status, json.dumps(content, separators=(",", ":")).encode(), _JSON)
+
+
+def _not_allowed(allowed: str) -> Response:
+    body = _json(405, {"error": "Method Not Allowed", "message": "Method Not Allowed", "code": 12}).body
+    return Response(405, body, _JSON, headers=(("allow", allowed),))
 
 
 def _failure(refused: Refused) -> Response:

@@ -311,6 +311,16 @@ async def test_json_integers_follow_the_grammar_of_json_and_are_exact(etcd):
         assert (await post(etcd, "lease/timetolive", f'{{"ID": {text}}}'))[0] == 400, text
 
 
+@pytest.mark.parametrize(
+    ("method", "path", "allowed"),
+    [("GET", "/v3/kv/put", "POST"), ("POST", "/version", "GET, HEAD"), ("PUT", "/health", "GET, HEAD")],
+)
+async def test_a_wrong_http_method_is_told_the_allowed_ones(etcd, method, path, allowed):
+    response = await etcd.api.page(Request(method=method, path=path, caller=TRUSTED))
+
+    assert (response.status, response.headers) == (405, (("allow", allowed),))
+
+
 async def test_json_enums_are_known_names_or_numbers(etcd):
     for text in ('"GET"', "0", "null"):
         assert (await post(etcd, "maintenance/alarm", f'{{"action": {text}}}'))[0] == 200

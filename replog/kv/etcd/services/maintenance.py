@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 _PART_BYTES: Final = 64 * 1024
 _COPIES_MAX: Final = 2
 """Each takes room on the disk for as long as its client reads."""
-UNREAD_SECONDS_MAX: Final = 3.0
+UNREAD_SECONDS_MAX: Final = 30.0
 """A client that has not read on for so long loses its copy when another one asks for one."""
 
 
