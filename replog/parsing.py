@@ -45,8 +45,9 @@ def decode(data: bytes) -> str:
     Bytes that are not UTF-8 become lone surrogates, so a comment in another encoding does no harm.
     """
     encoding = next((name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark)), "")
-    if not encoding and data[:4].count(0) == 2:  # ASCII in UTF-16 without a byte order mark
-        encoding = "utf-16-le" if data[0] else "utf-16-be"
+    even, odd = data[0::2].count(0), data[1::2].count(0)
+    if not encoding and abs(even - odd) > 0.4 * len(data):  # mostly ASCII, in UTF-16 without a mark
+        encoding = "utf-16-le" if odd > even else "utf-16-be"
     text = data.decode(encoding, "replace") if encoding else data.decode("utf-8", "surrogateescape")
     text = re.sub(r"\r+\n|\r", "\n", text).removesuffix("\x1a")
     return re.sub("(?m)^\ufeff+", "", text)  # concatenated files have one mark each

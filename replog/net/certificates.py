@@ -2,7 +2,8 @@
 
 So a certificate is replaced without a restart: write the new files, and the next connection uses
 them. What does not fit together leaves the old ones in use, and is said once. Revocations count
-all the same.
+all the same. If the revocation list cannot be read in full, every number in it is revoked in
+addition to the earlier ones, and an error is logged every minute until it is corrected.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import math
 import os
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -20,16 +21,25 @@ from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.exposure import is_public, writers_by_mode
 from replog.log_lines import named_logger
-from replog.security.description import WARNING_DAYS, is_signed, remaining, shown, valid_until
+from replog.security.description import (
+    WARNING_DAYS,
+    client_problem,
+    is_signed,
+    remaining,
+    server_problem,
+    shown,
+    valid_until,
+)
 from replog.security.identity import identity_in
-from replog.security.pem import fits, read_certificates, read_keys
-from replog.security.trust import Trust, read_revoked
+from replog.security.pem import fits, normalized_file, read_certificates, read_keys, read_normalized
+from replog.security.trust import RevocationListError, Trust, read_revoked
 from replog.types import NodeId
 
 logger = named_logger("replog.net")
 
 LOOK_SECONDS: Final = 1.0
 _WARNING_SECONDS: Final = 24 * 3600.0
+_REVOCATION_ERROR_SECONDS: Final = 60.0
 _RENEW: Final = "renew it (`replog cert renew`); no restart is needed"
 HTTP2: Final = "h2"
 HTTP1: Final = "http/1.1"
@@ -63,6 +73,9 @@ class Certificates:
         self._server, self._client, self.valid_until, self.trust = self._load()
         self._complained = ""
         self._warned_at = -math.inf
+        self.revocation_error = ""
+        """Why the revocation list cannot be read in full; empty: it can."""
+        self._revocation_error_at = -math.inf
 
     def for_server(self) -> ssl.SSLContext:
         """Asks for a client's certificate and does without."""
@@ -107,25 +120,37 @@ class Certificates:
         stamps = self._stamps()
         if stamps == self._seen:
             return
+        before = self.trust.revoked
         try:
             self._server, self._client, self.valid_until, self.trust = self._load()
         except ConfigError as error:  # half of the files may be new: the next look sees the rest
-            if str(error) != self._complained:
+            self._read_revoked()
+            if str(error) not in (self._complained, self.revocation_error):
                 self._complained = str(error)
                 logger.warning("the changed certificate files do not fit, the old ones stay in use: %s", error)
-            with suppress(ConfigError):
-                self._read_revoked()
             return
-        self._seen, self._complained, self._warned_at = stamps, "", -math.inf
+        self._seen, self._complained, self._warned_at, self.revocation_error = stamps, "", -math.inf, ""
         logger.info("new certificates are in use: %s", self._files.certificate)
+        if dropped := before - self.trust.revoked:
+            logger.warning("%s: no longer revoked: %s", self._files.revoked, " ".join(sorted(dropped)))
 
     def _read_revoked(self) -> None:
-        """Shut out more keys, whatever the other files are like. Raises `ConfigError`."""
-        if self._node is not None:
-            _check_writers(self._files.revoked)
-        revoked = self.trust.revoked.union(read_revoked(self._files.revoked))
-        if revoked != self.trust.revoked:
-            self.trust = Trust(self.trust.authorities, revoked)
+        """Revoke more keys, whatever the other files are like."""
+        more: Iterable[str] = ()
+        problem = ""
+        try:
+            if self._node is not None:
+                _check_writers(self._files.revoked)
+            more = read_revoked(self._files.revoked)
+        except ConfigError as error:
+            more, problem = error.salvaged if isinstance(error, RevocationListError) else (), str(error)
+        if not self.trust.revoked.issuperset(more):
+            self.trust = Trust(self.trust.authorities, self.trust.revoked.union(more))
+        is_due = self._looked_at >= self._revocation_error_at + _REVOCATION_ERROR_SECONDS
+        if problem and (is_due or problem != self.revocation_error):
+            self._revocation_error_at = self._looked_at
+            logger.error("the revocation list cannot be read in full, so a revoked certificate may get in: %s", problem)
+        self.revocation_error = problem
 
     def _stamps(self) -> tuple[tuple[int, int, int] | None, ...]:
         files = self._files
@@ -145,12 +170,14 @@ class Certificates:
             _check_files_of(self._node, files)
         for context in (client, server) if server is not None else (client,):
             context.minimum_version = ssl.TLSVersion.TLSv1_3
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA may be the trust anchor
             try:
-                context.load_cert_chain(files.certificate, files.key, password=_no_password)
+                with normalized_file(files.certificate, "certificate") as own, normalized_file(files.key, "key") as key:
+                    context.load_cert_chain(own, key, password=_no_password)
             except (OSError, ssl.SSLError) as error:
                 raise _misfit(files, error) from None
             try:
-                context.load_verify_locations(files.authority)
+                context.load_verify_locations(cadata=read_normalized(files.authority, "certificate").decode())
             except (OSError, ssl.SSLError) as error:
                 raise ConfigError("tls_authority", files.authority, f"a PEM file of certificates ({error})") from None
         return server, client, ends, Trust.read(files)
@@ -160,7 +187,8 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
     """Raises `ConfigError` if no node would believe them, or another user could change them."""
     for path in (files.certificate, files.key, files.authority, files.revoked):
         _check_writers(path)
-    identity = identity_in(read_certificates(files.certificate)[0])
+    certificate = read_certificates(files.certificate)[0]
+    identity = identity_in(certificate)
     found = f"{identity.kind} {identity.name}" if identity is not None else "nobody"
     if found != f"node {node}":
         raise ConfigError(
@@ -170,8 +198,15 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
         )
     if not is_signed(files):
         raise ConfigError(
-            "certificates", files.authority, f"the authority that has signed {files.certificate}; copy both again"
+            "certificates",
+            files.authority,
+            f"the authority that has signed {files.certificate} ({certificate.issuer.rfc4514_string()}); "
+            "copy both again, or add the intermediate CA to one of them",
         )
+    if problem := server_problem(certificate):
+        raise ConfigError("certificates", files.certificate, f"a certificate that clients accept; {problem}")
+    if problem := client_problem(certificate):  # a cluster of one node works without
+        logger.error("%s: %s", files.certificate, problem)
     if os.path.exists(files.key) and is_public(files.key):
         logger.warning("%s: every user of this machine can read this key: chmod 600", files.key)
 
@@ -203,11 +238,7 @@ def _misfit(files: CertificateFiles, error: Exception) -> ConfigError:
 
 def read_pem(path: str) -> bytes:
     """Raises `ConfigError`."""
-    try:
-        with open(path, "rb") as file:
-            return file.read()
-    except OSError as error:
-        raise ConfigError("tls", path, f"a PEM file that can be read ({error.strerror})") from None
+    return read_normalized(path, "tls")
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:

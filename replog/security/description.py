@@ -8,12 +8,13 @@ from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.security.identity import Identity, identity_in, serial_of
+from replog.security.identity import CERTIFIED_NAME, Identity, identity_in
 from replog.security.pem import fits, read_certificates, read_keys
-from replog.security.trust import key_mark, read_revoked
+from replog.security.trust import marks_of, read_revoked
 
 WARNING_DAYS: Final = 14
 """A certificate that ends within so many days is warned of."""
@@ -49,10 +50,14 @@ def describe(files: CertificateFiles, now: datetime | None = None) -> Descriptio
             problems.append(f"{files.key} is the key of another certificate")
     except ConfigError as error:
         problems.append(str(error))
-    if {serial_of(certificate), key_mark(certificate)} & read_revoked(files.revoked).keys():
+    if marks_of(certificate) & read_revoked(files.revoked).keys():
         problems.append("it was revoked")
     if identity is None:
         problems.append("it names no node and no client of replog")
+    elif identity.kind == "node" and (problem := server_problem(certificate)):
+        problems.append(problem)
+    if problem := client_problem(certificate):
+        problems.append(problem)
     if signer is None:
         problems.append(f"it was not signed by the authority in {files.authority}")
     if min(ends) <= now:
@@ -107,21 +112,60 @@ def remaining(left: timedelta) -> str:
 
 
 def signer_of(own: list[x509.Certificate], authorities: list[x509.Certificate]) -> x509.Certificate | None:
-    """The authority at the end of the chain that begins with `own`."""
-    for authority in authorities:
-        try:
-            own[-1].verify_directly_issued_by(authority)
-        except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
-            continue
-        return authority
-    return None
+    """The first trusted CA on the chain that begins with ``own[0]``. It need not be a root."""
+    current, rest = own[0], own[1:]
+    while True:
+        if trusted := next((each for each in authorities if _has_signed(each, current)), None):
+            return trusted
+        if not (issuer := next((each for each in rest if _has_signed(each, current)), None)):
+            return None
+        rest.remove(issuer)
+        current = issuer
+
+
+def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def server_problem(certificate: x509.Certificate) -> str:
+    """Why replog's clients and other nodes would reject a node that has it; empty: they do not."""
+    names = _alternative_names(certificate).get_values_for_type(x509.DNSName)
+    # OpenSSL looks at the common name only if there is no DNS name.
+    names = names or [str(each.value) for each in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
+    if CERTIFIED_NAME not in map(str.lower, names):
+        return f"it lacks the subject alternative name DNS:{CERTIFIED_NAME}, which nodes and replog's clients verify"
+    if not _allows(certificate, ExtendedKeyUsageOID.SERVER_AUTH):
+        return "it lacks the extended key usage serverAuth, so every client rejects it"
+    return ""
+
+
+def client_problem(certificate: x509.Certificate) -> str:
+    """Why a node would reject a connection that is made with it; empty: it does not."""
+    if _allows(certificate, ExtendedKeyUsageOID.CLIENT_AUTH):
+        return ""
+    return "it lacks the extended key usage clientAuth, so nodes reject connections that are made with it"
+
+
+def _allows(certificate: x509.Certificate, usage: x509.ObjectIdentifier) -> bool:
+    try:
+        return usage in certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except x509.ExtensionNotFound:
+        return True
+
+
+def _alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+    try:
+        return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return x509.SubjectAlternativeName([])
 
 
 def _hosts(certificate: x509.Certificate) -> tuple[str, ...]:
-    try:
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except x509.ExtensionNotFound:
-        return ()
+    names = _alternative_names(certificate)
     return (
         *names.get_values_for_type(x509.DNSName),
         *map(str, names.get_values_for_type(x509.IPAddress)),

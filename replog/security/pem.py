@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+import tempfile
+import textwrap
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -16,15 +18,19 @@ from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
     PrivateFormat,
+    load_der_private_key,
     load_pem_private_key,
 )
 
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
+from replog.ownership import inherit
+from replog.parsing import decode
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 """What TLS works with everywhere."""
 _KEYS: Final = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", re.DOTALL)
+_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)-----END \1-----", re.DOTALL)
 _FILE_BYTES_MAX: Final = 1 << 20
 _ADVICE: Final[Mapping[type[OSError], str]] = {
     FileNotFoundError: "; `replog cert` makes it",
@@ -36,7 +42,7 @@ _ADVICE: Final[Mapping[type[OSError], str]] = {
 def read_certificates(path: str) -> list[x509.Certificate]:
     """At least one. Raises `ConfigError`."""
     try:
-        return x509.load_pem_x509_certificates(_read(path, "certificate"))
+        return x509.load_pem_x509_certificates(read_normalized(path, "certificate"))
     except ValueError:
         raise ConfigError("certificate", path, "a PEM file of certificates (-----BEGIN CERTIFICATE-----)") from None
 
@@ -45,7 +51,7 @@ def read_keys(path: str) -> list[Key]:
     """At least one. Raises `ConfigError`."""
     keys: list[Key] = []
     with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):  # TypeError: it has a password
-        for found in _KEYS.findall(_read(path, "key")):
+        for found in _KEYS.findall(read_normalized(path, "key")):
             key = load_pem_private_key(found, password=None)
             if isinstance(key, Key):
                 keys.append(key)
@@ -71,6 +77,54 @@ def fits(key: Key, certificate: x509.Certificate) -> bool:
     return bool(key.public_key() == certificate.public_key())
 
 
+def read_normalized(path: str, what: str) -> bytes:
+    """The file as the strict PEM that OpenSSL and gRPC need. Raises `ConfigError`.
+
+    It may be DER, UTF-16 or indented, or have lost its line breaks in YAML, JSON or a variable.
+    """
+    data = _read(path, what)
+    if converted := _from_der(data):
+        return converted
+    text = re.sub(r"\\[rn]", "\n", decode(data))
+    blocks = _BLOCK.findall(text)
+    if len(blocks) != text.count("-----BEGIN"):
+        raise ConfigError(what, path, "a complete PEM file; a BEGIN line has no matching END line")
+    return b"".join(_block(label, body) for label, body in blocks)
+
+
+def _block(label: str, body: str) -> bytes:
+    lines = textwrap.wrap("".join(body.split()), 64)
+    return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----\n"]).encode(errors="replace")
+
+
+def _from_der(data: bytes) -> bytes:
+    """Empty: it is neither a certificate nor a key in DER."""
+    if not data.startswith(b"\x30"):
+        return b""
+    with contextlib.suppress(ValueError, x509.InvalidVersion):
+        return x509.load_der_x509_certificate(data).public_bytes(Encoding.PEM)
+    with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
+        return load_der_private_key(data, None).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return b""
+
+
+@contextlib.contextmanager
+def normalized_file(path: str, what: str) -> Iterator[str]:
+    """The path of a file with what `read_normalized` gives, for `ssl`, which takes only paths.
+
+    Raises `ConfigError`.
+    """
+    data = read_normalized(path, what)
+    if data == _read(path, what):
+        yield path
+        return
+    # In memory where the system can, so that a key reaches no other disk.
+    with open(os.memfd_create(what), "wb") if hasattr(os, "memfd_create") else tempfile.TemporaryFile() as file:
+        file.write(data)
+        file.seek(0)
+        yield f"/dev/fd/{file.fileno()}"
+
+
 def _read(path: str, what: str) -> bytes:
     try:
         with open(path, "rb") as file:
@@ -81,12 +135,13 @@ def _read(path: str, what: str) -> bytes:
 
 
 def write_file(path: str, data: bytes, mode: int) -> None:
-    """Replace the file, durably. Whoever reads meanwhile gets the old one or the new one."""
+    """Replace the file atomically and durably. It keeps its owner."""
     directory, temporary = os.path.dirname(os.path.abspath(path)), path + ".tmp"
     OS_FILE_SYSTEM.make_dirs(directory)
     Path(temporary).unlink(missing_ok=True)  # one that a crash has left may have another mode
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     with open(descriptor, "wb") as file:
+        inherit(descriptor, path)
         file.write(data)
         file.flush()
         os.fsync(file.fileno())

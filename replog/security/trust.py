@@ -9,13 +9,14 @@ line each::
     9f86d081884c7d65...    client anna
 
 It begins with the SHA-256 of the public key, and so means every certificate that was ever made for
-that key. Or it begins with a certificate's serial number, as the audit log has it. The rest is for
-people.
+that key. Or it begins with a certificate's serial number or fingerprint, as the audit log, openssl
+or Windows prints it. The rest is a comment.
 """
 
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -23,14 +24,33 @@ from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
+from replog.parsing import decode
 from replog.security.identity import Identity, identity_in, serial_of
 from replog.security.pem import read_certificates, write_file
+from replog.text import escape
 
+DISTINCTIVE_DIGITS: Final = 16
+"""A hexadecimal word of this length is no name or date. "ada" is hexadecimal, too."""
+KEY_DIGITS: Final = 64
 _MARK: Final = re.compile(r"[0-9A-Fa-f]{2,64}")
+_LABEL: Final = re.compile(
+    r"""(?ix) ^ [\s"'*-]* (?: serial (?:[ _-]?n(?:umber|o))? | (?:sha-?(?:1|256)\ )? (?:finger|thumb)print | sha256 )
+    ["']? (?: \s*[=:]\s* | \s+ | $ ) (?: \d+ \s+ \( (?=0x) )?"""
+)
+"""What tools print in front of the number. openssl has ``Serial Number: 4096 (0x1000)``."""
+_NUMBER: Final = re.compile(
+    r"""(?ix) [\s"'“”‘’,;]* (?: -\s+ )?
+    (?: (?P<pairs> [0-9a-f]{2} (?: (?: :[0-9a-f]{2} )+ | (?: [ -][0-9a-f]{2} ){3,} ) )
+      | (?:0x)? (?P<digits> [0-9a-f]+ ) )
+    (?= $ | [\s"'“”‘’,;)] )"""
+)
+_LONG_NUMBER: Final = re.compile(r"(?i)(?:[0-9a-f]{2}:?){8}")
+_ANY_NUMBER: Final = re.compile(r"(?i)[0-9a-f]{2}(?:[: -]?[0-9a-f]){14,}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +64,8 @@ class Credential:
     """The name of who signed it."""
     ends: float
     """Seconds since 1970."""
+    marks: frozenset[str] = frozenset()
+    """See `marks_of`."""
 
 
 def read_shown(certificate: bytes) -> tuple[Identity | None, Credential]:
@@ -58,6 +80,7 @@ def read_shown(certificate: bytes) -> tuple[Identity | None, Credential]:
             key_mark(shown),
             shown.issuer.public_bytes(),
             shown.not_valid_after_utc.timestamp(),
+            marks_of(shown),
         )
         return identity_in(shown), credential
     except (x509.InvalidVersion, UnsupportedAlgorithm) as error:
@@ -68,6 +91,15 @@ def key_mark(certificate: x509.Certificate) -> str:
     """SHA-256 of the certificate's public key, in hexadecimal."""
     key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(key).hexdigest().upper()
+
+
+def marks_of(certificate: x509.Certificate) -> frozenset[str]:
+    """Every number by which a revocation list may name the certificate."""
+    sha1, sha256 = (certificate.fingerprint(each).hex() for each in (hashes.SHA1(), hashes.SHA256()))  # noqa: S303
+    marks = [key_mark(certificate), serial_of(certificate), sha1, sha256]
+    if len(decimal := str(certificate.serial_number)) >= DISTINCTIVE_DIGITS:  # as Go and Python print it
+        marks.append(decimal)
+    return frozenset(map(_canonical, marks))
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +132,7 @@ class Trust:
         return ""
 
     def revokes(self, credential: Credential) -> bool:
-        return credential.serial in self.revoked or credential.key in self.revoked
+        return not self.revoked.isdisjoint((credential.serial, credential.key, *credential.marks))
 
     def ends(self, credential: Credential) -> float:
         """When it does, or its authority if that comes first."""
@@ -112,34 +144,82 @@ def is_mark(text: str) -> bool:
     return _MARK.fullmatch(text) is not None
 
 
-def read_revoked(path: str) -> dict[str, str]:
-    """The keys and serial numbers in the file, each with its line. No file: none.
+def marks_in(line: str) -> tuple[list[str], str]:
+    """The numbers that a line begins with, and the comment after them."""
+    marks: list[str] = []
+    rest = _LABEL.sub("", line.strip().lstrip("\u200e\u200f"))  # Windows' certificate dialog adds these
+    while found := _NUMBER.match(rest):
+        digits = re.sub("[ :-]", "", found["pairs"] or found["digits"])
+        if len(digits) > KEY_DIGITS or (marks and len(digits) < DISTINCTIVE_DIGITS):
+            break
+        marks.append(_canonical(digits))
+        rest = rest[found.end() :]
+    return marks, rest.lstrip(" \t\"'“”‘’,;)")
 
-    Raises `ConfigError`.
+
+def _canonical(digits: str) -> str:
+    """As `key_mark` and `serial_of` write it."""
+    if len(digits) == KEY_DIGITS:
+        return digits.upper()
+    digits = digits.upper().lstrip("0") or "0"
+    return "0" * (len(digits) % 2) + digits
+
+
+class RevocationListError(ConfigError):
+    """Some lines of a revocation list cannot be read. Correct them."""
+
+    def __init__(self, path: str, lines: Mapping[int, str], salvaged: frozenset[str]) -> None:
+        number, line = next(iter(lines.items()))
+        more = f" ({len(lines) - 1} more lines cannot be read)" if len(lines) > 1 else ""
+        allowed = "a line that begins with a serial number or the SHA-256 of a key, in hexadecimal, or with #"
+        super().__init__(f"{path}, line {number}", line, allowed + more)
+        self.salvaged = salvaged
+        """The marks on all other lines, and whatever looks like one on these."""
+
+
+def read_revoked(path: str) -> dict[str, str]:
+    """The keys and serial numbers in the file, each with a line that all releases can read.
+
+    No file: none. Raises `ConfigError`, or `RevocationListError` if a part of it can be read.
     """
     found: dict[str, str] = {}
-    try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            for number, line in enumerate(file, 1):
-                mark = line.partition("#")[0].split(maxsplit=1)[:1]
-                if not mark:
-                    continue
-                if not is_mark(mark[0]):
-                    raise ConfigError(
-                        "revoked",
-                        f"{path}, line {number}",
-                        "a line that begins with a serial number, or with the SHA-256 of a key, in hexadecimal",
-                    )
-                found[mark[0].upper()] = line.strip()
-    except FileNotFoundError:
-        pass
-    except OSError as error:
-        raise ConfigError("revoked", path, f"a file that can be read ({error.strerror})") from None
+    unreadable: dict[int, str] = {}
+    for number, line in enumerate(_lines(path), 1):
+        entry, sign, comment = line.partition("#")
+        marks, rest = marks_in(entry)
+        # A short number in front of a long one could be a date, a name or the number of a row.
+        is_ambiguous = marks and len(marks[0]) < DISTINCTIVE_DIGITS and (marks[1:] or _LONG_NUMBER.search(rest))
+        if is_ambiguous or (not marks and rest) or "\0" in entry:
+            unreadable[number] = line.strip()
+        remark = f"{rest} {sign}{comment}".strip()
+        found |= {mark: f"{mark}  {remark}".rstrip() for mark in marks}
+    if unreadable:
+        numbers = _ANY_NUMBER.findall("\n".join(unreadable.values()).replace("\0", ""))
+        words = (word for each in numbers for word in (each, *each.split()) if len(word) >= DISTINCTIVE_DIGITS)
+        salvaged = {*found, *(_canonical(re.sub("[ :-]", "", word)) for word in words)}
+        raise RevocationListError(path, unreadable, frozenset(salvaged))
     return found
 
 
+def _lines(path: str) -> list[str]:
+    try:
+        with open(path, "rb") as file:
+            return decode(file.read()).split("\n")
+    except OSError as error:
+        if isinstance(error, FileNotFoundError) and not _is_broken_link(path):
+            return []
+        raise ConfigError("revoked", path, f"a file that can be read ({error.strerror})") from None
+
+
+def _is_broken_link(path: str) -> bool:
+    """Kubernetes leaves a link to ``..data`` for a moment when a key is removed from a secret."""
+    return os.path.islink(path) and not os.readlink(path).startswith("..data")
+
+
 def add_revoked(path: str, more: Mapping[str, str]) -> None:
-    """Add lines to the file. Raises `ConfigError`."""
+    """Add lines to the file. Comments are kept. Raises `ConfigError`."""
     known = read_revoked(path)
     if more.keys() - known.keys():
-        write_file(path, "".join(f"{line}\n" for line in {**known, **more}.values()).encode(), 0o644)
+        comments = [line.strip() for line in _lines(path) if line.lstrip().startswith("#")]
+        lines = (*comments, *known.values(), *(line for mark, line in more.items() if mark not in known))
+        write_file(path, "".join(escape(line, keep="\t") + "\n" for line in lines).encode(), 0o644)
