@@ -9,8 +9,7 @@ All of them are kept in one place, beside the key that signs them::
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterable
+from contextlib import AbstractContextManager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -18,24 +17,24 @@ from typing import Annotated, Any, Final
 import typer
 from rich.table import Table
 
+from replog import parsing
+from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import Directory
-from replog.cli.output import JSON_OPTION, Form, console, emit, emit_one
-from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles
+from replog.cli.output import JSON_OPTION, Form, console, emit, emit_one, say
+from replog.cli.rendering import print_table
+from replog.config import AUTHORITY_FILE, CertificateFiles
 from replog.errors import ConfigError
+from replog.ownership import keeping_owner
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, shown
-from replog.security.finding import DIRECTORY_DEFAULT
-from replog.security.identity import Role, identity_in, serial_of
-from replog.security.pem import read_certificates
-from replog.security.trust import is_mark, key_mark
+from replog.security.finding import DIRECTORY_DEFAULT, directories_with
+from replog.security.identity import Role
+from replog.security.revoking import revoke as revoke_certificates
 from replog.server.local_certificates import certify
 
 _AUTHORITY: Final = "authority"
 _CERTIFICATE: Final = "tls.crt"
-_SERIAL_DIGITS_MIN: Final = 16
-"""What is shorter may be a name: "ada" is hexadecimal, too. Our serial numbers have about 40."""
-_KEY_DIGITS: Final = 64
 
 app = typer.Typer(
     name="cert",
@@ -44,10 +43,18 @@ app = typer.Typer(
     rich_markup_mode=None,
 )
 
-Days = Annotated[float, typer.Option("--days", min=0.01, help="How long it counts.")]
+Days = Annotated[
+    float,
+    typer.Option("--days", parser=values.duration(0.01, "d"), metavar="DAYS", help="Validity period: 90, 12h, 1y."),
+]
 Out = Annotated[
     str | None,
-    typer.Option("--out", help="Directory to make it in. Default: certificates/NAME in --dir.", show_default=False),
+    typer.Option(
+        "--out",
+        parser=values.path,
+        help="Directory to make it in. Default: certificates/NAME in --dir.",
+        show_default=False,
+    ),
 ]
 IfMissing = Annotated[bool, typer.Option("--if-missing", help="Do nothing if there is one already.")]
 
@@ -72,8 +79,9 @@ def ca(
     if if_missing and Path(where, AUTHORITY_FILE).exists():
         _say(as_json, where, f"{where}: there is an authority already")
         return
-    Authority.create(where, days=days)
-    certify(directory, [])
+    with _keeping_owner(directory):
+        Authority.create(where, days=days)
+        certify(directory, [])
     _say(
         as_json,
         where,
@@ -84,7 +92,7 @@ def ca(
 
 @app.command(short_help="Make the certificate of a node.")
 def node(
-    name: Annotated[str, typer.Argument(metavar="NODE", help="The node's id.", show_default=False)],
+    name: Annotated[str, typer.Argument(metavar="NODE", parser=values.word, help="The node's id.", show_default=False)],
     host: Annotated[
         list[str] | None,
         typer.Option(
@@ -105,7 +113,8 @@ def node(
     if if_missing and Path(where, _CERTIFICATE).exists():
         _say(as_json, where, f"{where}: there is a certificate already")
         return
-    _authority(directory).certify_node(where, name, host or (), days=days)
+    with _keeping_owner(directory):
+        _authority(directory).certify_node(where, name, parsing.items("--host", host or []), days=days)
     _say(
         as_json,
         where,
@@ -116,11 +125,12 @@ def node(
 
 @app.command(short_help="Make the certificate of a person or a program.")
 def client(
-    user: Annotated[str, typer.Argument(metavar="USER", help="Who it is for.", show_default=False)],
+    user: Annotated[str, typer.Argument(metavar="USER", parser=values.word, help="Who it is for.", show_default=False)],
     role: Annotated[
         Role,
         typer.Option(
             "--role",
+            parser=values.member_of(Role),
             help="reader: queries and watches; writer: also commands; admin: also members, snapshots and leaders.",
         ),
     ] = Role.READER,
@@ -144,7 +154,8 @@ def client(
     if if_missing and Path(where, _CERTIFICATE).exists():
         _say(as_json, where, f"{where}: there is a certificate already")
         return
-    _authority(directory).certify_client(where, user, role, hosts=host or (), days=days)
+    with _keeping_owner(directory):
+        _authority(directory).certify_client(where, user, role, hosts=parsing.items("--host", host or []), days=days)
     _say(
         as_json,
         where,
@@ -158,7 +169,10 @@ def renew(
     directories: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[DIR]...", help="Those in these directories. Default: all in --dir.", show_default=False
+            metavar="[DIR]...",
+            parser=values.path,
+            help="Those in these directories. Default: all in --dir.",
+            show_default=False,
         ),
     ] = None,
     directory: Directory = DIRECTORY_DEFAULT,
@@ -172,84 +186,57 @@ def renew(
     authority = _authority(directory)
     left = authority.valid_until - datetime.now(UTC)
     if left < RENEWED_BEFORE:
-        print(f"! the authority itself ends {remaining(left)}: replace it with `replog cert rotate`", file=sys.stderr)
+        say(f"! the authority itself ends {remaining(left)}: replace it with `replog cert rotate`", stderr=True)
     has_failed = False
     for where in directories or _all(directory):
         try:
-            done = "renewed" if authority.renew_if_due(where) else "still good"
+            with _keeping_owner(directory):
+                done = "renewed" if authority.renew_if_due(where) else "still good"
         except ConfigError as error:  # the others are renewed all the same
             has_failed, done = True, f"not renewed: {error}"
         if as_json:
             emit_one(Form.JSON, {"directory": where, "done": done})
         else:
-            print(f"{where}: {done}")
+            say(f"{where}: {done}")
     if has_failed:
         raise typer.Exit(EXIT_DAMAGE)
 
 
-@app.command(short_help="Shut out whoever has stolen a key.")
+@app.command(short_help="Revoke a certificate by name, file or serial number.")
 def revoke(
     who: Annotated[
         str,
         typer.Argument(
             metavar="NAME",
-            help="Whose key was stolen; or the directory of the certificate; or its serial number, as in audit.log.",
+            parser=values.path,
+            help="A user or node; a certificate's file or directory; or its serial number, as audit.log or openssl "
+            "prints it.",
             show_default=False,
         ),
     ],
+    out: Annotated[
+        str | None,
+        typer.Option(
+            "--out",
+            parser=values.path,
+            help="Also add it to the revoked.txt in this directory, such as a node's certificate directory.",
+            show_default=False,
+        ),
+    ] = None,
     directory: Directory = DIRECTORY_DEFAULT,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Shut out whoever has stolen a key: no certificate that was ever made for it counts any more.
+    """Revoke a key, and with it every certificate that was ever issued for it.
 
-    Its files are deleted here, so that you can make new ones. Nodes that have the new revoked.txt
-    close the thief's connections in about a second.
+    A name revokes all keys of that user or node. Certificates of your own CA can be revoked too.
+    If the CA is in --dir, the key's files are deleted, so that you can issue new ones. Nodes that
+    have the new revoked.txt close the affected connections in about a second.
     """
-    authority = _authority(directory)
-    places = (_inside(directory, who), str(Path(directory, who, "certificates")), who)  # the second: by `up`
-    where = next((path for path in places if Path(path, _CERTIFICATE).exists()), None)
-    if where is not None:
-        _revoke_key_in(authority, where)
-    elif is_mark(who) and len(who) >= _SERIAL_DIGITS_MIN:
-        _revoke_mark(authority, who.upper(), directory)
-    else:
-        raise ConfigError(
-            "name",
-            who,
-            f"a name in {_inside(directory, '')}; for a certificate that is elsewhere, its directory, or its serial "
-            "number in hexadecimal",
-        )
-    for other in _all(directory, AUTHORITY_FILE):  # a node whose certificate was deleted may still run
-        authority.hand_out_revoked(other)
-    path = str(Path(authority.directory, REVOKED_FILE))
-    _say(as_json, path, f"{who} is shut out wherever {path} is: copy it beside the certificates of each node")
-
-
-def _revoke_key_in(authority: Authority, where: str) -> None:
-    files = CertificateFiles.in_directory(where)
-    certificate = read_certificates(files.certificate)[0]
-    identity = identity_in(certificate)
-    authority.revoke(key_mark(certificate), f"{identity.kind} {identity.name}" if identity is not None else where)
-    for path in (files.key, files.certificate):
-        Path(path).unlink(missing_ok=True)
-
-
-def _revoke_mark(authority: Authority, mark: str, directory: str) -> None:
-    """With a serial number goes its key, as a renewal gives the same key another number."""
-    authority.revoke(mark, "")
-    key = authority.key_of(mark)
-    for where in _all(directory, AUTHORITY_FILE):
-        try:
-            certificate = read_certificates(str(Path(where, _CERTIFICATE)))[0]
-        except ConfigError:
-            continue  # no damaged file holds up a revocation
-        if {serial_of(certificate), key_mark(certificate)} & {mark, key}:
-            key = key or key_mark(certificate)
-            _revoke_key_in(authority, where)
-    if key is not None:
-        authority.revoke(key, f"the key of {mark}")
-    elif len(mark) < _KEY_DIGITS:
-        print(f"! {mark}: its key is not known here, so other certificates for that key still count", file=sys.stderr)
+    with _keeping_owner(directory):
+        done = revoke_certificates(who, directory, out)
+    for warning in done.warnings:
+        say(f"! {warning}", stderr=True)
+    _say(as_json, done.path, f"{who} is shut out wherever {done.path} is: copy it beside the certificates of each node")
 
 
 @app.command(short_help="Replace the authority, in three steps.")
@@ -276,7 +263,10 @@ def show(
     directories: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[DIR]...", help="Those in these directories. Default: all in --dir.", show_default=False
+            metavar="[DIR]...",
+            parser=values.path,
+            help="Those in these directories. Default: all in --dir.",
+            show_default=False,
         ),
     ] = None,
     directory: Directory = DIRECTORY_DEFAULT,
@@ -325,17 +315,17 @@ def _print(rows: list[dict[str, Any]]) -> None:
         who = f"{row['kind'] or 'nobody'} {row.get('name') or ''}"
         table.add_row(who, row.get("role") or "", shown(ends), remaining(ends - datetime.now(UTC)), row["directory"])
     out = console()
-    out.print(table)
+    print_table(out, table)
     for row in rows:
         for problem in row["problems"]:
-            out.print(f"! {row['directory']}: {problem}", style="yellow", markup=False, soft_wrap=True)
+            out.print(f"! {row['directory']}: {problem}", style="yellow", soft_wrap=True)
 
 
 def _say(as_json: bool, where: str, text: str) -> None:
     if as_json:
         emit_one(Form.JSON, {"directory": where, "done": text})
     else:
-        print(text)
+        say(text)
 
 
 def _inside(directory: str, name: str) -> str:
@@ -346,17 +336,20 @@ def _authority(directory: str) -> Authority:
     return Authority.open(_inside(directory, _AUTHORITY))
 
 
+def _keeping_owner(directory: str) -> AbstractContextManager[None]:
+    authority = _inside(directory, _AUTHORITY)
+    return keeping_owner(authority if Path(authority).exists() else directory)
+
+
 def _new_directory(directory: str, name: str, out: str | None) -> str:
     if out is None and name == _AUTHORITY:
         raise ConfigError("name", name, f"another one, or --out, as {_inside(directory, name)} is the authority's")
     return out or _inside(directory, name)
 
 
-def _all(directory: str, file: str = _CERTIFICATE) -> Iterable[str]:
-    """Every directory with such a `file` that `cert` or `up` has made in `directory`."""
-    root = Path(directory)
-    patterns = (f"certificates/*/{file}", f"*/certificates/{file}")
-    found = [str(path.parent) for pattern in patterns for path in sorted(root.glob(pattern))]
+def _all(directory: str) -> list[str]:
+    """Every directory with a certificate that `cert` or `up` has made in `directory`."""
+    found = directories_with(_CERTIFICATE, directory)
     if not found:
         raise ConfigError("--dir", directory, "a directory with certificates; `replog cert ca` begins one")
     return found

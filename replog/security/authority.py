@@ -5,7 +5,7 @@
     DIR/ca.key         signs: keep it where certificates are made, and on no node
     DIR/ca.crt         its certificate, which everybody gets
     DIR/revoked.txt    whom nobody believes any more: for everybody, too (`replog.security.trust`)
-    DIR/issued.txt     the serial number and the key of each certificate that it has signed
+    DIR/issued.txt     the serial number, key and holder of each certificate that it has signed
 
 While one authority replaces another (`Authority.rotate`) the first two may hold two. The first key
 signs.
@@ -29,10 +29,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles, check_range
 from replog.errors import ConfigError
 from replog.filesystem import private
+from replog.parsing import trim
 from replog.security.description import signer_of
 from replog.security.identity import CERTIFIED_NAME, Role, client_uri, identity_in, node_uri, serial_of
 from replog.security.pem import Key, fits, read_certificates, read_keys, write_certificates, write_keys
-from replog.security.trust import add_revoked, key_mark, read_revoked
+from replog.security.trust import add_revoked, key_mark, marks_of, read_revoked
+from replog.text import quote
 
 AUTHORITY_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 825
@@ -157,7 +159,7 @@ class Authority:
         # Former authorities do not count: they may have been replaced because they were stolen.
         if signer_of([certificate], self._certificates) is None:
             raise ConfigError("certificate", files.certificate, f"one that this authority has signed; {advice}")
-        if {serial_of(certificate), key_mark(certificate)} & read_revoked(self._revoked).keys():
+        if marks_of(certificate) & read_revoked(self._revoked).keys():
             raise ConfigError("certificate", files.certificate, f"one that was not revoked; {advice}")
         return certificate, key
 
@@ -181,7 +183,9 @@ class Authority:
         files = CertificateFiles.in_directory(directory)
         if Path(files.certificate).exists():
             raise ConfigError(
-                "certificate", files.certificate, f"a directory without one; `replog cert renew {directory}` renews it"
+                "certificate",
+                files.certificate,
+                f"a directory without one; `replog cert renew {quote(directory)}` renews it",
             )
         if Path(files.key).exists():  # made before by somebody, or by an attempt that was interrupted
             key = read_keys(files.key)[0]
@@ -209,6 +213,8 @@ class Authority:
         certificate = builder.sign(signing, _hash(signing))
         with open(self._issued, "a", encoding="ascii", opener=private) as issued:
             issued.write(f"{serial_of(certificate)} {key_mark(certificate)}\n")
+            if holder := identity_in(certificate):  # on a line of its own, which earlier releases skip
+                issued.write(f"{key_mark(certificate)} {holder.kind} {holder.name}\n")
         add_revoked(files.revoked, read_revoked(self._revoked))
         write_certificates(files.authority, self._certificates)
         write_certificates(files.certificate, [certificate])
@@ -225,9 +231,17 @@ class Authority:
 
     def key_of(self, serial: str) -> str | None:
         """The mark of the key that was signed under this serial number; None: it is not known."""
-        text = self._issued.read_text(encoding="ascii", errors="replace") if self._issued.exists() else ""
-        found = re.search(rf"^{re.escape(serial)} ([0-9A-F]{{64}})$", text, re.MULTILINE)
+        found = re.search(rf"^{re.escape(serial)} ([0-9A-F]{{64}})$", self._read_issued(), re.MULTILINE)
         return found[1] if found is not None else None
+
+    def keys_of(self, name: str) -> dict[str, str]:
+        """The marks of all keys certified for `name`, each with ``node`` or ``client``."""
+        return dict(
+            re.findall(rf"^([0-9A-F]{{64}}) (node|client) {re.escape(name)}$", self._read_issued(), re.MULTILINE)
+        )
+
+    def _read_issued(self) -> str:
+        return self._issued.read_text(encoding="ascii", errors="replace") if self._issued.exists() else ""
 
     @property
     def _issued(self) -> Path:
@@ -350,6 +364,7 @@ def _hash(key: Key) -> hashes.SHA256 | None:
 
 
 def _host_name(host: str) -> x509.GeneralName:
+    host = trim(host)
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:

@@ -73,6 +73,12 @@ def nearby() -> str:
     return directory if os.path.exists(CertificateFiles.in_directory(directory).certificate) else ""
 
 
+def directories_with(file: str, directory: str) -> list[str]:
+    """The directories with `file` among those that `cert` or `up` has made in `directory`."""
+    patterns = (f"certificates/*/{file}", f"*/certificates/{file}")
+    return [str(path.parent) for pattern in patterns for path in sorted(Path(directory).glob(pattern))]
+
+
 def _directory() -> str:
     return _path_in("REPLOG_DIR") or DIRECTORY_DEFAULT
 

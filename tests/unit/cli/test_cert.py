@@ -61,7 +61,7 @@ def test_nothing_that_is_there_is_replaced_by_mistake(cert: Replog, tmp_path: Pa
     before = {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
 
     wrong = cert("client", "anna", "--role", "writter").err
-    assert wrong.startswith("replog: Invalid value for '--role': 'writter' is not one of 'reader', ")
+    assert wrong.startswith("replog: Invalid value for '--role': found 'writter', allowed: one of reader, ")
     for again in (("ca",), ("node", "n1"), ("client", "n1"), ("client", "authority")):
         assert cert(*again).code == 2
     for again in (("ca",), ("node", "n1")):
@@ -119,7 +119,7 @@ def test_no_step_to_another_authority_is_taken_before_everybody_has_the_last_one
 @pytest.mark.parametrize("user", ["ada", "decade"])
 def test_a_name_that_is_not_found_is_not_taken_for_a_serial_number(cert: Replog, user: str) -> None:
     """It would be said to be shut out, and get in."""
-    cert("client", user, "--out", "elsewhere")
+    cert("client", "anna", "--out", "elsewhere")
 
     refused = cert("revoke", user)
 
