@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Final
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.compat import settings as old_settings
 from replog.errors import ConfigError
 from replog.types import NodeId
@@ -296,6 +297,16 @@ class NodeConfig:
 
     False: learners wait for `promote`.
     """
+    cluster_version_max: int = NEWEST_VERSION
+    """The cluster version does not rise above this while the node is a member.
+
+    Set it to the present version during an upgrade to keep a rollback possible. It lowers nothing.
+    """
+    assume_version_2_log: bool = False
+    """Start even if the log has a command that builds before cluster version 3 applied differently.
+
+    It is replayed under the rules of version 2. The error at the start says when this is right.
+    """
     _deprecated: tuple[tuple[str, object], ...] = field(default=(), repr=False, compare=False)
     """The deprecated settings that were given (`replog.compat.settings`), with their values."""
 
@@ -310,11 +321,12 @@ class NodeConfig:
             check_address("advertise_address", self.advertise_address)
         if self.peer_bind_address:
             check_address("peer_bind_address", self.peer_bind_address)
-        for flag in ("preallocate", "auto_promote", "insecure_anywhere"):
+        for flag in ("preallocate", "auto_promote", "insecure_anywhere", "assume_version_2_log"):
             check_flag(flag, getattr(self, flag))
         self._check_certificates()
         check_choice("sync_mode", self.sync_mode, _SYNC_MODES)
         check_whole("segment_bytes_max", self.segment_bytes_max, 4 * KIB, 16 * 1024 * MIB)
+        check_whole("cluster_version_max", self.cluster_version_max, VERSION_2, NEWEST_VERSION)
         check_whole("snapshots_retained", self.snapshots_retained, 1, 100)
         for name in (
             "quickest_majority_after",

@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Struct
 
 from replog.compat import format_1_kv
-from replog.errors import SnapshotDamaged
+from replog.errors import FormatUnknown, SnapshotDamaged
 from replog.kv.adoption import Adoption
 from replog.kv.auth import Auth
 from replog.kv.commands import Item
@@ -32,7 +32,8 @@ from replog.kv.versions.version import items_of, marks_of
 from replog.types import Index, Time
 
 _T = TypeVar("_T")
-_MAGIC: Final = b"RKV2"
+_VERSION: Final = 2
+_MAGIC: Final = b"RKV%d" % _VERSION
 _LENGTH = struct.Struct("<I")
 _BLOCK_BYTES: Final = 64 * 1024
 """Keys and values of a block, or a single item that is larger."""
@@ -150,7 +151,18 @@ def read_state(source: BinaryIO) -> tuple[Head, Versions, Leases]:
     return head, versions, leases
 
 
+def check_format(source: BinaryIO) -> None:
+    """Raise `FormatUnknown` if a newer release wrote the body."""
+    _check_version(source.read(len(_MAGIC)))
+
+
+def _check_version(magic: bytes) -> None:
+    if magic[:-1] == _MAGIC[:-1] and magic > _MAGIC:
+        raise FormatUnknown("snapshot", magic[-1] - ord("0"), _VERSION, "key-value snapshot format")
+
+
 def _read_head(magic: bytes, source: BinaryIO) -> Head:
+    _check_version(magic)
     if magic != _MAGIC:
         raise SnapshotDamaged(f"key-value snapshot begins with {magic!r}; allowed: {_MAGIC!r}")
     head = _read_block(source, _heads)

@@ -7,6 +7,7 @@ nothing else runs: some 50 ms for a million small items. For more than that, wri
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from threading import get_ident
 from typing import Any, BinaryIO, Final
@@ -23,10 +24,10 @@ from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.replicated import Replicated
-from replog.objects.snapshot import FORMAT, Snapshot, Writer
-from replog.objects.versions import Announcement, Versions, describe_objects, name_of, object_of
+from replog.objects.snapshot import FORMAT, Snapshot, Writer, check_format
+from replog.objects.versions import Announcement, Commands, Versions, describe_objects, name_of, object_of
 from replog.statemachine import CommandError, SnapshotWriter, VersionedStateMachine
-from replog.types import Declined, Entry, Index, Term, Time
+from replog.types import Declined, Entry, Index, NodeId, Term, Time
 
 NOT_ANNOUNCED: Final = "NotAnnounced"
 """Kind of the error while no node has announced its commands, which is over in a moment."""
@@ -258,6 +259,15 @@ class ObjectMachine(VersionedStateMachine):
     def known_commands(self) -> bytes:
         return encode(self.commands)
 
+    def announcement(self, members: Sequence[NodeId], known: Mapping[NodeId, bytes]) -> bytes | None:
+        commands: dict[NodeId, Commands] = {}
+        for node, encoded in known.items():
+            with suppress(msgspec.DecodeError):  # no replicated objects, or those of another replog
+                commands[node] = msgspec.msgpack.decode(encoded, type=Commands)
+        if self.versions.members == list(members) and commands.items() <= self.versions.announced.items():
+            return None
+        return encode(Announcement(list(members), commands))
+
     def announce(self, news: bytes) -> None:
         self._announce(msgspec.msgpack.decode(news, type=Announcement))
 
@@ -352,10 +362,15 @@ class ObjectMachine(VersionedStateMachine):
             objects[name] = {**objects.get(name, {}), **each.state.encode(each.instance)}
         return Writer(self.hosted, surveys, objects, encode(Snapshot(FORMAT, self.versions, objects, self._checked)))
 
+    def check_snapshot(self, source: BinaryIO) -> None:
+        check_format(source.read())
+
     def restore(self, source: BinaryIO) -> None:
-        """Raises `SnapshotDamaged`, and keeps the state that it has."""
+        """Raises `SnapshotDamaged` or `FormatUnknown`, and keeps the state that it has."""
+        body = source.read()
+        check_format(body)
         try:
-            found = msgspec.msgpack.decode(source.read(), type=Snapshot)
+            found = msgspec.msgpack.decode(body, type=Snapshot)
         except msgspec.DecodeError as error:
             raise SnapshotDamaged(f"this is no snapshot of replicated objects: {error}") from error
         if found.format != FORMAT:

@@ -7,6 +7,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
+from replog.errors import FormatUnknown
 from replog.objects.hosted import Hosted
 from replog.objects.survey import Survey
 from replog.objects.versions import Versions
@@ -20,6 +21,22 @@ class Snapshot(msgspec.Struct):
     objects: dict[str, dict[str, msgspec.Raw]]
     checked: dict[str, int] = {}
     """How many calls of each command were checked."""
+
+
+class _AnySnapshot(msgspec.Struct):
+    """What the snapshots of all releases have in common."""
+
+    format: int
+
+
+def check_format(body: bytes) -> None:
+    """Raise `FormatUnknown` if a newer release wrote `body`."""
+    try:
+        found = msgspec.msgpack.decode(body, type=_AnySnapshot).format
+    except (msgspec.DecodeError, RecursionError):
+        return
+    if found > FORMAT:
+        raise FormatUnknown("snapshot", found, FORMAT, "object snapshot format")
 
 
 class Writer:
