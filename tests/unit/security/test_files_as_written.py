@@ -110,7 +110,7 @@ def test_an_unreadable_line_stops_a_start_and_on_reload_lets_nobody_in(authority
     clock[0] += 1
     certificates.look()
     assert not certificates.revocation_error
-    assert f"no longer revoked: {first}" in caplog.text
+    assert first in caplog.text.partition("no longer revoked: ")[2]
 
 
 @pytest.mark.parametrize(
