@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from replog.arguments import check_seconds
 from replog.client.attempts import Attempts
 from replog.client.call import Call, OnFailure
-from replog.client.requests import QueryCall
+from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, QueryCall
 from replog.errors import ClientClosed, QueryFailed, TryLater, Unavailable
 from replog.objects.access import exception_of
 from replog.objects.calls import Method
@@ -20,6 +20,8 @@ WAIT_SECONDS: Final = 5.0
 """A node that has no change for so long answers with an empty page."""
 _LOOK_SECONDS_MIN, _LOOK_SECONDS_MAX = 0.02, 0.5
 """Pauses between questions to a node that answers at once, as older ones do."""
+LONG_POLLS_MAX: Final = 2_048
+"""Half of what a node lets wait in one session. Further queries are answered immediately."""
 
 
 class FollowCall(Call):
@@ -90,9 +92,32 @@ async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args:
         pause = min(2 * pause, _LOOK_SECONDS_MAX)
 
 
-async def _ask(attempts: Attempts, request: bytes, seconds: float) -> bytes:
+class LongPolls:
+    """Stale queries that the node holds back, for some seconds at most, until it has news."""
+
+    def __init__(self, attempts: Attempts, timeout: float, check_loop: Callable[[], object]) -> None:
+        self._attempts = attempts
+        self._timeout = timeout + READ_ATTEMPT_SECONDS_MAX
+        self._check_loop = check_loop
+        self._count = 0
+
+    async def ask(self, request: bytes, max_age: float) -> bytes:
+        """As `ReplogClient.query`. The answer may come early and without news."""
+        self._check_loop()
+        self._count += 1
+        try:
+            return await _ask(self._attempts, request, self._timeout, max_age, waits=self._count <= LONG_POLLS_MAX)
+        finally:
+            self._count -= 1
+
+
+async def _ask(
+    attempts: Attempts, request: bytes, seconds: float, max_age: float | None = None, *, waits: bool = True
+) -> bytes:
     call = QueryCall(timeout=seconds, on_failure=attempts.on_failure)
-    call.waits = True
+    call.waits = waits
+    if max_age is not None:
+        call.consistency, call.staleness_max_ms = "stale", round(max_age * 1000)
     future = call.add(request)
     call.open = False  # nobody else may join it
     attempts.begin(call)

@@ -9,6 +9,7 @@ from typing import Final, Self, TypeVar
 
 from replog.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
 from replog.client.client import ReplogClient
+from replog.client.follow import LongPolls
 from replog.client.requests import Consistency
 from replog.errors import ClientClosed, CommandFailed, TryElsewhere, TryLater
 from replog.kv import commands
@@ -44,7 +45,7 @@ from replog.kv.commands import (
 _R = TypeVar("_R", bound=Result)
 _PAUSE_SECONDS_MIN: Final = 0.01
 _PAUSE_SECONDS_MAX: Final = 0.2
-"""Between two looks of a watch at a quiet store."""
+"""Between two requests of a watch that has to poll, as at a node of an older release."""
 _AGE_SECONDS_MAX: Final = 2.0
 """A watch leaves a node whose state is older. That one may be cut off from its peers."""
 
@@ -61,6 +62,7 @@ class KeyValueClient:
         """Takes the client over: closing this closes it."""
         check_type("client", client, ReplogClient)
         self.client = client
+        self._long_polls = LongPolls(client._attempts, client._timeout, client._enter)
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -231,7 +233,8 @@ class KeyValueClient:
         """Every write to a range, in order, until you stop; a deletion has the version 0.
 
         `end`: as `replog.kv.commands` has it; `end_of` makes it for a prefix. `since`: the first
-        revision that counts; 0: what comes from now on. It goes on whatever happens to the cluster.
+        revision that counts; 0: what comes from now on. The node pushes each write as it
+        applies it, and the watch resumes on another node after a failure.
 
         Raises `QueryFailed` when what comes next is forgotten (``RevisionCompacted``): `since` was
         too old, or you were half a minute or 8 MiB of writes behind a compaction. Then read the
@@ -243,22 +246,26 @@ class KeyValueClient:
         goes_on = not since
         if goes_on:
             since = (await self.range(Range(key=commands.check_key(key), count_only=True))).revision + 1
+        clock = asyncio.get_running_loop().time
         pause, skipped = _PAUSE_SECONDS_MIN, 0
         while True:
             wanted = commands.encode_query(Changes(commands.check_key(key), end, since, skipped, goes_on))
+            asked = clock()
             try:
-                answer = commands.decode_answer(await self.client.query(wanted, "stale", max_age=_AGE_SECONDS_MAX))
+                answer = commands.decode_answer(await self._long_polls.ask(wanted, _AGE_SECONDS_MAX))
             except ClientClosed:
                 raise
             except (TryLater, TryElsewhere):
                 await asyncio.sleep(_PAUSE_SECONDS_MAX)
                 continue
             changed = _result(answer, Changed)
+            if changed.items or clock() - asked >= _PAUSE_SECONDS_MAX:
+                pause = _PAUSE_SECONDS_MIN
+            elif changed.following > answer.revision:  # nothing to tell, yet the node did not wait
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             for item in changed.items:
                 yield item
-            if changed.following > answer.revision:  # that was all there is
-                pause = _PAUSE_SECONDS_MIN if changed.items else min(2 * pause, _PAUSE_SECONDS_MAX)
-                await asyncio.sleep(pause)
             since, skipped, goes_on = changed.following, changed.skipped, True
 
     async def close(self) -> None:
