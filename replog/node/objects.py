@@ -16,10 +16,13 @@ from replog.errors import NodeStopped, ReplogError, UnknownCall
 from replog.interrupts import pass_on_ctrl_c
 from replog.node.deadlines import within
 from replog.node.group import Group
+from replog.node.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.node.turns.loop_share import LoopShare
 from replog.objects.access import ObjectAccess, query_of
 from replog.objects.calls import encode
 from replog.objects.machine import ObjectMachine, no_object
+from replog.objects.recipes.queue import Queue
+from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.objects.versions import Announcement, Commands
 from replog.raft.events import LeaderChanged, MembershipCommitted, SnapshotInstalled
 from replog.replica.application import as_exception
@@ -50,8 +53,17 @@ class NodeObjects:
         self._news = asyncio.Event()
         """There may be another leader, membership, state, or version of the application."""
         self._waiting: dict[asyncio.Future[object], Callable[[], object]] = {}
+        self._by_key: dict[WaitKey | None, dict[asyncio.Future[object], None]] = {}
+        """Those of `_waiting` that are no idle workers. None: any change may concern them."""
+        self._notified: dict[WaitKey | None, None] = {}
+        self._workers = {
+            name: IdleWorkers(each.instance)
+            for name, each in machine.hosted.items()
+            if isinstance(each.instance, Queue)
+        }
+        self._offers_again: asyncio.TimerHandle | None = None
         self._beginning = LoopShare()
-        self._left: list[asyncio.Future[object]] = []
+        self._left: dict[asyncio.Future[object], None] = {}
         """Those who have not looked yet in this round, the next one last."""
         self._has_changed = False
         """... since the round began."""
@@ -62,6 +74,9 @@ class NodeObjects:
         """There while somebody waits."""
         self._group: Group | None = None
         self._task: asyncio.Task[None] | None = None
+        for each in machine.hosted.values():
+            assert each.instance._replog is not None
+            each.instance._replog.on_notify = self._notify
         machine.changed = self._look
         machine.announced = self._news.set
 
@@ -130,10 +145,17 @@ class NodeObjects:
         hosted, method, arguments = self.machine.read_query(request)
         future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         self._waiting[future] = lambda: hosted.query(method, arguments)
+        is_worker = method.run is Queue._has_job_for_worker
+        key = key_of(hosted.name, method.run, arguments)
+        peers = self._workers[hosted.name].waiting if is_worker else self._by_key.setdefault(key, {})
+        peers[future] = None
         try:
             with group.running().audience:
                 await group._until_restored()
-                self._look_for(future)
+                if is_worker:
+                    self._offer_jobs()
+                else:
+                    self._look_for(future)
                 if not future.done() and seconds:
                     if self._looks_anyway is None:
                         self._look_anyway()
@@ -144,11 +166,30 @@ class NodeObjects:
                 return future.result() if future.done() else None
         finally:
             del self._waiting[future]
+            peers.pop(future, None)
+            if not peers and not is_worker:
+                del self._by_key[key]
+
+    def _notify(self, key: WaitKey) -> None:
+        if key in self._by_key:
+            self._notified.pop(key, None)
+            self._notified[key] = None
+
+    def _offer_jobs(self) -> None:
+        loop = asyncio.get_running_loop()
+        are_left = [workers.offer(loop.time()) for workers in self._workers.values()]
+        if any(are_left) and self._offers_again is None:
+            self._offers_again = loop.call_later(OFFER_SECONDS, self._offer_again)
+
+    def _offer_again(self) -> None:
+        self._offers_again = None
+        self._look()
 
     def _look_anyway(self) -> None:
         self._looks_anyway = None
         if self._waiting:
             self._looks_anyway = asyncio.get_running_loop().call_later(_LOOK_SECONDS, self._look_anyway)
+            self._notified = dict.fromkeys(self._by_key)
             self._look()
 
     def _look(self) -> None:
@@ -180,14 +221,18 @@ class NodeObjects:
             self._look_later()
             return
         if not self._left:
-            self._left = list(reversed(self._waiting))
+            self._notified[None] = None
             self._has_changed = False
+        self._offer_jobs()
         ended = began
-        while self._left and ended - began < _LOOKS_SECONDS_MAX:
-            self._look_for(self._left.pop())
+        while (self._notified or self._left) and ended - began < _LOOKS_SECONDS_MAX:
+            if self._notified:  # the newest first, so that a handover does not wait behind a sweep
+                self._left.update(dict.fromkeys(reversed(self._by_key.get(self._notified.popitem()[0], {}))))
+            if self._left:
+                self._look_for(self._left.popitem()[0])
             ended = clock()
         self._looks_at = ended + _PAUSE_SHARE * (ended - began)
-        if self._left or self._has_changed:
+        if self._notified or self._left or self._has_changed:
             self._look_later()
 
     def _end_waiting(self, error: NodeStopped) -> None:

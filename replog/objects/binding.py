@@ -7,7 +7,7 @@ other object only stands for one with its name, so that a program without a node
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from threading import get_ident
 from typing import Any, Protocol, TypeVar
 
@@ -29,12 +29,14 @@ class Applying(Protocol):
 class Binding:
     """The name of an object, and its methods."""
 
-    __slots__ = ("_by", "methods", "name")
+    __slots__ = ("_by", "methods", "name", "on_notify")
 
     def __init__(self, name: str, methods: Mapping[Any, Method], by: Applying | None) -> None:
         """`by`: who applies commands to the object; None: it stands for another one."""
         self.name = name
         self.methods = methods
+        self.on_notify: Callable[[tuple[str, ...]], None] | None = None
+        """Set by the node; see `replog.objects.recipes.wakeups`."""
         self._by = by
 
     @property

@@ -52,6 +52,8 @@ class Exported:
 class Binding(Protocol):
     """What ties an object to a node."""
 
+    on_notify: Callable[[tuple[str, ...]], None] | None
+
     @property
     def name(self) -> str: ...
     @property
@@ -68,9 +70,11 @@ class Replicated:
     node, so all nodes must make it alike.
     """
 
-    __slots__ = ("_replog",)
+    __slots__ = ("_replog", "_replog_cache")
     _replog: Binding | None
     """None: the object belongs to no node."""
+    _replog_cache: Any
+    """For the collections: data that is derived from the state, and is not part of it."""
     _replog_names: ClassVar[Mapping[str, Any]] = {}
     """Names of the function in which the class was made: its annotations may use them."""
     _replog_known: ClassVar[dict[Any, Any]] = {}
@@ -80,7 +84,7 @@ class Replicated:
 
         def __new__(cls, *_: Any, **__: Any) -> Self:
             made = super().__new__(cls)
-            made._replog = None
+            made._replog = made._replog_cache = None
             return made
 
     def __init_subclass__(cls, **options: Any) -> None:

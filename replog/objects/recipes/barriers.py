@@ -16,6 +16,7 @@ from replog.objects.binding import named
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.patience import call_until_answered
+from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
 
 if TYPE_CHECKING:
@@ -66,9 +67,11 @@ class Barriers(Replicated):
         """Let everybody pass. Returns whether it was closed."""
         was_closed = name in self.closed
         self.closed.pop(name, None)
+        notify(self, name)
         return was_closed
 
     @query
+    @keyed(1)
     def is_open(self, name: str) -> bool:
         return name not in self.closed
 
@@ -91,7 +94,9 @@ class Barriers(Replicated):
                 return 0  # the others have not left yet
             self.expiries.add(self.time + ttl_ms, (name, owner))
         meeting.ends[owner] = self.time + ttl_ms
-        meeting.open = meeting.open or len(meeting.ends) == count
+        if not meeting.open and len(meeting.ends) == count:
+            meeting.open = True
+            notify(self, name)
         self.expiries.settle(self._end_of)
         return meeting.number if meeting.open else 0
 
@@ -102,15 +107,18 @@ class Barriers(Replicated):
         if meeting is not None and meeting.ends.pop(owner, None) is not None:
             if not meeting.ends:
                 del self.meetings[name]
+                notify(self, name)
             self.expiries.settle(self._end_of)
 
     @query
+    @keyed(1)
     def has_begun(self, name: str, owner: str) -> bool:
         """Whether all are there, or whether `owner` could enter the next round now."""
         meeting = self.meetings.get(name)
         return meeting is None or meeting.open == (owner in meeting.ends)
 
     @query
+    @keyed(1)
     def is_over(self, name: str, number: int) -> bool:
         meeting = self.meetings.get(name)
         return meeting is None or meeting.number != number

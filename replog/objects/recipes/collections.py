@@ -7,6 +7,7 @@ asks the state of this node, which may be behind. `Node.read` sees every acknowl
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from itertools import islice
 from typing import Final, Generic, TypeVar
 
 from replog.objects.replicated import Replicated, command, query
@@ -15,6 +16,7 @@ _K = TypeVar("_K")
 _V = TypeVar("_V")
 _T = TypeVar("_T")
 _INT_MAX: Final = 2**63 - 1
+_OLDEST_MAX: Final = 1024
 
 
 class Counter(Replicated):
@@ -143,6 +145,7 @@ class Set(Replicated, Generic[_T]):
     def reset(self, data: Collection[_T]) -> None:
         """Replace everything."""
         self.data = dict.fromkeys(data)
+        self._replog_cache = None
 
     @command(undo=False)
     def add(self, item: _T) -> bool:
@@ -159,12 +162,14 @@ class Set(Replicated, Generic[_T]):
     def remove(self, item: _T) -> None:
         """Raises `KeyError` if it is not there."""
         del self.data[item]
+        self._oldest().pop(item, None)
 
     @command(undo=False)
     def discard(self, item: _T) -> bool:
         """Returns whether it was there."""
         was_there = item in self.data
         self.data.pop(item, None)
+        self._oldest().pop(item, None)
         return was_there
 
     @command(undo=False)
@@ -172,13 +177,27 @@ class Set(Replicated, Generic[_T]):
         """Remove the oldest item and return it. Raises `KeyError` if there is none."""
         if not self.data:
             raise KeyError("pop from an empty set")
-        item = next(iter(self.data))
+        # A dict finds its first key by skipping all that were deleted before it. Doing that for
+        # every item would make draining the set quadratic. A subclass may change `data` behind the
+        # back of the cache, so it gets none.
+        oldest = self._oldest()
+        if not oldest:
+            oldest.update(dict.fromkeys(reversed([*islice(self.data, _OLDEST_MAX if type(self) is Set else 1)])))
+        item, _ = oldest.popitem()
         del self.data[item]
         return item
 
     @command(undo=False)
     def clear(self) -> None:
         self.data.clear()
+        self._replog_cache = None
+
+    def _oldest(self) -> dict[_T, None]:
+        """A cache of the first items of `data`, the oldest one last."""
+        if self._replog_cache is None or self._replog_cache[0] is not self.data:
+            self._replog_cache = self.data, {}
+        oldest: dict[_T, None] = self._replog_cache[1]
+        return oldest
 
     @query
     def contains(self, item: _T) -> bool:

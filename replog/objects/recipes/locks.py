@@ -11,12 +11,14 @@ not know yet that he has lost the lock (Kleppmann, "How to do distributed lockin
 
 from __future__ import annotations
 
+from itertools import islice, takewhile
 from typing import Final
 
 import msgspec
 
 from replog.arguments import WrongArgument
 from replog.objects.recipes.expiries import Expiries
+from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
 
 LOCKS_NAME: Final = "replog_locks"
@@ -50,7 +52,7 @@ class Queue(msgspec.Struct):
 
     limit: int
     places: dict[str, Place]
-    """By owner, in the order in which they came."""
+    """By owner, in the order in which they came. Invariant: the first `limit` have a token."""
 
 
 class Locks(Replicated):
@@ -85,7 +87,8 @@ class Locks(Replicated):
         if place is None:
             place = queue.places[owner] = Place(identifier, until)
             self.expiries.add(until, (name, owner))
-            self._give(queue)
+            if len(queue.places) <= limit:
+                self._give(name, owner, place)
         elif until < place.until:
             self.expiries.add(until, (name, owner))  # it ends sooner than it did, so its item is too late
         place.until = until
@@ -106,15 +109,19 @@ class Locks(Replicated):
     def leave(self, name: str, owner: str) -> bool:
         """Give up the place. Returns whether there was one."""
         queue = self.queues.get(name)
-        if queue is None or queue.places.pop(owner, None) is None:
+        place = queue.places.pop(owner, None) if queue is not None else None
+        if queue is None or place is None:
             return False
-        self._give(queue)
+        if place.token and len(queue.places) >= queue.limit:
+            successor = next(islice(queue.places, queue.limit - 1, None))
+            self._give(name, successor, queue.places[successor])
         if not queue.places:
             del self.queues[name]
         self.expiries.settle(self._end_of)
         return True
 
     @query
+    @keyed(2)
     def token(self, name: str, owner: str) -> int:
         """That of the owner; 0: it waits, or has no place."""
         queue = self.queues.get(name)
@@ -131,18 +138,13 @@ class Locks(Replicated):
     def lease_holders(self, name: str) -> list[str]:
         """The identifiers of those who hold the lock."""
         queue = self.queues.get(name)
-        return [place.identifier for place in queue.places.values() if place.token] if queue is not None else []
+        places = takewhile(lambda place: place.token, queue.places.values()) if queue is not None else ()
+        return [place.identifier for place in places]
 
-    def _give(self, queue: Queue) -> None:
-        """Give the lock to those who are next, if it has room."""
-        room = queue.limit
-        for place in queue.places.values():
-            if not room:
-                return
-            room -= 1
-            if not place.token:
-                self.last_token += 1
-                place.token = self.last_token
+    def _give(self, name: str, owner: str, place: Place) -> None:
+        self.last_token += 1
+        place.token = self.last_token
+        notify(self, name, owner)
 
     def advance(self, time: int) -> None:
         self.time = time

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 import msgspec
 
 from replog.arguments import SECONDS_MAX, check_timeout, check_type
-from replog.errors import LeaseLost, ReplogError
+from replog.errors import LeaseLost, ReplogError, UnknownCall
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 _RENEWALS: Final = 3
+_WAIT_SECONDS: Final = 60.0
 _ELECTION_SECONDS: Final = 3.0
 """Who does not want to wait for a job has to wait for an answer, also during an election."""
 _PAUSE_MS_MIN: Final = 1_000
@@ -173,6 +174,11 @@ class Queue(Replicated, Generic[_T]):
         """Whether `get` would give one."""
         return bool(self.ready)
 
+    @query
+    def _has_job_for_worker(self) -> bool:
+        """As `has_job`, but each job wakes only one of the callers that wait for this at a node."""
+        return self.has_job()
+
     def __len__(self) -> int:
         return len(self.jobs)
 
@@ -252,10 +258,18 @@ class Working(Generic[_T]):
         while (job := await self._get(gives_up)) is None:
             if clock() >= gives_up:
                 raise TimeoutError("there was no job in time")
-            await self._access.wait_for(min(60.0, max(gives_up - clock(), 0.0)), self._queue.has_job)
+            while not await self._wait(min(_WAIT_SECONDS, max(gives_up - clock(), 0.0))) and clock() < gives_up:
+                pass  # an idle worker writes nothing to the log
         renewing = asyncio.get_running_loop().create_task(self._renew(job), name=f"replog-job-{job.number}")
         self._blocks.enter(user, (job, renewing))
         return job
+
+    async def _wait(self, seconds: float) -> bool:
+        """Whether a job has arrived within `seconds`."""
+        if type(self._queue).has_job is Queue.has_job:
+            with suppress(UnknownCall):  # an older node
+                return await self._access.wait_for(seconds, self._queue._has_job_for_worker)
+        return await self._access.wait_for(seconds, self._queue.has_job)
 
     async def _get(self, gives_up: float) -> Job[_T] | None:
         """If an answer is lost, its job is given out again after `ttl`."""
