@@ -29,7 +29,7 @@ from typing import BinaryIO, Final
 
 from replog.errors import SnapshotDamaged
 from replog.kv.commands import InvalidCommand, Item
-from replog.kv.versions import VERSION_BYTES, Version, Versions
+from replog.kv.versions import Version, Versions
 from replog.kv.versions.version import mark_of
 from replog.types import CommandError, Index
 
@@ -115,7 +115,6 @@ def _value_if_expected(found: Version | None, payload: bytes, key_end: int) -> b
 
 def _put(versions: Versions, replaced: Version | None, item: Item) -> None:
     versions.adopt(item)
-    versions.size_bytes += VERSION_BYTES + len(item.key) + len(item.value)
     if replaced is not None:
         versions.sum -= mark_of(replaced)
 

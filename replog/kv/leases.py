@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from replog.kv.commands import TO_THE_END, TTL_SECONDS_MAX, InvalidCommand
 from replog.kv.errors import LeaseExists, LeaseUnknown
+from replog.kv.versions.uncollected import uncollected
 from replog.types import Time
 from replog.wal.format.checksum import crc32
 
@@ -26,7 +27,7 @@ _LEASE_BYTES: Final = 500
 _MARK = struct.Struct("<qQQ")
 
 
-class Lease(Struct, array_like=True):
+class Lease(Struct, array_like=True, gc=False):
     lease: int
     ttl: int
     """Seconds without a renewal."""
@@ -38,7 +39,10 @@ class Leases:
     """Invariant: a key is in the `keys` of the lease that its newest version names."""
 
     def __init__(self, leases: Iterable[Lease] = ()) -> None:
-        self.by_id = {lease.lease: lease for lease in leases}
+        self.by_id: dict[int, Lease] = uncollected({})
+        for lease in leases:
+            self.by_id[lease.lease] = lease
+            uncollected(lease.keys)
         self.sum = sum(map(_mark_of, self.by_id.values()))
         """Of marks, for the digest of the state."""
         self._heap = self._new_heap()
@@ -47,7 +51,7 @@ class Leases:
     def _new_heap(self) -> list[tuple[Time, int]]:
         heap = [(lease.expires, number) for number, lease in self.by_id.items()]
         heapify(heap)
-        return heap
+        return uncollected(heap)
 
     def __contains__(self, lease: int) -> bool:
         return lease in self.by_id
@@ -71,7 +75,7 @@ class Leases:
             )
         if lease in self.by_id:
             raise LeaseExists(lease)
-        granted = self.by_id[lease] = Lease(lease, ttl, now + 1000 * ttl, set())
+        granted = self.by_id[lease] = Lease(lease, ttl, now + 1000 * ttl, uncollected(set()))
         self.sum += _mark_of(granted)
         heappush(self._heap, (granted.expires, lease))
 
@@ -107,7 +111,7 @@ class Leases:
                 continue
             taken = [each for each in lease.keys if key <= each and (last is None or each < last)]
             if len(taken) == len(lease.keys):
-                lease.keys = set()  # to take out a million one after another takes a quarter of a second
+                lease.keys = uncollected(set())  # to take out a million one after another takes a quarter of a second
             else:
                 lease.keys.difference_update(taken)
 

@@ -1,18 +1,29 @@
-"""Answers to ranges: which items, in which order, and how many of them."""
+"""Range reads: which items, in which order, and how many of them.
+
+A read in key order costs as much as its page. One that filters, or sorts by another field, has to
+visit its whole range. Either way the work is split into steps of about a millisecond.
+"""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator
+from heapq import merge
 from itertools import islice
 from operator import attrgetter
 from typing import Final
 
 from replog.kv.commands import Field, Found, Item, Order, Range
-from replog.kv.versions import Version, Versions
+from replog.kv.versions import Version, Versions, count_at, scan
+from replog.kv.versions.uncollected import uncollected
 
 ITEM_BYTES: Final = 32
 """What an item costs in an answer, beside its key and its value."""
+NEWEST: Final = sys.maxsize
+"""In place of a revision, for a read during which nothing is written."""
+_STEP_ITEMS: Final = 1024
+_STEP_BYTES: Final = 1024 * 1024
+"""One step merges this many items, and copies values of about this size."""
 _SORT_KEYS: Final = {
     Field.KEY: attrgetter("key"),
     Field.VALUE: attrgetter("value"),
@@ -21,20 +32,55 @@ _SORT_KEYS: Final = {
     Field.REVISION: attrgetter("revision"),
     Field.LEASE: attrgetter("lease"),
 }
+_Steps = Iterator[list[Version]]
+"""Each list is the result of one step, and may be empty."""
 
 
-def find_range(versions: Versions, wanted: Range, *, counts: bool = True) -> Found:
-    """The answer to `wanted`, whose revision was checked."""
-    key, end, revision = wanted.key, wanted.end, wanted.revision or None
-    if wanted.count_only:
-        return Found([], _count(versions, wanted))
-    items, is_cut = _fitting(_in_order(versions.between(key, end, revision), wanted), wanted)
-    return Found(items, _count(versions, wanted) if (end and counts) or _is_filtered(wanted) else len(items), is_cut)
+def find_range(versions: Versions, wanted: Range) -> Found:
+    """The answer to `wanted`, whose revision was checked, all at once."""
+    if wanted.end or wanted.revision or wanted.count_only or _is_filtered(wanted):
+        return joined(read_range(versions, wanted, wanted.revision or NEWEST))
+    found = versions.live(wanted.key)
+    return Found([_item_of(found, wanted)], 1) if found is not None else Found([], 0)
+
+
+def joined(parts: Iterable[Found]) -> Found:
+    """The answer that consists of the `parts` from `read_range`."""
+    items: list[Item] = []
+    for part in parts:
+        items += part.items
+    return Found(items, part.count, part.more)
+
+
+def read_range(versions: Versions, wanted: Range, revision: int) -> Iterator[Found]:
+    """The answer to `wanted` at `revision`, one part for each step.
+
+    The items of all parts belong together. Only the last part has the `count`, and `more`.
+    """
+    if revision < 0:
+        yield Found([], 0)
+        return
+    more = False
+    if not wanted.count_only:
+        for items, more in _fitting(_ordered(versions, wanted, revision), wanted):  # noqa: B007 - the last one counts
+            yield Found(items, 0)
+    counting = count_at(versions, wanted.key, wanted.end, revision)
+    try:
+        while True:
+            next(counting)
+            yield Found([], 0)
+    except StopIteration as done:
+        yield Found([], done.value, more)
 
 
 def chosen_by(wanted: Range, found: Iterable[Version]) -> Iterator[Version]:
     """Which of the versions in its range `wanted` asks for, however many bytes they have."""
-    return islice(_in_order(found, wanted), _limit_of(wanted))
+    limit, versions = _limit_of(wanted), iter(found)
+    size = min(limit or _STEP_ITEMS, _STEP_ITEMS)
+    steps = _filtered(iter(lambda: [*islice(versions, size)], []), wanted)
+    if wanted.field != Field.KEY or wanted.order == Order.DESCENDING:
+        steps = _sorted(steps, wanted, limit)
+    return islice((version for step in steps for version in step), limit)
 
 
 def _limit_of(wanted: Range) -> int | None:
@@ -46,44 +92,102 @@ def _is_filtered(wanted: Range) -> bool:
     return bool(wanted.revision_min or wanted.revision_max or wanted.created_min or wanted.created_max)
 
 
-def _in_order(found: Iterable[Version], wanted: Range) -> Iterator[Version]:
-    is_filtered = _is_filtered(wanted)
-    if is_filtered:
-        found = filter(lambda version: _passes(wanted, version), found)
-    order = wanted.order
-    if order == Order.NONE and wanted.field != Field.KEY:
-        order = Order.ASCENDING
-        if _limit_of(wanted) and not is_filtered:  # as etcd does: a sort that nobody has asked for is within the page
-            found = islice(found, wanted.limit + 1)
-    if order == Order.DESCENDING or (order == Order.ASCENDING and wanted.field != Field.KEY):
-        # As etcd does, the order of keys is kept among equal ones, in both directions.
-        found = sorted(found, key=_SORT_KEYS[wanted.field], reverse=order == Order.DESCENDING)
-    return iter(found)
+def _ordered(versions: Versions, wanted: Range, revision: int) -> _Steps:
+    """What `wanted` selects, in its order: all that can fit into the answer, and one more."""
+    fitting = max(1, wanted.bytes_max // ITEM_BYTES)
+    needed = 1 + min(_limit_of(wanted) or fitting, fitting)
+    if wanted.field != Field.KEY:
+        return _sorted(_filtered(scan(versions, wanted.key, wanted.end, revision), wanted), wanted, needed)
+    reverse = wanted.order == Order.DESCENDING
+    return _filtered(scan(versions, wanted.key, wanted.end, revision, reverse=reverse, expected=needed), wanted)
 
 
-def _count(versions: Versions, wanted: Range) -> int:
-    if not wanted.revision:
-        return versions.count(wanted.key, wanted.end)
-    return sum(1 for _ in versions.between(wanted.key, wanted.end, wanted.revision))
+def _filtered(steps: _Steps, wanted: Range) -> _Steps:
+    if not _is_filtered(wanted):
+        return steps
+    revision_min, revision_max = wanted.revision_min, wanted.revision_max or NEWEST
+    created_min, created_max = wanted.created_min, wanted.created_max or NEWEST
+    return (
+        [
+            each
+            for each in step
+            if revision_min <= each.revision <= revision_max and created_min <= each.created <= created_max
+        ]
+        for step in steps
+    )
 
 
-def _passes(wanted: Range, version: Version) -> bool:
-    return wanted.revision_min <= version.revision <= (
-        wanted.revision_max or version.revision
-    ) and wanted.created_min <= version.created <= (wanted.created_max or version.created)
+def _sorted(steps: _Steps, wanted: Range, needed: int | None) -> _Steps:
+    """A merge sort that yields at least the first `needed` versions. None: all.
+
+    As in etcd, equal ones stay in key order, in both directions.
+    """
+    key, reverse = _SORT_KEYS[wanted.field], wanted.order == Order.DESCENDING
+    if wanted.order == Order.NONE and _limit_of(wanted) and not _is_filtered(wanted):
+        steps = _first(steps, wanted.limit + 1)  # as in etcd, a sort without an order is within the page
+    if wanted.field == Field.VALUE:
+        steps = _cut_by_bytes(steps)
+    runs: list[list[Version]] = []
+    for step in steps:
+        if step and runs and len(runs[-1]) < len(step):  # few runs make the merge cheap
+            step = runs.pop() + step
+        if step:
+            runs.append(uncollected(sorted(step, key=key, reverse=reverse)[:needed]))
+        yield []
+    merged = merge(*map(_draining, runs), key=key, reverse=reverse)
+    size = min(needed or _STEP_ITEMS, _STEP_ITEMS if wanted.field != Field.VALUE else 8)
+    yield from iter(lambda: [*islice(merged, size)], [])
 
 
-def _fitting(found: Iterator[Version], wanted: Range) -> tuple[list[Item], bool]:
-    """As many as the limits allow, and whether there are more."""
-    items: list[Item] = []
-    room_bytes = wanted.bytes_max
-    for version in islice(found, _limit_of(wanted)):
-        if wanted.keys_only:
-            item = Item(version.key, version.revision, b"", version.created, version.version, version.lease)
-        else:
-            item = version.item
-        room_bytes -= ITEM_BYTES + len(item.key) + len(item.value)
-        if room_bytes < 0 and items:
-            return items, True
-        items.append(item)
-    return items, next(found, None) is not None
+def _draining(run: list[Version]) -> Iterator[Version]:
+    """Empties `run` on the way, so that the last step does not release a million references."""
+    run.reverse()
+    while run:
+        yield run.pop()
+
+
+def _first(steps: _Steps, count: int) -> _Steps:
+    for step in steps:
+        yield step[:count]
+        count -= len(step)
+        if count <= 0:
+            return
+
+
+def _cut_by_bytes(steps: _Steps) -> _Steps:
+    for step in steps:
+        start = size_bytes = 0
+        for position, version in enumerate(step):
+            if size_bytes > _STEP_BYTES:
+                yield step[start:position]
+                start, size_bytes = position, 0
+            size_bytes += len(version.put)
+        yield step[start:]
+
+
+def _item_of(version: Version, wanted: Range) -> Item:
+    value = b"" if wanted.keys_only else version.value
+    return Item(version.key, version.revision, value, version.created, version.version, version.lease)
+
+
+def _fitting(steps: _Steps, wanted: Range) -> Iterator[tuple[list[Item], bool]]:
+    """As many items as the limits allow, and whether a further one was left out."""
+    taken, limit, room_bytes = 0, _limit_of(wanted), wanted.bytes_max
+    for step in steps:
+        items: list[Item] = []
+        pauses_at = room_bytes - _STEP_BYTES
+        for version in step:
+            if taken == limit:
+                yield items, True
+                return
+            item = _item_of(version, wanted)
+            room_bytes -= ITEM_BYTES + len(item.key) + len(item.value)
+            if room_bytes < 0 and taken:
+                yield items, True
+                return
+            items.append(item)
+            taken += 1
+            if room_bytes < pauses_at:
+                yield items, False
+                items, pauses_at = [], room_bytes - _STEP_BYTES
+        yield items, False

@@ -14,15 +14,16 @@ digest is wrong from then on, so that the other nodes notice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from struct import Struct
 from threading import Lock
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, TypeVar
 
 from msgspec.structs import replace
 
-from replog.cluster_version import VERSION_2
+from replog.cluster_version import VERSION_2, VERSION_3
 from replog.compat import format_1_kv
+from replog.errors import Unavailable
 from replog.kv.adoption import Adoption, adopt
 from replog.kv.auth import Auth
 from replog.kv.commands import (
@@ -57,7 +58,7 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
-from replog.kv.ranges import find_range
+from replog.kv.ranges import find_range, joined, read_range
 from replog.kv.snapshot import Damage, Head, StoreSnapshot, read_state
 from replog.kv.transactions import Transactions, check_operation
 from replog.kv.versions import MARK_MASK, VERSION_BYTES, History, Place, Version, Versions, written_to
@@ -65,6 +66,7 @@ from replog.statemachine import CommandError, StateMachine
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
+_T = TypeVar("_T")
 _DIGEST_MODULUS: Final = 2**64
 _ABSENT: Final = bytes(8)
 _IDLE_WRITES: Final = 2048
@@ -102,6 +104,8 @@ class KeyValueStore(StateMachine):
         """Held while a snapshot takes the place of the state, in another thread than the node's."""
         self._transactions = Transactions(self.versions, self.leases)
         self._damage = Damage()
+        self._copied_bytes = 0
+        """Of the current batch; see `Transactions.copied_bytes`."""
         self._is_idle = True
         """No command was applied since the last `advance`."""
 
@@ -141,7 +145,8 @@ class KeyValueStore(StateMachine):
         self.time, self._is_idle = time, False
         versions.clean(len(payloads))
         log = versions.log
-        before, first_revision = len(log), self.revision
+        before, size_bytes, first_revision = len(log), versions.size_bytes, self.revision
+        self._copied_bytes = 0
         results: list[bytes | Exception] = []
         are_bytes = True
         rest: Sequence[bytes]
@@ -156,10 +161,11 @@ class KeyValueStore(StateMachine):
                     are_bytes = False
                 rest = () if versions.removals else payloads[len(results) : len(results) + _AHEAD_MAX]
         self.applied_index = first_index + len(payloads) - 1
-        grown_bytes = sum(map(len, payloads)) + VERSION_BYTES * (len(log) - before)
-        self.history.written_bytes += grown_bytes  # whatever the batch, the sum is the same
-        if len(log) > before:
-            versions.size_bytes += grown_bytes
+        if self.cluster_version >= VERSION_3:  # a command that stores nothing takes nothing of the history
+            self.history.written_bytes += versions.size_bytes - size_bytes
+        else:
+            grown_bytes = sum(map(len, payloads)) + VERSION_BYTES * (len(log) - before)
+            self.history.written_bytes += grown_bytes + self._copied_bytes
         if self.revision != first_revision:
             self.on_written()
         return results, are_bytes
@@ -191,6 +197,8 @@ class KeyValueStore(StateMachine):
             log.append(made)
             revisions.append(revision)
         self.revision = revision
+        count = len(revisions)
+        versions.size_bytes += VERSION_BYTES * count + sum(map(len, payloads[:count]))
         versions.mark(map(crc32, payloads, revisions if revision <= MARK_MASK else map(MARK_MASK.__and__, revisions)))
         return map(_pack_revision, revisions)
 
@@ -201,8 +209,7 @@ class KeyValueStore(StateMachine):
             case Put() | Delete() | Transaction() | Range():
                 check_operation(command)
                 result, self.revision = self._transactions.run(command, self.revision)
-                self.history.written_bytes += self._transactions.copied_bytes
-                self.versions.size_bytes += self._transactions.copied_bytes
+                self._copied_bytes += self._transactions.copied_bytes
                 if payload[0] != OTHER:
                     return self.revision.to_bytes(8, "little")
             case Grant(lease, ttl):
@@ -299,9 +306,38 @@ class KeyValueStore(StateMachine):
         if isinstance(wanted, Changes):
             return Answer(self.revision, self._changes(wanted))
         self._transactions.check_revision(wanted.revision, self.revision)
-        if wanted.bytes_max > PAGE_BYTES_MAX:
-            wanted = replace(wanted, bytes_max=PAGE_BYTES_MAX)
-        return Answer(self.revision, find_range(self.versions, wanted))
+        return Answer(self.revision, find_range(self.versions, _one_page(wanted)))
+
+    def read(self, wanted: Range) -> Generator[Found, None, None]:
+        """A range, in the parts of `read_range`. See `_in_steps`; errors as in `find`."""
+        check_key(wanted.key)
+        self.check_revision(wanted.revision)
+        revision = wanted.revision or self.revision
+        return self._in_steps(read_range(self.versions, wanted, revision), revision, Found([], 0))
+
+    def _in_steps(self, steps: Iterator[_T], revision: int, nothing: _T) -> Generator[_T, None, None]:
+        """Keep `revision` readable for `steps`, even if the store is compacted between two of them.
+
+        The result raises `Unavailable` if a snapshot replaces the state. Close it if it is not
+        read to its end.
+        """
+
+        def guarded(versions: Versions) -> Generator[_T, None, None]:
+            with versions.pinned(max(0, revision)):
+                yield nothing
+                while True:
+                    with self.changing:
+                        if self.versions is not versions:
+                            raise Unavailable("a snapshot replaced this node's state during the read; try again")
+                        try:
+                            step = next(steps)
+                        except StopIteration:
+                            return
+                    yield step
+
+        started = guarded(self.versions)
+        next(started)
+        return started
 
     def look(self, transaction: Transaction) -> Answer:
         """The answer to a transaction that writes nothing. Errors as in `find`."""
@@ -322,7 +358,7 @@ class KeyValueStore(StateMachine):
     def pages(self, wanted: Range, page_bytes_max: int) -> Iterator[Found]:
         """A whole range, however large, all of it at one revision. Errors as in `find`.
 
-        The store may be written to between two pages. Only the first one has the count.
+        The store may be written to between two pages, but not compacted: `read` allows that too.
         """
         check_key(wanted.key)
         self._transactions.check_revision(wanted.revision, self.revision)
@@ -335,13 +371,32 @@ class KeyValueStore(StateMachine):
             wanted = replace(
                 wanted, key=page.items[-1].key + b"\0", revision=revision, limit=limit, bytes_max=page_bytes_max
             )
-            page = find_range(self.versions, wanted, counts=False)
+            page = find_range(self.versions, wanted)
             yield page
 
     def query_batch(self, requests: Sequence[bytes]) -> list[bytes | Exception]:
-        """As `query` one after another. Gets are decoded in place: this is a hot path."""
+        """As `query` one after another."""
+        return self._query_batch(requests, self.query)
+
+    def _start_queries(self, requests: Sequence[bytes]) -> Sequence[bytes | Exception | Generator[None, None, bytes]]:
+        """As `query_batch`, but a query that may be long is answered by a generator of steps."""
+        kind = type(self)
+        if (kind.query, kind.query_batch, kind.queries_at_once, kind.find) != _OWN_QUERIES:
+            return self.query_batch(requests)
+        return self._query_batch(requests, self._start_query)
+
+    def _start_query(self, request: bytes) -> bytes | Generator[None, None, bytes]:
+        wanted = decode_query(request)
+        if isinstance(wanted, bytes):
+            return self.query(request)
+        if isinstance(wanted, Range) and (wanted.end or wanted.revision):
+            return _answer_in_steps(self.revision, self.read(_one_page(wanted)))
+        return encode_answer(self.find(wanted))
+
+    def _query_batch(self, requests: Sequence[bytes], query: Callable[[bytes], _T]) -> list[bytes | Exception | _T]:
+        """Gets are decoded in place: this is a hot path."""
         find, longest = self.versions.quick_find, 256
-        answers: list[bytes | Exception] = []
+        answers: list[bytes | Exception | _T] = []
         append = answers.append
         for request in requests:
             if 1 < len(request) <= longest and request[0] == GET:
@@ -353,7 +408,7 @@ class KeyValueStore(StateMachine):
                 append(found.revision.to_bytes(8, "little") + found.put[len(request) + 1 :])
                 continue
             try:
-                append(self.query(request))
+                append(query(request))
             except (InvalidCommand, StoreRefusal) as error:
                 append(error)
         return answers
@@ -401,6 +456,22 @@ class KeyValueStore(StateMachine):
             self.auth, self.adoption = head.auth, head.adoption
             self._damage = Damage()
         former.let_go()
+
+
+_OWN_QUERIES: Final = KeyValueStore.query, KeyValueStore.query_batch, KeyValueStore.queries_at_once, KeyValueStore.find
+"""A subclass that overrides one of these gets every query through it."""
+
+
+def _one_page(wanted: Range) -> Range:
+    return replace(wanted, bytes_max=PAGE_BYTES_MAX) if wanted.bytes_max > PAGE_BYTES_MAX else wanted
+
+
+def _answer_in_steps(revision: int, steps: Iterator[Found]) -> Generator[None, None, bytes]:
+    parts = []
+    for part in steps:
+        parts.append(part)
+        yield
+    return encode_answer(Answer(revision, joined(parts)))
 
 
 def _nobody() -> None:

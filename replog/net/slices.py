@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Generator
+from contextlib import closing
+from typing import Final, TypeVar
 
+_T = TypeVar("_T")
 DECODING_SECONDS_MAX: Final = 0.01
 """So long all connections may decode in one iteration. A step that has begun is finished."""
 SHORT_BYTES_MAX: Final = 512
@@ -128,6 +130,18 @@ class TaskTime:
                     await asyncio.sleep(0)
             finally:
                 self._line.remove(ticket)
+
+    async def finish(self, steps: Generator[object, None, _T]) -> _T:
+        """Run long work, which yields after each short step, whenever there is time for it."""
+        with closing(steps):
+            while True:
+                try:
+                    next(steps)
+                except StopIteration as done:
+                    result: _T = done.value
+                    return result
+                if not self.is_left:
+                    await self.wait()
 
     def _is_time(self) -> bool:
         loop = asyncio.get_running_loop()

@@ -11,7 +11,7 @@ from replog.errors import ReplogError
 from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.staleness import bound_age
-from replog.replica.application import answers_of
+from replog.replica.application import start_answers
 from replog.replica.effects import Waiter
 from replog.types import Index
 
@@ -42,10 +42,14 @@ async def query(
     whole = group._until_restored() if consistency != "stale" or max_age is None else bound_age(group, max_age)
     await (whole if timeout is None else within(timeout, whole, reads=True))
     group.readable()
-    answer = answers_of(group.state_machine, [request])[0]
+    answer = start_answers(group.state_machine, [request])[0]
+    if isinstance(answer, bytes):
+        return answer
     if isinstance(answer, Exception):
         raise answer
-    return answer
+    assert group.queries is not None
+    finishing = group.queries.finish(answer)
+    return await (finishing if timeout is None else within(timeout, finishing, reads=True))
 
 
 async def lease_read(group: Group, timeout: float | None) -> Index:

@@ -21,13 +21,14 @@ length: freezing it costs nothing, and it can be read in another thread.
 Ranges need an order, writes do not. So new keys wait in `fresh` until a range asks.
 
 Very many keys are deleted in steps, too: see `replog.kv.versions.removal`. What was written is read
-in parts: `replog.kv.versions.past`.
+in parts (`replog.kv.versions.past`), and so are ranges (`replog.kv.versions.scans`).
 """
 
 from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.history import History
 from replog.kv.versions.past import Place, all_at, written_to
 from replog.kv.versions.removal import LARGE_MIN, Removal
+from replog.kv.versions.scans import count_at, scan
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
 from replog.kv.versions.versions import KEPT_MS, Versions
 
@@ -43,6 +44,8 @@ __all__ = [
     "Version",
     "Versions",
     "all_at",
+    "count_at",
     "mark_of",
+    "scan",
     "written_to",
 ]

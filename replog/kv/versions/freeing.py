@@ -5,12 +5,13 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import compress
+from operator import not_
 from typing import Final
 
 from msgspec.structs import replace
 
 from replog.kv.versions.uncollected import uncollected
-from replog.kv.versions.version import Version
+from replog.kv.versions.version import Version, size_of
 
 _SUPERSEDED: Final = Version(b"", b"", 0, 0, 0, None)
 """Marks versions that are forgotten, in the place of their `previous`."""
@@ -36,17 +37,20 @@ def supersede(versions: Iterable[Version], newest: dict[bytes, Version], upto: i
 
 def copy_kept(
     log: list[Version], marks: array[int], older: int, step: int
-) -> Generator[None, None, tuple[list[Version], array[int]]]:
+) -> Generator[None, None, tuple[list[Version], array[int], int]]:
     """Copy a log and its marks in steps. They may grow meanwhile.
 
     Of the first `older` versions, deletions and those that `supersede` has marked are left out.
+    Also returns the size of what was left out.
     """
     kept: list[Version] = uncollected([])
     kept_marks = array("I")
+    dropped_bytes = 0
     for start, end in steps(0, older, step):
         versions = log[start:end]
         is_kept = [each.version and each.previous is not _SUPERSEDED for each in versions]
         kept += compress(versions, is_kept)
+        dropped_bytes += size_of([*compress(versions, map(not_, is_kept))])
         kept_marks.extend(compress(marks[start:end], is_kept))
         yield
     copied = older
@@ -56,7 +60,7 @@ def copy_kept(
         copied += 8 * step
         if copied < len(log):
             yield
-    return kept, kept_marks
+    return kept, kept_marks, dropped_bytes
 
 
 def drop_chains(

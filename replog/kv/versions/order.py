@@ -130,6 +130,22 @@ class KeyOrder:
         behind = self.blocks[last][:high] if high else ()
         return chain(self.blocks[first][low:], chain.from_iterable(self.blocks[first + 1 : last]), behind)
 
+    def first(self, key: bytes, end: bytes, limit: int, *, reverse: bool = False) -> list[bytes]:
+        """The first `limit` keys of a range in ascending order, or the last ones in descending."""
+        (first, low), (last, high) = self._span(key, end)
+        places = range(first, min(last + 1, len(self.blocks)))
+        found: list[bytes] = []
+        for place in reversed(places) if reverse else places:
+            block, missing = self.blocks[place], limit - len(found)
+            start, stop = low if place == first else 0, high if place == last else len(block)
+            if reverse:
+                found += reversed(block[max(start, stop - missing) : stop])
+            else:
+                found += block[start : min(stop, start + missing)]
+            if len(found) == limit:
+                break
+        return found
+
     def count(self, key: bytes, end: bytes) -> int:
         """How many keys a range has."""
         (first, low), (last, high) = self._span(key, end)

@@ -8,10 +8,10 @@ is older than the last compaction.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Final, NamedTuple
 
 from replog.kv.commands import TO_THE_END, is_within
+from replog.kv.versions.scans import scan
 from replog.kv.versions.version import Version
 from replog.kv.versions.versions import Versions
 
@@ -29,21 +29,8 @@ class Place(NamedTuple):
 
 
 def all_at(versions: Versions, revision: int) -> Iterator[list[Version]]:
-    """All keys as they were at `revision`, in the order of their names, in parts that may be empty.
-
-    Between two parts may be written, but not compacted.
-    """
-    key, end = b"\0", b""
-    while end != TO_THE_END:
-        end = _border(versions, key)
-        yield [*versions.between(key, end, revision)]
-        key = end
-
-
-def _border(versions: Versions, key: bytes) -> bytes:
-    """The end of a range from `key` on with some `_AT_ONCE` keys, live or not."""
-    ranges = [order.between(key, TO_THE_END) for order in versions.orders()]
-    return min((end for keys in ranges for end in islice(keys, _AT_ONCE, _AT_ONCE + 1)), default=TO_THE_END)
+    """All keys as they were at `revision`, in key order. See `scan`."""
+    return scan(versions, b"\0", TO_THE_END, revision)
 
 
 def written_to(

@@ -1,9 +1,9 @@
-"""Long lists that Python's garbage collector leaves alone.
+"""Large containers that Python's garbage collector does not traverse.
 
-The collector looks for objects that keep each other alive. To do so it touches every item of a
-list, and the whole process stands still: for 70 ms if there are a million. Keys and versions never
-refer to a list, so in lists of these there is nothing to find. `Version` is left out for the same
-reason, and dicts of them are by themselves.
+The collector looks for reference cycles. To do so it visits every item of a container while the
+whole process stands still: for 70 ms if there are a million. Keys and versions never refer to a
+container, so a list, set or dict of them cannot be part of a cycle. `Version` is untracked for the
+same reason.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import ctypes
 import sys
 from typing import Any, Final, TypeVar
 
-_T = TypeVar("_T")
+_T = TypeVar("_T", bound=list[Any] | set[Any] | dict[Any, Any])
 
 
 def _find() -> Any:
@@ -27,7 +27,7 @@ def _find() -> Any:
 _untrack: Final = _find()
 
 
-def uncollected(items: list[_T]) -> list[_T]:
-    """`items`, which may hold nothing that refers to lists. It is freed as ever."""
+def uncollected(items: _T) -> _T:
+    """`items`, which must hold nothing that refers to a container. It is freed as usual."""
     _untrack(items)
     return items

@@ -92,7 +92,5 @@ def written_by(item: Item) -> bytes:
 
 
 def size_of(versions: Sequence[Version]) -> int:
-    """About what they take in memory, in bytes. Of many, some thousands are measured."""
-    stride = 1 + len(versions) // 5_000
-    measured = [version.size_bytes for version in versions[::stride]]
-    return VERSION_BYTES * len(versions) + sum(measured) * len(versions) // max(1, len(measured))
+    """Their approximate size in memory, in bytes. Each one is measured: sizes differ widely."""
+    return VERSION_BYTES * len(versions) + sum([len(version.put) for version in versions])

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import contextmanager
 from heapq import merge
 from itertools import chain, groupby, islice, repeat
 from operator import attrgetter, itemgetter
-from typing import Final
+from typing import Final, NamedTuple
 from weakref import ref
 
 from replog.kv.commands import Item, encode_put
@@ -18,7 +20,7 @@ from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.order import KeyOrder
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.uncollected import uncollected
-from replog.kv.versions.version import MARK_MASK, Version, mark_of, size_of, written_by
+from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, size_of, written_by
 from replog.types import Time
 from replog.wal.format.checksum import crc32
 
@@ -30,14 +32,25 @@ KEPT_MS: Final = 30_000
 """A watch may be a moment behind, or in the middle of a large deletion, when somebody compacts."""
 _KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
 """When so much more was written, it has to go before its time."""
+_COUNTED_MAX: Final = 256
+"""This many clients can page through old revisions without evicting each other's counts."""
 _revision_of = attrgetter("revision")
+
+
+class Counted(NamedTuple):
+    """The number of keys that a range had at a revision, which never changes."""
+
+    revision: int
+    key: bytes
+    end: bytes
+    total: int
 
 
 class Versions:
     """Ask `live` for a key. `newest` may have its deletion, or not yet the one by a removal."""
 
     def __init__(self) -> None:
-        self.newest: dict[bytes, Version] = {}
+        self.newest: dict[bytes, Version] = uncollected({})
         self.log: list[Version] = uncollected([])
         """Take this attribute again after each `clean`."""
         self.removals: list[Removal] = []
@@ -57,7 +70,11 @@ class Versions:
         self.sum = 0
         """Of the marks of all that was ever written."""
         self.size_bytes = 0
-        """Of all that is in the log, about. Counted anew at each compaction."""
+        """Invariant: `size_of` the log. Whoever appends to the log from outside adds to it."""
+        self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
+        """A cache for `replog.kv.versions.scans.count_at`."""
+        self._pins = Counter[int]()
+        """The revisions of reads in flight."""
         self._marks = array("I")
         """See `mark_of`. Invariant: one for each version in the log."""
         self._order = KeyOrder()
@@ -84,6 +101,7 @@ class Versions:
             made = Version(key, written, revision, revision, 1, found, lease)
         self.newest[key] = made
         self.log.append(made)
+        self.size_bytes += VERSION_BYTES + len(written)
         self.mark((crc32(written, revision & MARK_MASK),))
 
     def remove(self, revision: int, found: Sequence[Version]) -> None:
@@ -92,6 +110,7 @@ class Versions:
         deletions = self._delete(revision, keys)
         self._ended += keys
         self.log += deletions
+        self.size_bytes += VERSION_BYTES * len(deletions)
         self.mark(map(crc32, keys, repeat(revision & MARK_MASK)))
 
     def remove_range(self, revision: int, key: bytes, end: bytes) -> None:
@@ -109,6 +128,7 @@ class Versions:
         for block in keys.blocks:  # a list of a million takes some ms, and is not needed
             self.log += [stands_in] * len(block)
             self._marks.frombytes(bytes(len(block) * self._marks.itemsize))
+        self.size_bytes += VERSION_BYTES * count
         self.sum += crc32(b"%b %b %d" % (first, last, count), revision & MARK_MASK)
 
     def _delete(self, revision: int, keys: Sequence[bytes]) -> list[Version]:
@@ -156,6 +176,7 @@ class Versions:
         made = Version(key, written_by(item), item.revision, item.created, item.version, previous, item.lease)
         self.newest[key] = made
         self.log.append(made)
+        self.size_bytes += VERSION_BYTES + len(made.put)
         self.mark((mark_of(made),))
 
     def mark(self, marks: Iterable[int]) -> None:
@@ -187,10 +208,35 @@ class Versions:
             found = found.previous
         if found is None or not found.version:
             return None
-        for removal in self.removals:
-            if removal.revision <= revision and removal.covers(found):
-                return None
-        return found
+        return None if self.is_removed(found, revision) else found
+
+    def is_removed(self, version: Version, revision: int) -> bool:
+        """Whether an unfinished removal up to `revision` deletes `version`, the newest by then."""
+        return any(removal.revision <= revision and removal.covers(version) for removal in self.removals)
+
+    @property
+    def last_written(self) -> int:
+        """A read at this revision, or at a later one that is not compacted, sees the live keys."""
+        return self.log[-1].revision if self.log else 0
+
+    def writes_after(self, revision: int) -> int:
+        """The number of versions that are newer than `revision`."""
+        return len(self.log) - bisect_right(self.log, revision, key=_revision_of)
+
+    def live_keys(self, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[bytes]:
+        """See `KeyOrder.first`."""
+        return self._ordered().first(key, end, limit, reverse=reverse)
+
+    def known_keys(self, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[bytes]:
+        """As `live_keys`, including the deleted keys that still have history."""
+        parts = [keys for order in self.orders() if (keys := order.first(key, end, limit, reverse=reverse))]
+        if len(parts) == 1:
+            return parts[0]
+        return [*dict.fromkeys(sorted(chain(*parts), reverse=reverse))][:limit]
+
+    def count_known(self, key: bytes, end: bytes) -> int:
+        """An upper bound for the number of `known_keys` in a range."""
+        return sum(order.count(key, end) for order in self.orders())
 
     def between(self, key: bytes, end: bytes, revision: int | None) -> Iterator[Version]:
         """The versions of a range, in the order of their keys; None: the newest ones.
@@ -293,6 +339,24 @@ class Versions:
 
     # -- compaction -------------------------------------------------------------------------------
 
+    @contextmanager
+    def pinned(self, revision: int) -> Iterator[None]:
+        """Keep `revision`, which is not compacted yet, in memory for a read that takes many steps.
+
+        This only delays the freeing of memory on this node. It does not affect replicated state.
+        """
+        self._pins[revision] += 1
+        try:
+            yield
+        finally:
+            self._pins[revision] -= 1
+            if not self._pins[revision]:
+                del self._pins[revision]
+
+    def _freeable(self) -> int:
+        """The revision up to which memory may be freed now."""
+        return min([self.kept, *self._pins])
+
     def forget(self, time: Time, *, at_once: bool) -> None:
         """Let go of what was compacted `KEPT_MS` ago, or up to twice as long; or `at_once`.
 
@@ -316,7 +380,7 @@ class Versions:
 
     def goes_on_at(self, time: Time) -> Time | None:
         """When `forget` or `clean` is to be called though nobody writes. None: all is done."""
-        if self.removals or self._cleaning is not None or self._cleaned != self.kept:
+        if self.removals or self._cleaning is not None or self._cleaned < self._freeable():
             return time + 1
         return max(time + 1, self._leaves_at) if self.kept < self.compacted else None
 
@@ -332,25 +396,26 @@ class Versions:
             if self.removals:
                 self._remove_some()
                 return
-            if self._cleaned == self.kept:
+            if self._cleaned == self.kept or self._cleaned >= self._freeable():
                 return
             self._cleaning = self._clean()
         for _ in islice(self._cleaning, 1 + writes * 4 // _STEP):
             pass
 
     def _clean(self) -> Iterator[None]:
-        log, upto = self.log, self.kept
+        log, upto = self.log, self._freeable()
         older = bisect_left(log, upto, key=_revision_of)
         for start, end in steps(self._looked_at, bisect_right(log, upto, lo=older, key=_revision_of), _STEP):
             self._ordered()  # it looks for all keys that were deleted
             self._former.discard(supersede(log[start:end], self.newest, upto))
             yield
-        kept, kept_marks = yield from copy_kept(log, self._marks, older, _STEP)
+        kept, kept_marks, dropped_bytes = yield from copy_kept(log, self._marks, older, _STEP)
         self._looked_at = older + len(kept) - len(log)
         for removal in self.removals:  # all of them have begun meanwhile, so their places were copied
             removal.place += len(kept) - len(log)
             removal.end += len(kept) - len(log)
-        self.log, self._marks, self.size_bytes = kept, kept_marks, size_of(kept)
+        self.log, self._marks = kept, kept_marks
+        self.size_bytes -= dropped_bytes
         self._leaves_above = min(self._leaves_above, self.size_bytes + _KEPT_BYTES_MAX)
         self._cleaned = upto
         # To free half a million versions at once would take a tenth of a second.
@@ -386,7 +451,7 @@ class Versions:
         self.compacted = compacted
         self.kept = compacted if kept is None else kept
         self.sum = total
-        self.size_bytes = size_of(log)
+        self.size_bytes = sum(size_of(log[start:end]) for start, end in steps(0, len(log), _STEP))
 
     def let_go(self) -> None:
         """Free all of it in small steps, in any thread. Nobody may use these versions any more."""

@@ -10,6 +10,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from types import GeneratorType
 from typing import Final
 
 from replog.config import KIB, MIB
@@ -64,7 +65,7 @@ class Queries:
             if await self._until_room():
                 continue  # there must be time and room at the same moment
             count = min(AT_ONCE_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
-            portion, portion_bytes = self._answered(requests[position : position + count])
+            portion, portion_bytes = await self._answered(requests[position : position + count])
             self._answer_bytes = portion_bytes // (len(portion) or 1) + 1
             position += len(portion)
             answers += portion
@@ -76,15 +77,24 @@ class Queries:
                 yield answers, True
                 answers, answers_bytes = [], 0
 
-    def _answered(self, requests: list[bytes]) -> tuple[list[bytes | Exception], int]:
+    async def _answered(self, requests: list[bytes]) -> tuple[list[bytes | Exception], int]:
         """Answers to the first of `requests`, as many as there is time for, and their bytes."""
         answers: list[bytes | Exception] = []
         size = 0
         while True:
             some = first_answers_of(self._node.state_machine, requests[len(answers) :])
-            answers += some
-            size += _bytes_of(some)
-            if len(answers) == len(requests) or size >= REPLIES_BYTES_TARGET or not self._time.is_left:
+            if isinstance(some[0], GeneratorType):  # a long query comes alone
+                done: list[bytes | Exception] = [await self._time.finish(some[0])]
+            else:
+                done = some  # type: ignore[assignment]
+            answers += done
+            size += _bytes_of(done)
+            if (
+                len(answers) == len(requests)
+                or size >= REPLIES_BYTES_TARGET
+                or done is not some
+                or not self._time.is_left
+            ):
                 return answers, size
 
 

@@ -15,9 +15,10 @@ from threading import get_ident
 from typing import Final
 
 from replog.client.futures import set_results
+from replog.net.slices import TaskTime
 from replog.node.services.interfaces import Queryable
 from replog.node.turns.inbox import Inbox
-from replog.replica.application import Answer, answers_of
+from replog.replica.application import Answer, Steps, start_answers
 from replog.types import Index
 
 ANSWERED_AT_ONCE_MIN: Final = 512
@@ -42,6 +43,28 @@ class Queries:
         self._add_request: Callable[[bytes], None]
         self._add_future: Callable[[asyncio.Future[bytes]], None]
         """Both add to the open batch."""
+        self._time = TaskTime()
+        self._finishing: set[asyncio.Task[None]] = set()
+
+    async def finish(self, steps: Steps) -> bytes:
+        """The answer to a long query. All of them share one slice of each loop iteration."""
+        await self._time.wait()
+        return await self._time.finish(steps)
+
+    def finish_for(self, future: asyncio.Future[bytes], steps: Steps) -> None:
+        """As `finish`, in the background. It stops if `future` is cancelled."""
+
+        async def resolve() -> None:
+            try:
+                answer: Answer = await self.finish(steps)
+            except Exception as error:  # noqa: BLE001 - it belongs to the caller
+                answer = error
+            _resolve(self, [future], [answer])
+
+        task = self._loop.create_task(resolve())
+        self._finishing.add(task)
+        task.add_done_callback(self._finishing.discard)
+        future.add_done_callback(lambda _: task.cancel())
 
     def ask(self, request: bytes) -> asyncio.Future[bytes]:
         """The answer, once a leader has confirmed that the state is new enough.
@@ -54,7 +77,7 @@ class Queries:
             requests: list[bytes] = []
             futures: list[asyncio.Future[bytes]] = []
             self._add_request, self._add_future = requests.append, futures.append
-            reads.append(QueryBatch(self._loop, self._state_machine, requests, futures))
+            reads.append(QueryBatch(self, self._loop, self._state_machine, requests, futures))
             self._inbox.wake()
         joined = self.join(request)
         assert joined is not None
@@ -73,15 +96,17 @@ class Queries:
 class QueryBatch:
     """A batch, which the owner resolves as it does a future."""
 
-    __slots__ = ("_futures", "_loop", "_requests", "_state_machine")
+    __slots__ = ("_futures", "_loop", "_queries", "_requests", "_state_machine")
 
     def __init__(
         self,
+        queries: Queries,
         loop: asyncio.AbstractEventLoop,
         state_machine: Queryable,
         requests: list[bytes],
         futures: list[asyncio.Future[bytes]],
     ) -> None:
+        self._queries = queries
         self._loop = loop
         self._state_machine = state_machine
         self._requests = requests
@@ -92,11 +117,11 @@ class QueryBatch:
 
     def set_result(self, _: Index) -> None:
         """The read is confirmed and its index applied. So the callers get their answers."""
-        answers = answers_of(self._state_machine, self._requests)
+        answers = start_answers(self._state_machine, self._requests)
         half = max(ANSWERED_AT_ONCE_MIN, (len(answers) + 1) // 2)
-        _resolve(self._futures[:half], answers[:half])
-        if half < len(answers):
-            self._loop.call_soon(_resolve, self._futures[half:], answers[half:])  # after the first half has run
+        _resolve(self._queries, self._futures[:half], answers[:half])
+        if half < len(answers):  # after the first half has run
+            self._loop.call_soon(_resolve, self._queries, self._futures[half:], answers[half:])
 
     def set_exception(self, error: Exception) -> None:
         for future in self._futures:
@@ -104,7 +129,7 @@ class QueryBatch:
                 future.set_exception(error)
 
 
-def _resolve(futures: Sequence[asyncio.Future[bytes]], answers: Sequence[Answer]) -> None:
+def _resolve(queries: Queries, futures: Sequence[asyncio.Future[bytes]], answers: Sequence[Answer | Steps]) -> None:
     if set(map(type, answers)) == {bytes}:
         set_results(futures, answers)  # type: ignore[misc]  # none of them is an exception
         return
@@ -113,5 +138,7 @@ def _resolve(futures: Sequence[asyncio.Future[bytes]], answers: Sequence[Answer]
             continue
         if isinstance(answer, Exception):
             future.set_exception(answer)
-        else:
+        elif isinstance(answer, bytes):
             future.set_result(answer)
+        else:
+            queries.finish_for(future, answer)

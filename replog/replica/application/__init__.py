@@ -7,6 +7,16 @@ in the log. A command's result is the same on every node.
 
 from replog.replica.application.failures import Failures, guarded
 from replog.replica.application.hooks import Application
-from replog.replica.application.queries import Answer, answers_of, as_exception, first_answers_of
+from replog.replica.application.queries import Answer, Steps, answers_of, as_exception, first_answers_of, start_answers
 
-__all__ = ["Answer", "Application", "Failures", "answers_of", "as_exception", "first_answers_of", "guarded"]
+__all__ = [
+    "Answer",
+    "Application",
+    "Failures",
+    "Steps",
+    "answers_of",
+    "as_exception",
+    "first_answers_of",
+    "guarded",
+    "start_answers",
+]

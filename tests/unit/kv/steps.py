@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 from replog.kv import transactions, watch
-from replog.kv.versions import order, past, versions
+from replog.kv.versions import order, past, scans, versions
 
 
 @contextmanager
@@ -22,6 +22,7 @@ def tiny_steps() -> Iterator[None]:
         (versions, "_STEP", 2),
         (versions, "KEPT_MS", 0),
         (past, "_AT_ONCE", 2),
+        (scans, "_STEP", 2),
         (watch, "_AT_ONCE", 3),
     )
     with ExitStack() as patches:

@@ -1,0 +1,125 @@
+"""Reading and counting a range at a revision, in steps of bounded cost.
+
+The store may be written to between two steps. It may also be compacted, provided that the reader
+has pinned its revision (`Versions.pinned`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import Final
+
+from replog.kv.commands import TO_THE_END, is_within
+from replog.kv.versions.version import Version
+from replog.kv.versions.versions import Counted, Versions
+
+_STEP: Final = 1024
+"""Keys or writes that one step visits."""
+_HOPS_PER_KEY: Final = 16
+"""Following `Version.previous` is about this many times cheaper than visiting a key."""
+_REMEMBERED_BYTES_MAX: Final = 8192
+"""The count of a range with longer bounds is not cached."""
+
+
+def scan(
+    versions: Versions, key: bytes, end: bytes, revision: int, *, reverse: bool = False, expected: int = 0
+) -> Iterator[list[Version]]:
+    """The versions of a range at `revision`, in key order. Each step yields a list, maybe empty.
+
+    `expected`: how many the caller is likely to need, which sizes the first step. 0: all.
+    """
+    if not end:
+        yield from _resolve(versions, [key], revision)
+        return
+    size = min(expected or _STEP, _STEP)
+    while True:
+        if versions.last_written <= revision:
+            keys = versions.live_keys(key, end, size, reverse=reverse)
+            yield [*map(versions.newest.__getitem__, keys)]
+        else:
+            keys = versions.known_keys(key, end, size, reverse=reverse)
+            yield from _resolve(versions, keys, revision)
+        # The second test keeps the key b"\0" from becoming the bound `TO_THE_END`.
+        if len(keys) < size or (reverse and keys[-1] == key):
+            return
+        key, end = (key, keys[-1]) if reverse else (keys[-1] + b"\0", end)
+        size = min(2 * size, _STEP)
+
+
+def _resolve(versions: Versions, keys: list[bytes], revision: int) -> Iterator[list[Version]]:
+    """Those of `keys` that were live at `revision`. One key may have a million newer versions."""
+    found: list[Version] = []
+    newest, removals, hops_left = versions.newest, versions.removals, _HOPS_PER_KEY * _STEP
+    for key in keys:
+        version = newest.get(key)
+        while version is not None and version.revision > revision:
+            version = version.previous
+            hops_left -= 1
+            if not hops_left:
+                yield found
+                found, hops_left = [], _HOPS_PER_KEY * _STEP
+        if version is not None and version.version and not (removals and versions.is_removed(version, revision)):
+            found.append(version)
+    yield found
+
+
+def count_at(versions: Versions, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
+    """The number of keys that a range had at `revision`.
+
+    Only the current number is known without work. An older one is found in the cheapest of three
+    ways: by undoing the writes since then, by scanning the range, or by scanning what separates it
+    from a range that was counted recently. The last one makes paging linear, although every page
+    reports the count of all that follows it.
+    """
+    if versions.last_written <= revision:
+        return versions.count(key, end)
+    if not end:
+        return (yield from _count_scanned(versions, key, end, revision))
+    keys, writes = versions.count_known(key, end), versions.writes_after(revision)
+    if not keys:
+        return 0
+    enclosing, gap = _enclosing(versions, key, end, revision)
+    if enclosing is not None and gap is None:
+        return enclosing.total
+    if enclosing is not None and gap is not None and versions.count_known(*gap) < min(keys, writes):
+        total = enclosing.total - (yield from _count_scanned(versions, *gap, revision))
+    elif writes < keys:
+        total = yield from _count_undone(versions, key, end, revision)
+    else:
+        total = yield from _count_scanned(versions, key, end, revision)
+    if len(key) + len(end) <= _REMEMBERED_BYTES_MAX:
+        versions.counted.append(Counted(revision, key, end, total))
+    return total
+
+
+def _enclosing(
+    versions: Versions, key: bytes, end: bytes, revision: int
+) -> tuple[Counted | None, tuple[bytes, bytes] | None]:
+    """The tightest counted range that extends this one on one side, and the extension, if any."""
+    counted = [each for each in versions.counted if each.revision == revision]
+    if earlier := [each for each in counted if each.end == end and each.key <= key]:
+        found = max(earlier, key=lambda each: each.key)
+        return found, (found.key, key) if found.key != key else None
+    if end != TO_THE_END and (later := [each for each in counted if each.key == key and is_within(end, key, each.end)]):
+        found = min(later, key=lambda each: (each.end == TO_THE_END, each.end))
+        return found, (end, found.end)
+    return None, None
+
+
+def _count_scanned(versions: Versions, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
+    total = 0
+    for found in scan(versions, key, end, revision):
+        total += len(found)
+        yield
+    return total
+
+
+def _count_undone(versions: Versions, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
+    total, writes = versions.count(key, end), versions.writes_after(revision)
+    for done in range(0, writes, _STEP):
+        for version in versions.since(revision + 1, min(_STEP, writes - done), done):
+            was_live = version.previous is not None and version.previous.version > 0
+            if was_live != (version.version > 0) and is_within(version.key, key, end):
+                total += 1 if was_live else -1
+        yield
+    return total
