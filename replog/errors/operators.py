@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from replog.errors.root import ReplogError
+from replog.text import quote
 
 
 class OperatorError(ReplogError):
@@ -78,7 +79,8 @@ class DirectoryCopied(StorageError):
         self.path = path
         super().__init__(
             f"{path}: this is a copy of the data directory of {node_id}, the only voter that it knows. "
-            f"If {node_id} has not run elsewhere since, and its cluster has not grown: `replog moved {path} --yes`. "
+            f"If {node_id} has not run elsewhere since, and its cluster has not grown: "
+            f"`replog moved {quote(path)} --yes`. "
             f"Else put the directory aside, start {node_id} without initial_members, and add it as a learner"
         )
 

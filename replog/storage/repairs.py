@@ -19,6 +19,7 @@ from replog.errors import (
     WalFormatUnknown,
 )
 from replog.storage.snapshots.files import is_medium_error
+from replog.text import quote
 from replog.types import Index
 from replog.wal import Recovery
 from replog.wal.recovery.decisions import Action, Found
@@ -94,10 +95,11 @@ def with_way_back(error: StorageError, directory: str, node_id: str) -> StorageE
     is_unreadable = isinstance(error, StorageFailed) and isinstance(cause, OSError) and is_medium_error(cause)
     if not is_unreadable and not isinstance(error, HardStateDamaged | CommittedEntriesLost | WalDamaged):
         return error
+    here, aside = quote(directory), quote(directory.rstrip("/") + ".damaged")
     way = (
-        f"nothing was changed. The way back: put the directory aside (mv {directory} {directory}.damaged), "
+        f"nothing was changed. The way back: put the directory aside (mv {here} {aside}), "
         f"start {node_id} again, and run "
-        f"`replog member readmit {node_id}`. If a majority of the nodes is lost: `replog recover {directory}`"
+        f"`replog member readmit {node_id}`. If a majority of the nodes is lost: `replog recover {here}`"
     )
     if isinstance(error, WalFormatUnknown):  # its header has no checksum that could tell the two apart
         way = f"if a newer release wrote it, upgrade replog. Otherwise {way}"
