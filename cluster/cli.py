@@ -17,6 +17,10 @@ from typing import Annotated, TypeVar
 import typer
 
 from cluster.chaos import node_process
+from replog import parsing
+from replog.cli import values
+from replog.cli.main import is_usage_error, say_usage_error
+from replog.cli.output import say
 from replog.errors import CallerError, ConfigError, OperatorError, ReplogError
 from replog.server.config_file import load
 from replog.server.process import EXIT_FAILED, EXIT_REFUSED, loop_factory, print_error, run
@@ -36,7 +40,7 @@ _T = TypeVar("_T")
 def main() -> int:
     """Run the command line and return the exit code."""
     try:
-        app()
+        code = app(standalone_mode=False)
     except SystemExit as leave:
         return leave.code if isinstance(leave.code, int) else 1
     except (CallerError, OperatorError) as error:
@@ -45,9 +49,13 @@ def main() -> int:
     except ReplogError as error:
         print_error(error)
         return EXIT_FAILED
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, typer.Abort):
         return 130
-    return 0
+    except Exception as error:
+        if not is_usage_error(error):
+            raise
+        return say_usage_error(error)
+    return code if isinstance(code, int) else 0
 
 
 def _run(work: Awaitable[_T]) -> _T:
@@ -77,7 +85,7 @@ Plant = Annotated[
 
 @app.command(hidden=True)
 def node(
-    config: Annotated[str, typer.Option("--config")],
+    config: Annotated[str, typer.Option("--config", parser=values.path)],
     plant: Plant = "",
     switched_disk: Annotated[
         bool, typer.Option("--switched-disk", help="A disk that can be made full, slow or failing.")
@@ -88,7 +96,7 @@ def node(
 
 
 @app.command(name="bench-node", hidden=True)
-def bench_node(config: Annotated[str, typer.Option("--config")]) -> None:
+def bench_node(config: Annotated[str, typer.Option("--config", parser=values.path)]) -> None:
     """A node that runs loads in its own process, asked on its standard input."""
     from cluster.bench.run import run_in_node
 
@@ -103,7 +111,10 @@ def demo(
     as_json: AsJson = False,
     clients: Annotated[int, typer.Option("--clients", min=1, max=64, help="Clients that write all the while.")] = 4,
     directory: Annotated[
-        str | None, typer.Option("--dir", help="Keep everything in this (new) directory; default: a temporary one.")
+        str | None,
+        typer.Option(
+            "--dir", parser=values.path, help="Keep everything in this (new) directory; default: a temporary one."
+        ),
     ] = None,
     plant: Plant = "",
 ) -> None:
@@ -120,7 +131,7 @@ def demo(
 
     def say(line: str) -> None:
         if not as_json:
-            print(f"  {line}", flush=True)
+            say(f"  {line}")
 
     with (
         tempfile.TemporaryDirectory(prefix="replog-demo-") as temporary,
@@ -130,7 +141,7 @@ def demo(
             local.command = node_process.command(plant)
         report = _run(Demo(local, say, clients=clients).run())
     if as_json:
-        print(report.to_json())
+        say(report.to_json())
     else:
         print_demo(report)
     raise SystemExit(0 if report.ok else 1)
@@ -140,7 +151,12 @@ def demo(
 def chaos(
     minutes: Annotated[
         float,
-        typer.Option("--minutes", min=0.05, help="How long faults are put in; start, healing and checks come on top."),
+        typer.Option(
+            "--minutes",
+            parser=values.duration(0.05, "min"),
+            metavar="DURATION",
+            help="How long faults are put in; start, healing and checks come on top.",
+        ),
     ] = 1.0,
     seed: Annotated[
         int | None, typer.Option("--seed", min=0, help="Draws the faults; default: another one each time.")
@@ -157,13 +173,17 @@ def chaos(
     ] = "",
     directory: Annotated[
         str | None,
-        typer.Option("--dir", help="Keep everything in this (new) directory; default: kept only if it fails."),
+        typer.Option(
+            "--dir", parser=values.path, help="Keep everything in this (new) directory; default: kept only if it fails."
+        ),
     ] = None,
     loopback: Annotated[
         bool,
         typer.Option("--loopback", help="No networks of their own for the nodes, and so no faults of the network."),
     ] = False,
-    report: Annotated[str | None, typer.Option("--report", help="Write the report as JSON into this file too.")] = None,
+    report: Annotated[
+        str | None, typer.Option("--report", parser=values.path, help="Write the report as JSON into this file too.")
+    ] = None,
     plant: Plant = "",
     as_json: AsJson = False,
 ) -> None:
@@ -203,30 +223,49 @@ def bench(
         list[int],
         typer.Option("--in-flight", min=1, help="Operations in flight; give it several times for several runs."),
     ] = [1024],  # noqa: B006
-    payload: Annotated[int, typer.Option("--payload", min=0, help="Bytes of a value.")] = 100,
+    payload: Annotated[
+        int, typer.Option("--payload", parser=values.size(), metavar="SIZE", help="Size of a value: 100, 4KiB.")
+    ] = 100,
     seconds: Annotated[
-        float, typer.Option("--seconds", min=0.1, help="Length of a run, after a warm-up of up to 0.5 s.")
+        float,
+        typer.Option(
+            "--seconds",
+            parser=values.duration(0.1),
+            metavar="DURATION",
+            help="Length of a run, after a warm-up of up to 0.5 s.",
+        ),
     ] = 5.0,
     via: Annotated[
-        str, typer.Option("--via", help="embedded: in the leader's process; client: a process with a ReplogClient.")
+        str,
+        typer.Option(
+            "--via",
+            parser=values.choice(("embedded", "client")),
+            help="embedded: in the leader's process; client: a process with a ReplogClient.",
+        ),
     ] = "embedded",
     state_machine: Annotated[
         str,
         typer.Option(
             "--app",
+            parser=values.choice(("kv", "objects", "counter")),
             help="kv: the key-value store; objects: the same as a replicated object; counter: a trivial state machine.",
         ),
     ] = "kv",
     batch: Annotated[
         int, typer.Option("--batch", min=1, help="Commands in one propose_many; --in-flight then counts batches.")
     ] = 1,
-    operation: Annotated[str, typer.Option("--op", help="write, or read (linearizable).")] = "write",
+    operation: Annotated[
+        str, typer.Option("--op", parser=values.choice(("write", "read")), help="write, or read (linearizable).")
+    ] = "write",
     nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="How many nodes.")] = 3,
     tls: Annotated[
         bool, typer.Option("--tls", help="With certificates. Default: plain text, as in the tables.")
     ] = False,
     directory: Annotated[
-        str | None, typer.Option("--dir", help="Where the logs go (a new directory); default: a temporary one.")
+        str | None,
+        typer.Option(
+            "--dir", parser=values.path, help="Where the logs go (a new directory); default: a temporary one."
+        ),
     ] = None,
     compare: Annotated[
         bool, typer.Option("--compare", help="Run the whole table, and the peers' in turn; prints Markdown.")
@@ -236,7 +275,7 @@ def bench(
     ] = 3,
     peers: Annotated[
         str | None,
-        typer.Option("--peers", help="With --compare: a script that measures other systems."),
+        typer.Option("--peers", parser=values.path, help="With --compare: a script that measures other systems."),
     ] = None,
     beside_etcd: Annotated[
         bool,
@@ -244,11 +283,15 @@ def bench(
             "--beside-etcd", help="Ask three nodes and three of etcd through etcd's API, in turn; needs h2load."
         ),
     ] = False,
-    etcd: Annotated[str, typer.Option("--etcd", help="With --beside-etcd: etcd's program.")] = "etcd",
+    etcd: Annotated[
+        str, typer.Option("--etcd", parser=values.path, help="With --beside-etcd: etcd's program.")
+    ] = "etcd",
     lease_reads: Annotated[
         bool, typer.Option("--lease-reads", help="With --beside-etcd: our leader answers reads by its lease.")
     ] = False,
-    svg: Annotated[str | None, typer.Option("--svg", help="With --compare: write the picture into this file.")] = None,
+    svg: Annotated[
+        str | None, typer.Option("--svg", parser=values.path, help="With --compare: write the picture into this file.")
+    ] = None,
     scale: Annotated[
         list[str] | None,
         typer.Option(
@@ -267,7 +310,12 @@ def bench(
     if scale:
         from cluster.bench.scale import ScaleOptions, run_scale
 
-        _run(run_scale(scale, ScaleOptions(seconds=seconds, entries=entries, times=times, directory=directory)))
+        _run(
+            run_scale(
+                parsing.items("--scale", [each.lower() for each in scale]),
+                ScaleOptions(seconds=seconds, entries=entries, times=times, directory=directory),
+            )
+        )
         return
     if beside_etcd:
         from cluster.bench.beside_etcd import run_beside_etcd
@@ -307,7 +355,7 @@ def bench(
     async def measure(where: str) -> None:
         async for found in run_bench(where, runs, nodes=nodes, tls=tls):
             if as_json:
-                print(json.dumps(found), flush=True)
+                say(json.dumps(found))
             else:
                 print_bench_row(found)
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from rich.console import Console
 from rich.table import Table
 
 from cluster.demo import DemoReport
+from replog.cli import output
+from replog.cli.rendering import styled
 
 
 def print_demo(report: DemoReport) -> None:
@@ -30,12 +31,12 @@ def print_demo(report: DemoReport) -> None:
     rows = {what.replace("4 clients", f"{report.clients} clients"): found for what, found in rows.items()}
     for what, found in rows.items():
         table.add_row(what, found)
-    console = Console()
+    console = output.console()
     console.print(table)
     if report.ok:
-        console.print("[bold green]It held:[/bold green] every acknowledged write is on every node.")
+        console.print(styled("It held:", "bold green"), "every acknowledged write is on every node.")
     else:
-        console.print("[bold red]It did not hold:[/bold red] " + "; ".join(report.failures), soft_wrap=True)
+        console.print(styled("It did not hold:", "bold red"), "; ".join(report.failures), soft_wrap=True)
 
 
 def print_bench_row(found: Mapping[str, Any]) -> None:

@@ -51,7 +51,7 @@ def is_loopback(address: str) -> bool:
     """Whether only this machine reaches ``host:port``."""
     host = address.rpartition(":")[0].strip("[]")
     try:
-        return host == "localhost" or ip_address(host).is_loopback
+        return host.lower() == "localhost" or ip_address(host).is_loopback
     except ValueError:
         return False
 

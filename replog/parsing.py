@@ -308,13 +308,13 @@ def path(source: str, value: object) -> str:
     """
     text = _scalar(source, value, "a path")
     assert isinstance(value, str)
+    if "\0" in text:
+        raise ConfigError(source, value, "a path without a NUL character")
     meant = os.path.expanduser(re.sub(r"^\$(HOME|\{HOME\})(?=/|$)", "~", text))
     if os.path.lexists(value):
         if meant != value:
             logger.warning("%s: using %r, which exists under exactly that name, and not %r", source, value, meant)
         return value
-    if "\0" in meant:
-        raise ConfigError(source, value, "a path without a NUL character")
     if meant.startswith("~"):
         raise ConfigError(source, value, "a path; that home directory is unknown (write ./~ for a name with a tilde)")
     if re.match(r"\$(\w+|\{\w+\})/", meant):

@@ -8,14 +8,14 @@ import dataclasses
 import os
 import shutil
 import signal
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
 from cluster.chaos import network
 from cluster.chaos.schedule import KINDS, NETWORK_KINDS
-from replog.errors import ConfigError
+from replog import parsing
+from replog.cli import output
 
 EXIT_INTERRUPTED = 130
 _STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -23,11 +23,8 @@ _STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 def choose_kinds(text: str) -> tuple[str, ...]:
     """The kinds that ``--faults`` names, separated by commas. Empty: all. Raises `ConfigError`."""
-    named = tuple(dict.fromkeys(part.strip() for part in text.split(",") if part.strip())) or KINDS
-    for name in named:
-        if name not in KINDS:
-            raise ConfigError("--faults", name, "one or more of " + ", ".join(KINDS))
-    return named
+    named = [parsing.choice("--faults", name, KINDS) for name in parsing.items("--faults", text)]
+    return tuple(dict.fromkeys(named)) or KINDS
 
 
 def run_chaos(
@@ -51,7 +48,7 @@ def run_chaos(
     from replog.server.process import loop_factory
 
     def say(line: str) -> None:
-        print(line, file=sys.stderr if as_json else sys.stdout, flush=True)
+        output.say(line, stderr=as_json)
 
     missing = "asked for with --loopback" if loopback else network.missing()
     left_out = {kind: missing for kind in kinds if kind in NETWORK_KINDS} if missing else {}

@@ -6,10 +6,10 @@ import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 
-from rich.console import Console
 from rich.table import Table
 
 from cluster.chaos.schedule import MEANING
+from replog.cli.rendering import TextConsole, styled
 from replog.types import NodeId
 
 _PIPE_WIDTH = 140
@@ -87,8 +87,8 @@ class ChaosReport:
 
 def print_report(report: ChaosReport) -> None:
     """What was injected, what was seen, and the verdict."""
-    console = Console()
-    console = console if console.is_terminal else Console(width=_PIPE_WIDTH)
+    console = TextConsole()
+    console = console if console.is_terminal else TextConsole(width=_PIPE_WIDTH)
     faults = Table(
         title=f"What was injected (seed {report.seed}, {report.nodes} nodes, {report.clients} clients,"
         f" {report.seconds:.0f} s)",
@@ -108,7 +108,7 @@ def print_report(report: ChaosReport) -> None:
     console.print(faults)
     for reason in sorted(set(report.left_out.values())):
         kinds = ", ".join(kind for kind, why in report.left_out.items() if why == reason)
-        console.print(f"Left out ({reason}): {kinds}", markup=False, highlight=False)
+        console.print(f"Left out ({reason}): {kinds}")
     seen = Table(title="What was seen", title_justify="left", show_header=False)
     seen.add_column("what")
     seen.add_column("found", justify="right")
@@ -116,17 +116,17 @@ def print_report(report: ChaosReport) -> None:
         seen.add_row(what, found)
     console.print(seen)
     for note, times in report.notes.items():
-        console.print(f"Noted {times} times, and no fault: {note}", markup=False, highlight=False)
+        console.print(f"Noted {times} times, and no fault: {note}")
     if report.ok:
-        console.print("[bold green]It held:[/bold green]")
+        console.print(styled("It held:", "bold green"))
         for line in _held(report):
-            console.print(f"  {line}", markup=False, highlight=False)
+            console.print(f"  {line}")
     else:
-        console.print("[bold red]It did not hold:[/bold red]")
+        console.print(styled("It did not hold:", "bold red"))
         for failure in report.failures:
-            console.print(f"  {failure}", markup=False, soft_wrap=True)
+            console.print(f"  {failure}", soft_wrap=True)
         if report.directory:
-            console.print(f"Logs, data directories and histories: {report.directory}", markup=False, soft_wrap=True)
+            console.print(f"Logs, data directories and histories: {report.directory}", soft_wrap=True)
 
 
 def _held(report: ChaosReport) -> list[str]:

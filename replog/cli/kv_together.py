@@ -164,7 +164,10 @@ def compact(
 def keep(
     revisions: Annotated[int, typer.Argument(min=0, help="So many revisions; 0: no limit.", show_default=False)],
     size_bytes: Annotated[
-        int, typer.Option("--bytes", parser=values.size(), help="So much written data, as 64MiB; 0: no limit.")
+        int,
+        typer.Option(
+            "--bytes", parser=values.size(), metavar="SIZE", help="So much written data, as 64MiB; 0: no limit."
+        ),
     ] = HISTORY_BYTES_MAX,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
@@ -192,7 +195,13 @@ def lock(
     context: typer.Context,
     name: Annotated[str, typer.Argument(help="Name of the lock.", show_default=False)],
     ttl: Annotated[
-        int, typer.Option("--ttl", parser=values.whole_seconds(1), help="When a dead holder loses it: 10, 30s, 2m.")
+        int,
+        typer.Option(
+            "--ttl",
+            parser=values.whole_seconds(1),
+            metavar="DURATION",
+            help="When a dead holder loses it: 10, 30s, 2m.",
+        ),
     ] = 10,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,

@@ -53,7 +53,10 @@ NODES_DEFAULT: Final = 3
 Timeout = Annotated[
     float,
     typer.Option(
-        "--timeout", parser=values.duration(0.1), help="How long to wait, also for an election: 5, 500ms, 2m."
+        "--timeout",
+        parser=values.duration(0.1),
+        metavar="DURATION",
+        help="How long to wait, also for an election: 5, 500ms, 2m.",
     ),
 ]
 

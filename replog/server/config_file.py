@@ -23,7 +23,10 @@
     quota_bytes = 8_589_934_592
 
 A variable ``REPLOG_`` with the field's name in capitals overrides the file (``REPLOG_NODE_ID=n2``,
-``REPLOG_INITIAL_MEMBERS=n1=10.0.0.1:7000,n2=...``), so a container needs no file at all.
+``REPLOG_INITIAL_MEMBERS=n1=10.0.0.1:7000,n2=...``), so a container needs no file at all. An
+empty variable clears a setting that may be empty, and otherwise counts as unset.
+
+Both sources go through `replog.parsing`. The name of a field says what it holds (`_PARSERS`).
 
 An unknown field in the file is refused. An unknown variable is not, because Kubernetes sets
 variables named after services; `unknown_variables` finds them for a warning.
@@ -32,12 +35,15 @@ variables named after services; `unknown_variables` finds them for a warning.
 from __future__ import annotations
 
 import difflib
+import re
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, fields, replace
+from functools import partial
 from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
+from replog import parsing
 from replog.compat import settings as old_settings
 from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_whole
 from replog.errors import ConfigError
@@ -46,7 +52,6 @@ from replog.kv.etcd.options import EtcdOptions
 from replog.server.state_machine import check_machine
 
 PREFIX: Final = "REPLOG_"
-_LOG_LEVELS = ("debug", "info", "warning", "error")
 _NOT_FIELDS = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER")
 """Variables of the commands that talk to a cluster."""
 
@@ -80,7 +85,7 @@ class ProcessConfig:
 
     def __post_init__(self) -> None:
         check_machine("app", self.app)
-        check_choice("log_level", self.log_level, _LOG_LEVELS)
+        check_choice("log_level", self.log_level, parsing.LOG_LEVELS)
         check_whole("poll_us", self.poll_us, 0, 10_000)
         check_flag("insecure", self.insecure)
 
@@ -109,12 +114,40 @@ class Configuration:
 
 
 _SECTIONS: Final = {"cluster": ClusterConfig, "node": NodeConfig, "process": ProcessConfig, "etcd": EtcdOptions}
-_KINDS: Final = {
-    str: "a string",
-    int: "an integer",
-    float: "a number",
-    bool: "true or false",
-    Mapping: 'a table of node = "host:port"',
+_Parser = Callable[[str, object], object]
+
+
+def _app(source: str, value: object) -> str:
+    name = parsing.string(source, value)
+    return "kv" if name.lower() == "kv" else name
+
+
+def _keyword(source: str, value: object) -> str:
+    """One of a few words, which the section checks."""
+    return re.sub("[-_]", "", parsing.string(source, value).lower())
+
+
+_PARSERS: Final[Mapping[str, _Parser]] = {
+    "app": _app,
+    "log_level": parsing.log_level,
+    "length_encoding|checksum_type|sync_mode": _keyword,
+    "data_dir|certificates|tls_.*|.*_file": parsing.path,
+    "advertise_address": parsing.address,
+    ".*_address": partial(parsing.address, default_host=parsing.ALL_INTERFACES),
+    ".*_bytes_per_second": parsing.rate,
+    ".*_bytes(_max|_min)?": parsing.size,
+    ".*_seconds(_max|_min)?": parsing.duration,
+    ".*_ms": partial(parsing.whole_duration, unit="ms"),
+    ".*_us": partial(parsing.whole_duration, unit="us"),
+    ".*_ticks(_max|_min)?": partial(parsing.integer, unit="ticks"),
+    ".*_percent": partial(parsing.integer, unit="%"),
+}
+"""By the pattern of a field's name; the first one that matches counts."""
+_PARSERS_BY_TYPE: Final[Mapping[type, _Parser]] = {
+    str: parsing.string,
+    int: parsing.integer,
+    bool: parsing.boolean,
+    Mapping: parsing.members,
 }
 
 _T = TypeVar("_T")
@@ -125,10 +158,16 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
 
     Raises `ConfigError`, which names file or variable, field, value and what is allowed.
     """
-    document = _read(path) if path is not None else {}
-    for section in document:
+    document = _normalized(_read(path), f"{path}: ") if path is not None else {}
+    for section, table in document.items():
         if section not in _SECTIONS:
-            raise ConfigError(f"{path}: [{section}]", section, _nearest(section, tuple(_SECTIONS)))
+            raise ConfigError(
+                f"{path}: [{section}]", section, _elsewhere(section) or _nearest(section, tuple(_SECTIONS))
+            )
+        if not isinstance(table, dict):
+            raise ConfigError(f"{path}: {section}", table, f"a table [{section}]")
+        document[section] = _normalized(table, f"{path}: {section}.")
+    environment = {name: text for name, text in environment.items() if _is_set(name, text)}
     cluster = _section("cluster", ClusterConfig, document, path, environment)
     node = _section("node", NodeConfig, document, path, environment)
     listed = cluster.initial_members.get(node.node_id)
@@ -157,11 +196,60 @@ def _read(path: str) -> dict[str, Any]:
         with open(path, "rb") as file:
             if reason := writers_of_open(file.fileno()):  # they could name any program as `app`
                 raise ConfigError("config file", path, f"a file that no other user can change; {reason}: chmod go-w")
-            return tomllib.load(file)
+            text = parsing.decode(file.read())
     except OSError as error:
         raise ConfigError("config file", path, f"a file that can be read ({error.strerror})") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError("config file", path, f"TOML ({error})") from None
+    # Text that is copied from a web page is indented and aligned with no-break spaces.
+    text = re.sub(r"(?m)^[^\n\"'#]+", lambda outside: outside[0].replace("\u00a0", " "), text)
+    try:
+        document = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError("config file", path, f"TOML ({error}){_syntax_advice(text, str(error))}") from None
+    if found := re.search(r"[^\n]{0,40}\\udc[89a-f][0-9a-f]", repr(document)):
+        raise ConfigError("config file", path, f"text in UTF-8 or UTF-16; a value is in another encoding: {found[0]}")
+    return document
+
+
+def _syntax_advice(text: str, error: str) -> str:
+    """The line that tomllib complains of, and its likely cause."""
+    number = re.search(r"at line (\d+)", error)
+    line = (text.split("\n")[int(number[1]) - 1] if number else text.rstrip().rpartition("\n")[2]).strip()
+    causes = {
+        "[“”‘’„]": "use straight quotes",
+        r'=\s*"[^"]*\\': "a backslash needs single quotes around the value",
+        r"^(;|//)": "comments begin with #",
+        r"^[\w-]+\s*:": "write name = value",
+        r"=\s*(#|$)": "the value is missing",
+        r"""^[\w.-]+\s*=\s*(?!["'\[{\s])""": "put the value in quotes",
+    }
+    advice = next((each for pattern, each in causes.items() if re.search(pattern, line)), "")
+    return f": {line[:200]!r}" + (f"; {advice}" if advice and "overwrite" not in error else "")
+
+
+def _normalized(table: Mapping[str, Any], where: str) -> dict[str, Any]:
+    """`table` with names such as ``Node-ID`` written as ``node_id``."""
+    found: dict[str, Any] = {}
+    for written, value in table.items():
+        name = written.lower().replace("-", "_")
+        if name in found:
+            raise ConfigError(where + name, written, "one value; it is set twice, in different spellings")
+        found[name] = value
+    return found
+
+
+def _elsewhere(name: str) -> str:
+    """Advice for a field that is in the wrong section; empty: `name` is no field."""
+    homes = [section for section, section_type in _SECTIONS.items() if name in _field_kinds(section_type)]
+    return f"this setting only under [{homes[0]}]" if homes else ""
+
+
+def _is_set(variable: str, text: str) -> bool:
+    return variable.startswith(PREFIX) and bool(parsing.trim(text) or _may_be_empty(variable[len(PREFIX) :].lower()))
+
+
+def _may_be_empty(name: str) -> bool:
+    defaults = {field.name: field.default for section in _SECTIONS.values() for field in fields(section)}
+    return name == "initial_members" or defaults.get(name) == "" or old_settings.KINDS.get(name) is str
 
 
 def _section(
@@ -172,19 +260,16 @@ def _section(
     current = tuple(each for each in kinds if each not in old_settings.KINDS)
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
-    table = document.get(name, {})
-    if not isinstance(table, dict):
-        raise ConfigError(f"{path}: {name}", table, f"a table [{name}]")
-    for field_name, value in table.items():
+    for field_name, value in document.get(name, {}).items():
         source = f"{path}: {name}.{field_name}"
         if field_name not in kinds:
-            raise ConfigError(source, field_name, _nearest(field_name, current))
-        _check_kind(source, value, kinds[field_name])
+            raise ConfigError(source, field_name, _elsewhere(field_name) or _nearest(field_name, current))
         values[field_name], sources[field_name] = value, source
-    for field_name, kind in kinds.items():
+    for field_name in kinds:
         variable = PREFIX + field_name.upper()
         if variable in environment:
-            values[field_name], sources[field_name] = _parse(variable, environment[variable], kind), variable
+            values[field_name], sources[field_name] = environment[variable], variable
+    values = {each: _parse(sources[each], each, kinds[each], value) for each, value in values.items()}
     old_settings.resolve_renamed(values, environment)
     process = document.get("process")
     is_plain_text = PREFIX + "INSECURE" in environment or (isinstance(process, dict) and "insecure" in process)
@@ -234,43 +319,12 @@ def _check_required(
     raise ConfigError(", ".join(f"{name}.{field_name}" for field_name in missing), None, allowed)
 
 
-def _check_kind(source: str, value: object, kind: type) -> None:
-    """TOML has kinds of its own; true is no integer here."""
-    right = (
-        isinstance(value, Mapping) if kind is Mapping else type(value) is kind or (kind is float and type(value) is int)
-    )
-    if not right:
-        raise ConfigError(source, value, _KINDS[kind])
-    if isinstance(value, Mapping):
-        for key, item in value.items():
-            if not isinstance(item, str):
-                raise ConfigError(f"{source}.{key}", item, "a string host:port")
-
-
-def _parse(variable: str, text: str, kind: type) -> object:
-    """The value of a variable as its field wants it."""
-    if kind is str:
-        return text
-    if kind is bool:
-        if text.lower() not in ("true", "false", "1", "0"):
-            raise ConfigError(variable, text, "true or false")
-        return text.lower() in ("true", "1")
-    if kind is Mapping:
-        return _parse_members(variable, text)
-    try:
-        return kind(text)
-    except ValueError:
-        raise ConfigError(variable, text, _KINDS[kind]) from None
-
-
-def _parse_members(variable: str, text: str) -> dict[str, str]:
-    members: dict[str, str] = {}
-    for part in filter(None, (part.strip() for part in text.split(","))):
-        node, equals, address = part.partition("=")
-        if not equals or node in members:
-            raise ConfigError(variable, text, "node=host:port, one for each node, separated by commas")
-        members[node] = address
-    return members
+def _parse(source: str, name: str, kind: type, value: object) -> object:
+    """The value of a field, from the file or from a variable."""
+    if kind is str and isinstance(value, str) and not parsing.trim(value) and _may_be_empty(name):
+        return ""
+    by_name = (parser for pattern, parser in _PARSERS.items() if re.fullmatch(pattern, name))
+    return (next(by_name, None) or _PARSERS_BY_TYPE[kind])(source, value)
 
 
 def _nearest(name: str, known: tuple[str, ...]) -> str:

@@ -7,9 +7,19 @@ from __future__ import annotations
 
 import http.client
 import os
+import re
 import sys
 
 _ALL_ADDRESSES = ("", "0.0.0.0", "::")  # noqa: S104 - nothing is bound here
+
+
+def _bind_address() -> str:
+    text = os.environ.get("REPLOG_BIND_ADDRESS", "")
+    if re.fullmatch(r"[\w.:\[\]-]+:[0-9]+", text):
+        return text
+    from replog import parsing  # only for other spellings, as it imports all of replog
+
+    return parsing.address("REPLOG_BIND_ADDRESS", parsing.trim(text) or ":7000", parsing.ALL_INTERFACES)
 
 
 def main() -> int:
@@ -17,7 +27,7 @@ def main() -> int:
 
     The address is that of ``REPLOG_BIND_ADDRESS``, or the loopback if that stands for all.
     """
-    host, _, port = os.environ.get("REPLOG_BIND_ADDRESS", "0.0.0.0:7000").rpartition(":")
+    host, _, port = _bind_address().rpartition(":")
     host = host.strip("[]")
     connection = http.client.HTTPConnection("127.0.0.1" if host in _ALL_ADDRESSES else host, int(port), timeout=2)
     try:

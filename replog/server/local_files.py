@@ -27,6 +27,8 @@ from typing import Final
 from replog.config import CertificateFiles, is_loopback
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM, private
+from replog.ownership import inherit
+from replog.parsing import decode
 from replog.security.finding import CLUSTER_FILE
 from replog.server.config_file import load, render
 from replog.types import NodeId
@@ -80,6 +82,8 @@ def plan_nodes(directory: str, count: int, port: int = 0) -> list[LocalNode]:
         raise ConfigError("nodes", count, "at least 1")
     ports = [*range(port, port + count)] if port else free_ports(count)
     root = Path(directory).resolve()
+    if str(root).encode(errors="replace").decode() != str(root):
+        raise ConfigError("directory", str(root), "a path in UTF-8, as the nodes' TOML files cannot hold another one")
     return [
         LocalNode(
             node_id=f"n{number + 1}",
@@ -216,8 +220,15 @@ def _at_home(local: LocalNode, root: Path) -> LocalNode:
     moved = replace(local, directory=home)
     config = Path(moved.config_path)
     if config.exists():
-        write_atomically(moved.config_path, config.read_text(encoding="utf-8").replace(local.directory, home))
+        write_atomically(
+            moved.config_path, decode(config.read_bytes()).replace(_in_toml(local.directory), _in_toml(home))
+        )
     return moved
+
+
+def _in_toml(path: str) -> str:
+    """`path` as `render` writes it, with its escapes."""
+    return render({"": {"": path}}).split('"')[1]
 
 
 def _write_list(root: Path, cluster_id: str, nodes: list[LocalNode]) -> None:
@@ -228,6 +239,7 @@ def _write_list(root: Path, cluster_id: str, nodes: list[LocalNode]) -> None:
 def write_atomically(path: str, text: str) -> None:
     """Written under another name and renamed, so that nobody ever reads half of it."""
     with open(path + ".tmp", "w", encoding="utf-8", opener=private) as file:
+        inherit(file.fileno(), path)
         file.write(text)
         file.flush()
         os.fsync(file.fileno())

@@ -29,6 +29,7 @@ CatchUpTimeout = Annotated[
     typer.Option(
         "--timeout",
         parser=values.duration(0.1),
+        metavar="DURATION",
         help="How long to wait. After an interruption the same command goes on.",
     ),
 ]

@@ -143,7 +143,11 @@ def bench(
         5, "--rounds", min=1, help="Everything is measured so often; the table has the medians."
     ),
     size: int = typer.Option(
-        _OPEN_MIB, "--open-mib", parser=parsers.size(MIB, "mib"), help="MiB of the log that is opened and verified."
+        _OPEN_MIB,
+        "--open-mib",
+        parser=parsers.size(MIB, "mib"),
+        metavar="SIZE",
+        help="MiB of the log that is opened and verified.",
     ),
     full: bool = typer.Option(False, "--full", help=f"Open and verify {_FULL_MIB} MiB."),
     as_json: bool = JSON_OPTION,

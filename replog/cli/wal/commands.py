@@ -61,7 +61,9 @@ class Checksum(StrEnum):
 
 
 DIRECTORY = typer.Argument(..., help="The log's directory.", show_default=False, parser=values.path)
-LIMIT = typer.Option("64MiB", "--entry-limit", parser=values.size(), help="A longer length in a file counts as damage.")
+LIMIT = typer.Option(
+    "64MiB", "--entry-limit", parser=values.size(), metavar="SIZE", help="A longer length in a file counts as damage."
+)
 
 
 @app.command()
@@ -78,7 +80,11 @@ def init(
         help="Which checksum stands behind each entry.",
     ),
     preallocate: int = typer.Option(
-        "64MiB", "--preallocate", parser=values.size(), help="Blocks given to the first segment at once; 0 for none."
+        "64MiB",
+        "--preallocate",
+        parser=values.size(),
+        metavar="SIZE",
+        help="Blocks given to the first segment at once; 0 for none.",
     ),
     first_sequence: int = typer.Option(
         0, "--first-sequence", min=0, max=SEQUENCE_MAX - 1, help="Sequence number of the first entry."
@@ -204,10 +210,15 @@ def rewrite(
         None, "--checksum", "-c", parser=values.member_of(Checksum), help="Default: the source's.", show_default=False
     ),
     segment_size: int = typer.Option(
-        "64MiB", "--segment-size", "-s", parser=values.size(), help="Segments end at the first entry that reaches it."
+        "64MiB",
+        "--segment-size",
+        "-s",
+        parser=values.size(),
+        metavar="SIZE",
+        help="Segments end at the first entry that reaches it.",
     ),
     preallocate: int = typer.Option(
-        "0", "--preallocate", parser=values.size(), help="Blocks given to a segment at once."
+        "0", "--preallocate", parser=values.size(), metavar="SIZE", help="Blocks given to a segment at once."
     ),
     limit: int = LIMIT,
     as_json: bool = JSON_OPTION,

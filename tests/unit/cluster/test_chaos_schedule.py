@@ -42,7 +42,7 @@ def test_some_episodes_overlap_and_most_do_not() -> None:
 def test_only_the_kinds_asked_for_are_drawn_and_an_unknown_one_is_refused() -> None:
     assert {episode.kind for episode in draw_schedule(3, 300, choose_kinds("kill, freeze"))} == {"kill", "freeze"}
     assert choose_kinds("") == KINDS
-    with pytest.raises(ConfigError, match="--faults: found 'flood', allowed: one or more of kill, kill-two"):
+    with pytest.raises(ConfigError, match="--faults: found 'flood', allowed: one of kill, kill-two"):
         choose_kinds("kill,flood")
 
 

@@ -58,16 +58,16 @@ def test_a_container_needs_the_environment_alone() -> None:
         ),
         ("[clutser]\na = 3", "[clutser]: found 'clutser', allowed: cluster (nearest)"),
         ("[cluster]\ntick_ms = 0", "cluster.tick_ms: found 0, allowed: a whole number from 1 to 10000"),
-        ("[cluster]\ntick_ms = '5'", "cluster.tick_ms: found '5', allowed: an integer"),
-        ("[cluster]\ntick_ms = true", "cluster.tick_ms: found True, allowed: an integer"),
-        ("[node]\npreallocate = 1", "node.preallocate: found 1, allowed: true or false"),
+        ("[cluster]\ntick_ms = '5kB'", "cluster.tick_ms: found '5kB', allowed: a duration"),
+        ("[cluster]\ntick_ms = true", "cluster.tick_ms: found True, allowed: a duration"),
+        ("[node]\npreallocate = 2", "node.preallocate: found 2, allowed: true or false"),
         (
             "[cluster.initial_members]\nn1 = 'nowhere'",
             "cluster.initial_members.n1: found 'nowhere', allowed: host:port",
         ),
         ("[cluster.initial_members]\nn1 = 7", "initial_members.n1: found 7, allowed: a string host:port"),
         ("[process]\napp = 'sql'", "process.app: found 'sql', allowed: module:Class of your state machine, or kv"),
-        ("[etcd]\nlease_reads = 1", "etcd.lease_reads: found 1, allowed: true or false"),
+        ("[etcd]\nlease_reads = 2", "etcd.lease_reads: found 2, allowed: true or false"),
         ("[etcd]\nquota_bytes = 0", "etcd.quota_bytes: found 0, allowed: a whole number from 1 to"),
         ("cluster = 3", "cluster: found 3, allowed: a table [cluster]"),
         ("[cluster", "allowed: TOML"),
@@ -84,10 +84,12 @@ def test_a_mistake_in_the_file_is_one_line_with_what_was_found_and_what_is_allow
 def test_a_mistake_in_a_variable_names_the_variable() -> None:
     needed = {"REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "/d"}
 
-    assert refusal(None, needed | {"REPLOG_TICK_MS": "soon"}) == "REPLOG_TICK_MS: found 'soon', allowed: an integer"
+    assert refusal(None, needed | {"REPLOG_TICK_MS": "soon"}).startswith(
+        "REPLOG_TICK_MS: found 'soon', allowed: a duration"
+    )
     assert (
         refusal(None, needed | {"REPLOG_PREALLOCATE": "maybe"})
-        == "REPLOG_PREALLOCATE: found 'maybe', allowed: true or false"
+        == "REPLOG_PREALLOCATE: found 'maybe', allowed: true or false (also yes/no, on/off, 1/0)"
     )
     assert refusal(None, needed | {"REPLOG_INITIAL_MEMBERS": "n1"}).startswith(
         "REPLOG_INITIAL_MEMBERS: found 'n1', allowed: node=host:port"

@@ -10,7 +10,14 @@ from replog.server import healthcheck
 
 
 @pytest.mark.parametrize(
-    ("bound", "host"), [("0.0.0.0:7001", "127.0.0.1"), ("[::]:7001", "127.0.0.1"), ("10.0.0.5:7001", "10.0.0.5")]
+    ("bound", "host"),
+    [
+        ("0.0.0.0:7001", "127.0.0.1"),
+        ("[::]:7001", "127.0.0.1"),
+        ("10.0.0.5:7001", "10.0.0.5"),
+        (":7001\r", "127.0.0.1"),
+        ("http://10.0.0.5:7001/", "10.0.0.5"),
+    ],
 )
 def test_it_asks_where_the_node_listens(bound: str, host: str, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
