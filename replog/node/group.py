@@ -14,11 +14,13 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from contextvars import copy_context
+from functools import partial
 from threading import get_ident
 from typing import Any, TypeVar
 
 from replog.arguments import SECONDS_MAX, check_seconds
 from replog.client.client import ReplogClient
+from replog.compat.unversioned_log import check_unversioned_log
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import NodeStopped, NotLeader, ReplogError, SnapshotDamaged, StateMachineFailed, Unavailable
 from replog.node.deadlines import within
@@ -39,6 +41,7 @@ from replog.replica.sessions.interrupted import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX
 from replog.replica.start import restore_state
 from replog.statemachine import StateMachine
+from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage
 from replog.types import Index, Numbers
@@ -87,17 +90,20 @@ class Group:
     # -- from start to end ------------------------------------------------------------------------
 
     async def open(
-        self, open_storage: OpenStorage, draw_timeout: Callable[[], int] | None
+        self, open_storage: OpenStorage | None, draw_timeout: Callable[[], int] | None
     ) -> tuple[Replica, RepairLog]:
         """Recover the log and the state.
 
-        `draw_timeout`: election timeouts in ticks; None: random ones.
+        `open_storage`: None: the data directory. `draw_timeout`: election timeouts in ticks;
+        None: random ones.
 
         Raises `StorageError` and its kin, `StateMachineFailed`.
         """
         self._context = copy_context()
+        application = Application(self.state_machine, self._failures, self.clock)
+        open_storage = open_storage or partial(DiskStorage.open_for, check_snapshot=application.check_snapshot)
         self._storage = storage = await self._opened_storage(open_storage)
-        self._application = application = Application(self.state_machine, self._failures, self.clock)
+        self._application = application
         repair_log = RepairLog(self.config.node_id, storage)
         repair_log.report()
         try:
@@ -109,6 +115,8 @@ class Group:
                 raise
             detail = f"{error.detail}; {self._unreadable_state()}"
             raise StateMachineFailed(error.hook, error.index, detail) from error
+        if not self.config.assume_version_2_log:
+            await self._in_thread(check_unversioned_log, storage, application, self.config.directory)
         replica = Replica(
             ReplicaConfig(cluster=self.cluster, node=self.config),
             storage=storage,

@@ -105,6 +105,10 @@ class Host:
             state_machine=machine_name(machine),
             commands=machine.known_commands() if isinstance(machine, VersionedStateMachine) else b"",
             on_application_seen=self._application_seen,
+            required_version=replica.announcer.required_version,
+            supported_version=replica.announcer.supported_version,
+            on_version_seen=replica.announcer.version_seen,
+            on_disconnected=replica.announcer.disconnected,
             joining=lambda: replica.core.last_index == 0,
             expected_incarnation=replica.incarnations.expected,
             on_incarnation_seen=replica.incarnations.seen,
@@ -263,6 +267,7 @@ class Host:
 
     def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
         """Warn once of each that differs. It is not refused: an upgrade may rename the class."""
+        self._replica.announcer.commands_seen(node, commands)
         self._node._commands_seen(node, commands)
         ours = self.identity.state_machine
         if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):

@@ -36,7 +36,6 @@ from replog.objects.machine import ObjectMachine, Objects
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
 from replog.statemachine import StateMachine
-from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Storage
 from replog.types import Index, NodeId, Numbers, Term, Time
 
@@ -88,7 +87,7 @@ class Node(WithChanges, ForOperators):
         self.config = config
         self.state_machine = state_machine
         self.registry = registry if registry is not None else CollectorRegistry()
-        self._open_storage = open_storage or DiskStorage.open_for
+        self._open_storage = open_storage
         self._draw_timeout = draw_timeout
         self._services = services
         self._observers = tuple(observers)

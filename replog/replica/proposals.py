@@ -9,7 +9,7 @@ own. Those that are proposed on this node get the next ones of the session of it
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Final
 
@@ -22,7 +22,7 @@ from replog.replica.effects import Fail, Waiter
 from replog.replica.guards.state_doubt import StateDoubt
 from replog.replica.inputs import Group
 from replog.replica.log.entries import Entries
-from replog.replica.sessions.format import VERSIONS, Change, Operation, encode_changes
+from replog.replica.sessions.format import Change, Operation, encode_changes
 from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers
 
 _PAUSE_MS: Final = 1_000
@@ -48,6 +48,8 @@ class Proposals:
         self._applier = applier
         self._state_doubt = state_doubt
         self._clock = clock
+        self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
+        """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
         self._own = Numbers()
         """The next ones for what is proposed on this node, in the term that it leads."""
         self._settled: dict[int, int] = {}
@@ -156,6 +158,8 @@ class Proposals:
         doubt = self._state_doubt.reason()
         if doubt is not None:
             return doubt
+        if self.screen is not None and kind is EntryKind.COMMAND:
+            payloads = self.screen(payloads)
         frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers)
         try:
             core.propose(count=frames.count, size_bytes=frames.size_bytes, frames=frames)
@@ -164,9 +168,9 @@ class Proposals:
         self._untold_batches += kind is EntryKind.COMMAND
         return None
 
-    def announce(self, versions: bytes) -> EntryId:
-        """Write who has which version of the application. Raises why nothing was appended."""
-        refusal = self._append(EntryKind.SYSTEM, [VERSIONS + versions])
+    def announce(self, payload: bytes) -> EntryId:
+        """Append a SYSTEM entry for `replog.replica.announcer`. Raises why nothing was appended."""
+        refusal = self._append(EntryKind.SYSTEM, [payload])
         if refusal is not None:
             raise refusal
         return EntryId(self._core.term, self._core.last_index)

@@ -33,6 +33,7 @@ from replog.errors import (
 )
 from replog.raft.messages import AppendEntries
 from replog.raft.ready import Ready
+from replog.replica.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.clock import Clock, grace_ms
@@ -57,6 +58,7 @@ from replog.replica.pending.reads import PendingReads
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.requests import take_requests
+from replog.replica.sessions.format import VERSIONS
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restoring import Restoring
 from replog.replica.start import base_membership, initial_applied_index, membership_at, newest_time, start_core
@@ -143,6 +145,7 @@ class Replica:
             self._read_floor,
         )
         self._proposals = Proposals(config.node, self.core, self._entries, self._applier, self.state_doubt, self._clock)
+        self.announcer = Announcer(config.node, self.core, storage, self.application, self._applier, self._proposals)
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
         self.members = Members(
             config.node.node_id,
@@ -249,8 +252,8 @@ class Replica:
         return self._proposals.not_leader()
 
     def announce(self, versions: bytes) -> EntryId:
-        """See `Proposals.announce`. It is called in a turn, as one of `Inputs.changes`."""
-        return self._proposals.announce(versions)
+        """Log who has which version of the application. Call it as one of `Inputs.changes`."""
+        return self._proposals.announce(VERSIONS + versions)
 
     def check_size(self, payload: bytes) -> None:
         """Called before a command is queued. Raises `ProposalTooLarge`."""
@@ -391,6 +394,7 @@ class Replica:
         if not self._wants_commits:
             self._entries.release(min(self.applied_index, self.core.replicated_index))
         if self.core.is_leader:
+            self.announcer.tick()
             self.incarnations.record()
             self._proposals.tick()
 
@@ -417,6 +421,7 @@ class Replica:
         if ready.events:
             yield Observe(ready.events, self.applied_index)
             yield from self.members.on_events(ready.events)
+            self.announcer.on_events()
         if self._applier.pending and not self.core.is_leader:
             yield from self._applier.pending.interrupt("leadership was lost before the command was committed here")
 

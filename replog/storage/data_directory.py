@@ -52,6 +52,7 @@ from replog.storage.opening import (
     WAL_DIRECTORY,
     Opened,
     adapt_log,
+    cluster_version_in,
     lock_directory,
     open_directory,
     wal_options,
@@ -61,6 +62,7 @@ from replog.storage.snapshots.files import storage_error
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWriter
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
+_SYSTEM = int(EntryKind.SYSTEM)
 _FEW_BLOCKS_BYTES = range(1024, 32 * 1024)
 """Smaller writes rarely begin a block. For larger ones, zeros ahead cost more than they save."""
 
@@ -114,6 +116,7 @@ class DiskStorage:
             maybe_promised=stored.maybe_promised if stored.maybe_promised > last else 0,
             run=stored.run,
             met=stored.met,
+            cluster_version=stored.cluster_version,
             applied=applied_mark.load(fs, directory, stored),
         )
         self._draw_incarnation = draw_incarnation
@@ -133,13 +136,15 @@ class DiskStorage:
         draw_incarnation: Callable[[], int] = _draw_incarnation,
         draw_run_key: Callable[[], int] = _draw_run_key,
         prepare_segments: bool = True,
+        check_snapshot: Callable[[BinaryIO], None] | None = None,
     ) -> DiskStorage:
         """Open the directory, or create it.
 
         Everything in it is read and verified. A torn write at the end of the log is cut.
 
         `draw_incarnation` gives the number (1 to 2^63 - 1) of a new directory, `draw_run_key` the
-        key (32 bits) of this run. `prepare_segments`: make segments in a thread.
+        key (32 bits) of this run. `prepare_segments`: make segments in a thread. `check_snapshot`
+        gets the body of the newest snapshot before anything is written, and may refuse it.
 
         Raises DirectoryLocked; DirectoryExposed when another user could write in it;
         IdentityMismatch for another node's or cluster's directory; HardStateDamaged;
@@ -156,7 +161,9 @@ class DiskStorage:
         lock = lock_directory(fs, directory)
         try:
             options = wal_options(cluster, node, prepare_next=prepare_segments)
-            opened = open_directory(fs, directory, cluster, node, options, draw_incarnation, draw_run_key)
+            opened = open_directory(
+                fs, directory, cluster, node, options, draw_incarnation, draw_run_key, check_snapshot
+            )
             return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation)
         except (StorageError, OSError) as error:
             lock.release()
@@ -175,10 +182,15 @@ class DiskStorage:
 
     @classmethod
     def open_for(
-        cls, cluster: ClusterConfig, node: NodeConfig, *, filesystem: FileSystem = OS_FILE_SYSTEM
+        cls,
+        cluster: ClusterConfig,
+        node: NodeConfig,
+        *,
+        filesystem: FileSystem = OS_FILE_SYSTEM,
+        check_snapshot: Callable[[BinaryIO], None] | None = None,
     ) -> DiskStorage:
         """`open` in the node's `data_dir`."""
-        return cls.open(node.directory, cluster, node, filesystem)
+        return cls.open(node.directory, cluster, node, filesystem, check_snapshot=check_snapshot)
 
     # -- the log --
 
@@ -249,6 +261,7 @@ class DiskStorage:
             self.recovered = replace(self.recovered, incarnation=stored.incarnation)
             self._restored.append(restored(self.directory, stored.node_id, stored.copied_from, stored.incarnation))
         if write.install is not None:
+            self._record_cluster_version(write.install.cluster_version)
             installed = self._snapshots.install(write.install)
             kept.epoch = max(kept.epoch, installed.membership.epoch)
             adapt_log(self._log, installed, self._codec)
@@ -262,6 +275,9 @@ class DiskStorage:
         batches = [frames for frames in write.frames if frames.kinds]
         if not batches:
             return
+        for frames in batches:
+            if _SYSTEM in frames.kinds:
+                self._record_cluster_version(cluster_version_in(frames, f"{self.directory}: a new log entry"))
         log = self._log
         if len(batches) == 1:
             first_index = log.append_frames(batches[0].buffer, batches[0].ends)
@@ -283,6 +299,12 @@ class DiskStorage:
             if segment_count > self._segment_count:
                 self._kept.record_durable(self.last_index)
             self._segment_count = segment_count
+
+    def _record_cluster_version(self, version: int) -> None:
+        """Before anything of `version` is written: an older release must refuse the directory."""
+        if version > self.recovered.cluster_version:
+            self._kept.record_cluster_version(version, self.last_index)
+            self.recovered = replace(self.recovered, cluster_version=version)
 
     def _note_epoch(self, frames: EntryFrames) -> None:
         for position, kind in enumerate(frames.kinds):

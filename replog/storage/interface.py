@@ -12,6 +12,7 @@ from typing import BinaryIO, NamedTuple, Protocol
 
 from msgspec import Struct
 
+from replog.cluster_version import VERSION_2
 from replog.runs import NO_RUN, Met, Run
 from replog.storage.repairs import Repair
 from replog.types import (
@@ -70,6 +71,8 @@ class Recovered:
     """This run of the process."""
     met: tuple[Met, ...] = ()
     """The newest run of each other node that this one has met."""
+    cluster_version: int = VERSION_2
+    """The highest one that an entry or snapshot here has had. It rises while this is open."""
     applied: AppliedMark | None = None
     """The last `Write.applied` that has survived. It is final only if the previous run wrote it."""
 
@@ -120,7 +123,7 @@ class Storage(Protocol):
 
     @property
     def recovered(self) -> Recovered:
-        """What was found at the opening. Only the incarnation may change (`Write.is_restored`)."""
+        """What was found at the opening. Only incarnation and cluster version may change."""
         ...
 
     @property

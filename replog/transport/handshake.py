@@ -10,6 +10,8 @@ reaches us by, its own name. And for the sake of what it once promised:
   us. Its directory was restored from an older copy;
 - its epoch: a cluster that lost its quorum was recovered under a higher one, and who still lives in
   the older one is shut out. A node that has no log yet (`joining`) belongs to no epoch.
+
+A peer is also refused if it does not support the cluster version that this node has logged.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.config import check_address, first_difference
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.rpc import raft_pb2 as pb
@@ -85,6 +88,13 @@ class Identity:
     """Which ones its version of the application knows, where there can be several."""
     on_application_seen: Callable[[NodeId, str, bytes], None] = _ignore_application
     """Told these two of each node that is welcome."""
+    required_version: Callable[[], int] = lambda: VERSION_2
+    """The cluster version that peers must support."""
+    supported_version: Callable[[], int] = lambda: NEWEST_VERSION
+    on_version_seen: Callable[[NodeId, int], None] = _forget
+    """Told the newest cluster version of each node that is welcome."""
+    on_disconnected: Callable[[NodeId], None] = _forget_log
+    """Told when that node's connection is over."""
     joining: Callable[[], bool] = _has_log
     """Whether this node still has no log of its own."""
     expected_incarnation: Callable[[NodeId], int | None] = _accept_any
@@ -127,6 +137,7 @@ class Identity:
             promises=_encoded(self.promises()),
             state_machine=self.state_machine,
             commands=self.commands,
+            cluster_version_max=self.supported_version(),
         )
 
     def accepted(self) -> pb.Accepted:
@@ -137,6 +148,7 @@ class Identity:
             epoch=self.epoch,
             joining=self.joining(),
             promises=_encoded(self.promises()),
+            cluster_version_max=self.supported_version(),
         )
 
     def reach(self) -> tuple[Term, Index]:
@@ -179,6 +191,7 @@ class Identity:
             return self._refused("source", hello.source, "another node than myself")
         refused = self._judge_run(hello.source, hello)
         if refused is None:
+            self.on_version_seen(hello.source, hello.cluster_version_max or VERSION_2)
             self.on_application_seen(hello.source, hello.state_machine[:_NAME_CHARACTERS_MAX], hello.commands)
         return refused
 
@@ -225,6 +238,11 @@ class Identity:
         if epoch > self.epoch and not self.joining():
             self.on_epoch_seen(node, epoch)
             return self._refused("epoch", epoch, self.epoch)
+        supported, required = shown.cluster_version_max or VERSION_2, self.required_version()
+        if supported < required:
+            # The remedy is in the value, because the older release prints nothing else.
+            remedy = "upgrade replog on the node that lacks it, or raise its cluster_version_max"
+            return self._refused("cluster_version", supported, f"{required} or newer: {remedy}")
         broken = self.broken_promise(node, incarnation, _decoded(shown.promises))
         return self._refused(*broken) if broken is not None else None
 

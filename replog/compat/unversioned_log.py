@@ -1,0 +1,46 @@
+"""Logs that record no cluster version, and the commands in them that are ambiguous.
+
+Such a log is replayed under the rules of version 2. But the builds before that release wrote the
+same bytes and had wider limits, so a command between the two limits was either acknowledged or
+refused, and nothing in the directory says which. Either guess could lose a write or invent one, so
+the node does not start. The check comes before the node logs anything, so that the build that wrote
+the directory still opens it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from replog.cluster_version import VERSION_2
+from replog.errors import StorageError
+from replog.statemachine import BuiltInStateMachine
+from replog.types import EntryKind
+
+if TYPE_CHECKING:
+    from replog.replica.application import Application
+    from replog.storage.interface import Storage
+
+_READ_BYTES: Final = 1 << 20
+
+
+class AmbiguousLog(StorageError):
+    """The log does not show whether a command took effect. The message says how to settle it."""
+
+
+def check_unversioned_log(storage: Storage, application: Application, directory: str) -> None:
+    """Raise `AmbiguousLog` if a command that is to be replayed is ambiguous."""
+    found, machine = storage.recovered, application.state_machine
+    if found.cluster_version > VERSION_2 or not isinstance(machine, BuiltInStateMachine):
+        return  # a directory has passed this check before its version rises
+    index = found.snapshot.index + 1 if found.snapshot is not None else 1
+    while index <= found.last_index:
+        frames = storage.read_frames(index, found.last_index, _READ_BYTES)
+        for at, (kind, payload) in enumerate(zip(frames.kinds, frames.payloads, strict=True), index):
+            if kind == EntryKind.COMMAND and (reason := machine.ambiguity(payload)):
+                raise AmbiguousLog(
+                    f"{directory}: log entry {at} is ambiguous: {reason}. Release 62e0f62 refused such a command, "
+                    "earlier builds applied it, and the log does not record which one wrote it. If it was 62e0f62 or "
+                    "later, start this node with the setting assume_version_2_log = true. Otherwise start the build "
+                    "that wrote it, run `replog snapshot take` on each node, and upgrade again"
+                )
+        index = frames.last_index + 1

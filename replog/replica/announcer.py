@@ -1,0 +1,139 @@
+"""Announcements: the leader logs what all members support, so that all act on it at one index.
+
+Each node says in its handshake which cluster version it supports (`replog.cluster_version`), and
+which commands its application knows (`replog.objects.versions`). The leader writes what follows
+from that as SYSTEM entries, which no client can forge.
+
+The cluster version rises when every member, learners included, is connected and supports a higher
+one. A member that is down may come back with an older release, so its last word does not count.
+A node that has logged the new version refuses peers without it, even before the entry commits.
+"""
+
+from __future__ import annotations
+
+from replog.cluster_version import VERSION_2, VERSION_3
+from replog.codec import encode_cluster_version
+from replog.config import NodeConfig
+from replog.errors import ReplogError
+from replog.raft.core import RaftCore
+from replog.replica.application import Application
+from replog.replica.apply import Applier
+from replog.replica.proposals import Proposals
+from replog.replica.sessions.format import VERSIONS
+from replog.statemachine import BuiltInStateMachine, VersionedStateMachine
+from replog.storage.interface import Storage
+from replog.types import Index, NodeId, Term
+
+
+class Announcer:
+    """What the peers have said of themselves, and what this node has logged of it as the leader."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        core: RaftCore,
+        storage: Storage,
+        application: Application,
+        applier: Applier,
+        proposals: Proposals,
+    ) -> None:
+        self._config = config
+        self._core = core
+        self._storage = storage
+        self._application = application
+        self._applier = applier
+        self._proposals = proposals
+        self._supported: dict[NodeId, int] = {}
+        """The newest cluster version of each peer that is connected now."""
+        self._commands: dict[NodeId, bytes] = {}
+        machine = application.state_machine
+        if isinstance(machine, VersionedStateMachine):
+            self._commands[config.node_id] = machine.known_commands()
+        self._is_due = True
+        """Something has changed, or the applied state was not up to date at the last check."""
+        self._term: Term = 0
+        self._awaited: Index = 0
+        """Once this is applied, the state shows all announcements in the log of `_term`."""
+        self._logged: set[bytes] = set()
+        """What this leader has appended, and not applied yet."""
+        self._raised_to = VERSION_2
+
+    def required_version(self) -> int:
+        """The cluster version that peers must support: the highest that this node has logged."""
+        return max(self._storage.recovered.cluster_version, self._application.cluster_version, self._raised_to)
+
+    def supported_version(self) -> int:
+        """The newest cluster version that this node offers to its peers."""
+        return max(self._config.cluster_version_max, self.required_version())
+
+    def version_seen(self, node: NodeId, version: int) -> None:
+        """`node` has connected, and supports cluster versions up to this one."""
+        self._supported[node] = version
+        self._is_due = True
+
+    def commands_seen(self, node: NodeId, commands: bytes) -> None:
+        """`node` has connected, and its application knows these commands."""
+        if self._commands:
+            self._commands[node] = commands
+            self._is_due = True
+
+    def disconnected(self, node: NodeId) -> None:
+        self._supported.pop(node, None)
+        if node not in self._core.membership.members:
+            self._commands.pop(node, None)
+        self._is_due = True
+
+    def on_events(self) -> None:
+        """There may be another leader or membership. A new leader announces before any command."""
+        self._is_due = True
+        self.tick()
+
+    def tick(self) -> None:
+        """As the leader, log what has changed."""
+        if not self._is_due:
+            return
+        if self._core.is_leader:
+            try:
+                self._announce()
+            except ReplogError:
+                self._is_due = True  # the log takes nothing now; the next tick tries again
+        else:
+            self._is_due = False
+        machine = self._application.state_machine
+        if isinstance(machine, BuiltInStateMachine) and self.required_version() >= VERSION_3:
+            self._proposals.screen = machine.screen
+
+    def _announce(self) -> None:
+        core = self._core
+        if self._term != core.term:
+            self._term, self._awaited, self._logged = core.term, core.last_index, set()
+        is_up_to_date = self._applier.applied_index >= self._awaited
+        if is_up_to_date:
+            self._logged.clear()
+        version = self._common_version()
+        is_settled = core.status().membership_index <= core.committed_index  # a removal may yet be lost
+        # A version that this node has logged before may only be waiting to be applied.
+        if is_settled and version > (self._application.cluster_version if is_up_to_date else self.required_version()):
+            self._log(encode_cluster_version(version))
+            self._raised_to = version
+        machine = self._application.state_machine
+        if isinstance(machine, VersionedStateMachine):
+            members = core.membership.nodes
+            known = {node: self._commands[node] for node in members if node in self._commands}
+            news = machine.announcement(members, known)
+            if news is not None:
+                self._log(VERSIONS + news)
+        self._is_due = not is_settled or self._applier.applied_index < self._awaited
+
+    def _common_version(self) -> int:
+        """The newest cluster version that everybody who gets this log supports."""
+        core = self._core
+        # A removed node gets entries until it has learned of its removal, if it is there at all.
+        receivers = [node for node in core.peers if node in core.membership.members or node in self._supported]
+        return min([self.supported_version(), *(self._supported.get(node, VERSION_2) for node in receivers)])
+
+    def _log(self, payload: bytes) -> None:
+        """Raises why nothing was appended."""
+        if payload not in self._logged:
+            self._awaited = self._proposals.announce(payload).index
+            self._logged.add(payload)
