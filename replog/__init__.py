@@ -23,17 +23,24 @@ as a majority of them is there::
         await node.propose(b"3")     # returns b"3", once a majority holds it on its synced disks
         await node.read_barrier()    # now the local state has every acknowledged write
 
-Three layers can each be used alone: `replog.wal`, a write-ahead log; `replog.raft`, the protocol
-without I/O; and `replog.Node`, which joins them. `replog.testing` puts a state machine of
-yours through simulated crashes.
+The public API is what `__all__` lists here and in these packages. All other modules are internal.
+
+==================  ==========================================================
+`replog.objects`    replicated objects, collections, queues, locks, elections
+`replog.kv`         the key-value store, its client and its etcd API
+`replog.blocking`   the node and the client for programs with threads
+`replog.client`     the asyncio client and the admin client
+`replog.errors`     the exceptions
+`replog.testing`    test clusters, state machine checks, linearizability
+`replog.wal`        the write-ahead log, usable alone
+`replog.raft`       the protocol without I/O, usable alone
+==================  ==========================================================
 """
 
-from __future__ import annotations
+from typing import TYPE_CHECKING
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
-
-from replog.config import CertificateFiles, ClusterConfig, NodeConfig
+from replog._exports import lazy
+from replog.compat import imports as _old_imports
 from replog.errors import (
     Busy,
     CommandFailed,
@@ -48,19 +55,37 @@ from replog.errors import (
     Unavailable,
     UpgradePending,
 )
-from replog.statemachine import BytesSnapshot, CommandError, SnapshotWriter, StateMachine
-from replog.types import Entry, EntryId, EntryKind, Member, Membership, Role, SnapshotMeta
 
 if TYPE_CHECKING:
-    from replog import blocking
+    from replog import blocking, client, errors, kv, objects, raft, testing, wal
     from replog.blocking.threaded_node import ThreadedNode
     from replog.client.client import ReplogClient
+    from replog.config import CertificateFiles, ClusterConfig, NodeConfig
     from replog.node.node import Node
     from replog.node.status import NodeStatus
     from replog.objects.binding import named
     from replog.objects.changes import Change
     from replog.objects.replicated import Replicated, command, query
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
+    from replog.statemachine import BytesSnapshot, CommandError, SnapshotWriter, StateMachine
+    from replog.types import Entry, EntryId, EntryKind, Member, Membership, Role, SnapshotMeta
+else:
+    __getattr__, __dir__ = lazy(
+        __name__,
+        {
+            "blocking.threaded_node": ["ThreadedNode"],
+            "client.client": ["ReplogClient"],
+            "config": ["CertificateFiles", "ClusterConfig", "NodeConfig"],
+            "node.node": ["Node"],
+            "node.status": ["NodeStatus"],
+            "objects.binding": ["named"],
+            "objects.changes": ["Change"],
+            "objects.replicated": ["Replicated", "command", "query"],
+            "raft.rules.membership": ["AddLearner", "AddVoter", "RemoveNode", "UpdateMember"],
+            "statemachine": ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine"],
+            "types": ["Entry", "EntryId", "EntryKind", "Member", "Membership", "Role", "SnapshotMeta"],
+        },
+    )
 
 __all__ = [
     "AddLearner",
@@ -100,38 +125,16 @@ __all__ = [
     "UpdateMember",
     "UpgradePending",
     "blocking",
+    "client",
     "command",
+    "errors",
+    "kv",
     "named",
+    "objects",
     "query",
+    "raft",
+    "testing",
+    "wal",
 ]
 
-_HOMES: Final = {
-    "AddLearner": "replog.raft.rules.membership",
-    "AddVoter": "replog.raft.rules.membership",
-    "Change": "replog.objects.changes",
-    "Node": "replog.node.node",
-    "NodeStatus": "replog.node.status",
-    "RemoveNode": "replog.raft.rules.membership",
-    "Replicated": "replog.objects.replicated",
-    "ReplogClient": "replog.client.client",
-    "ThreadedNode": "replog.blocking.threaded_node",
-    "UpdateMember": "replog.raft.rules.membership",
-    "command": "replog.objects.replicated",
-    "named": "replog.objects.binding",
-    "query": "replog.objects.replicated",
-}
-"""Names that are imported at their first use, so that `import replog.wal` loads only the log."""
-
-
-def __getattr__(name: str) -> Any:
-    if name == "blocking":
-        return import_module("replog.blocking")
-    home = _HOMES.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    found = globals()[name] = getattr(import_module(home), name)
-    return found
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+_old_imports.install()

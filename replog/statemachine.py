@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import BinaryIO
 
+from replog.compat import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
 from replog.interrupts import pass_on_ctrl_c
 from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time, readable
@@ -56,6 +57,7 @@ def apply_each(
     return results
 
 
+@old_apply_batch.of_state_machine
 class StateMachine(ABC):
     """Subclass this. `apply`, `snapshot` and `restore` are required; the rest is optional.
 

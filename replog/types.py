@@ -13,6 +13,7 @@ from enum import Enum, IntEnum
 from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from replog.cluster_version import VERSION_2
+from replog.compat import attributes
 from replog.interrupts import pass_on_ctrl_c
 
 NodeId = str
@@ -32,6 +33,7 @@ INDEX_MAX = 2**63 - 1
 TERM_MAX = 2**63 - 1
 
 
+@attributes.of_entry_kind
 class EntryKind(IntEnum):
     """What an entry's payload is: the `kind u8` of the byte format."""
 
@@ -136,6 +138,7 @@ class Member:
     """The operator wants it as a read replica: it is never promoted automatically."""
 
 
+@attributes.of_membership
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Membership:
     """Who takes part, as of one index of the log.

@@ -1,1 +1,4 @@
-"""The command line `replog`."""
+"""The command line `replog`.
+
+Internal: not part of the public API.
+"""

@@ -17,13 +17,14 @@ import sys
 from collections.abc import Callable, Sequence
 from importlib import import_module
 from importlib.metadata import version
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import typer
 
 from replog.arguments import WrongArgument
 from replog.cli.exit_codes import EXIT_DAMAGE, EXIT_INTERRUPTED, EXIT_USAGE, NegativeAnswer
 from replog.cli.output import say
+from replog.compat.imports import old_names
 from replog.errors import CallerError, DirectoryExposed, DirectoryLocked, ReplogError, WalExists, WalMissing
 
 MODULES: Final = (
@@ -130,3 +131,7 @@ def say_usage_error(error: Exception) -> int:
 def _say(message: str, code: int) -> int:
     say(f"replog: {message}", stderr=True)
     return code
+
+
+if not TYPE_CHECKING:
+    __getattr__ = old_names(__name__)

@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass, field
 from datetime import timedelta
 from typing import Any
 
+from replog.compat import attributes
 from replog.objects.versions import are_alike
 from replog.security.description import WARNING_DAYS, remaining
 
@@ -81,7 +82,8 @@ class ClusterReport:
     """What somebody should look at."""
 
     def as_json(self) -> dict[str, Any]:
-        return asdict(self)
+        fields = asdict(self)
+        return fields | {"nodes": tuple(map(attributes.with_old_status_keys, fields["nodes"]))}
 
 
 @dataclass(slots=True)

@@ -1,14 +1,28 @@
-"""Deprecated attributes of public classes. Each function decorates the class it is named for."""
+"""Deprecated attributes of public classes. Each `of_` function decorates what it names.
+
+Every layer imports this module, so it loads nothing of replog but the errors.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar, cast
 
-from replog.compat.deprecation import add_internal, add_property, current_names
+from replog.compat.deprecation import (
+    accept_keywords,
+    add_internal,
+    add_method,
+    add_property,
+    add_renamed,
+    current_names,
+    warn,
+)
+from replog.errors import SnapshotDamaged
 
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 _Class = TypeVar("_Class", bound=type[Any])
 
 
@@ -51,3 +65,83 @@ def of_node(cls: _Class) -> _Class:
 def _count(read: Callable[[Any], int], node: Any) -> int:
     owner = node._group.owner
     return read(owner) if owner is not None else 0
+
+
+_STATUS_FIELDS: Final = {"fenced_by_epoch": "shut_out_by_epoch", "founding": "bootstrap_pending"}
+
+
+def of_node_status(cls: _Class) -> _Class:
+    cls.__init__ = accept_keywords(cls.__init__, "NodeStatus", _STATUS_FIELDS)
+    for old, new in _STATUS_FIELDS.items():
+        add_renamed(cls, old, new)
+    return cls
+
+
+def with_old_status_keys(fields: dict[str, Any]) -> dict[str, Any]:
+    """The JSON form of a status, with renamed fields under both names."""
+    return fields | {old: fields[new] for old, new in _STATUS_FIELDS.items()}
+
+
+def warn_of_idempotent() -> None:
+    warn("idempotent=", "leave it out; every command is now retried and applied exactly once")
+
+
+class _SessionKind:
+    """A descriptor, since an alias inside the enum could not warn."""
+
+    def __get__(self, _instance: object, owner: Any) -> Any:
+        warn("EntryKind.SESSION", "use EntryKind.SYSTEM")
+        return owner.SYSTEM
+
+
+def of_entry_kind(cls: _Class) -> _Class:
+    cls.SESSION = _SessionKind()
+    return cls
+
+
+def of_membership(cls: _Class) -> _Class:
+    def with_member(self: Any, node: str, member: object) -> Any:
+        return replace(self, members={**self.members, node: member})
+
+    add_method(cls, "with_member", "use dataclasses.replace(membership, members=...)", with_member)
+    return cls
+
+
+def of_raft_core(cls: _Class) -> _Class:
+    cls.__init__ = accept_keywords(cls.__init__, "RaftCore", {"is_founder": "is_initial_member"})
+    add_renamed(cls, "found", "bootstrap")
+    add_renamed(cls, "waits_for_founders", "waits_for_initial_members")
+    add_property(cls, "awaits_round", "use Ready.reads, which reports each read", lambda c: bool(c._s.reads.rounds))
+    return cls
+
+
+def of_open_log(function: _Function) -> _Function:
+    return cast("_Function", accept_keywords(function, "wal.open", {"vouched_sequence": "durable_sequence"}))
+
+
+def of_log(cls: _Class) -> _Class:
+    def write_frames(self: Any, buffer: bytes, ends: Sequence[int]) -> Any:
+        return self.append_frames(buffer, ends, wait=False)
+
+    add_method(cls, "write_frames", "use append_frames(wait=False)", write_frames)
+    add_renamed(cls, "written_sequence", "next_sequence")
+    return cls
+
+
+def _corrupt_snapshots(store: Any) -> list[SnapshotDamaged]:
+    return [error for error in store.passed_over if isinstance(error, SnapshotDamaged)]
+
+
+def of_snapshot_store(cls: _Class) -> _Class:
+    add_property(cls, "damaged", "use passed_over", _corrupt_snapshots)
+    return cls
+
+
+def of_disk_storage(cls: _Class) -> _Class:
+    def export_snapshot(self: Any, meta: object, path: str) -> None:
+        self._snapshots.export(meta, path)
+
+    add_method(cls, "export_snapshot", "use the command `replog snapshot export`", export_snapshot)
+    add_property(cls, "damaged_snapshots", "use repairs", lambda self: tuple(_corrupt_snapshots(self._snapshots)))
+    add_property(cls, "log_recovery", "use repairs", attrgetter("_log.recovery"))
+    return cls

@@ -60,11 +60,12 @@ def add_property(cls: type, name: str, advice: str, read: Callable[[Any], Any]) 
 def add_internal(cls: type, advice_by_name: Mapping[str, str]) -> None:
     """Keep attributes under their former public names now that they begin with an underscore."""
     for name, advice in advice_by_name.items():
-        _add_internal(cls, name, f"it is internal; {advice}")
+        add_renamed(cls, name, f"_{name}", f"it is internal; {advice}")
 
 
-def _add_internal(cls: type, name: str, advice: str) -> None:
-    new = f"_{name}"
+def add_renamed(cls: type, name: str, new: str, advice: str = "") -> None:
+    """Keep the attribute `new` under its former `name`."""
+    advice = advice or f"use {new}"
     target = getattr(cls, new)
     if inspect.isfunction(target):
         # The lookup goes through the instance, since a subclass may override the method.

@@ -7,6 +7,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 
+from replog.compat import attributes
 from replog.node.turns.owner import Owner
 from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
@@ -25,6 +26,7 @@ class HookFailures:
     """The newest one, for people."""
 
 
+@attributes.of_node_status
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeStatus:
     """snapshot_index <= applied_index <= committed_index <= last_index (S6)."""
@@ -98,7 +100,7 @@ class NodeStatus:
 
     def to_json(self) -> str:
         """One JSON object on one line; the keys are the field names."""
-        return json.dumps(asdict(self), sort_keys=True)
+        return json.dumps(attributes.with_old_status_keys(asdict(self)), sort_keys=True)
 
 
 def machine_name(state_machine: StateMachine) -> str:

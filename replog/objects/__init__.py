@@ -6,8 +6,46 @@ state machine behind both. The bytes of a call are in `calls`, those of the stat
 what is ready for use: counters, dicts, sets, queues, locks, elections and barriers.
 """
 
+from typing import TYPE_CHECKING
+
+from replog._exports import lazy
 from replog.objects.binding import named
 from replog.objects.recipes import Counter, Dict, Job, Queue, Set
 from replog.objects.replicated import Replicated, command, query
 
-__all__ = ["Counter", "Dict", "Job", "Queue", "Replicated", "Set", "command", "named", "query"]
+if TYPE_CHECKING:
+    from replog.objects.changes import Change, Changes
+    from replog.objects.recipes.barriers import Barrier, DoubleBarrier
+    from replog.objects.recipes.election import Election
+    from replog.objects.recipes.lease import Lease
+    from replog.objects.recipes.lock import Lock
+else:
+    __getattr__, __dir__ = lazy(
+        __name__,
+        {
+            "changes": ["Change", "Changes"],
+            "recipes.barriers": ["Barrier", "DoubleBarrier"],
+            "recipes.election": ["Election"],
+            "recipes.lease": ["Lease"],
+            "recipes.lock": ["Lock"],
+        },
+    )
+
+__all__ = [
+    "Barrier",
+    "Change",
+    "Changes",
+    "Counter",
+    "Dict",
+    "DoubleBarrier",
+    "Election",
+    "Job",
+    "Lease",
+    "Lock",
+    "Queue",
+    "Replicated",
+    "Set",
+    "command",
+    "named",
+    "query",
+]

@@ -2,4 +2,6 @@
 
 Begin with `identity`. Nothing here opens a connection: `replog.net` does, and hands in what the
 other end has shown.
+
+Internal: not part of the public API.
 """

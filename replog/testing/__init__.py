@@ -13,38 +13,36 @@ can have, `properties` are the rules that a cluster keeps, and `mutants` are bug
 must catch.
 """
 
-from __future__ import annotations
+from typing import TYPE_CHECKING
 
-from typing import TYPE_CHECKING, Any
+from replog._exports import lazy
 
 if TYPE_CHECKING:
+    from replog.testing import histories, shell
     from replog.testing.clusters import Cluster, cluster, encode_call, virtual_time
+    from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
     from replog.testing.machines.suite import MachineReport, ReplogFault, StateMachineFault, check_state_machine
+else:
+    __getattr__, __dir__ = lazy(
+        __name__,
+        {
+            "clusters": ["Cluster", "cluster", "encode_call", "virtual_time"],
+            "disks.memory_storage": ["MemoryDisk", "MemoryStorage"],
+            "machines.suite": ["MachineReport", "ReplogFault", "StateMachineFault", "check_state_machine"],
+        },
+    )
 
 __all__ = [
     "Cluster",
     "MachineReport",
+    "MemoryDisk",
+    "MemoryStorage",
     "ReplogFault",
     "StateMachineFault",
     "check_state_machine",
     "cluster",
     "encode_call",
+    "histories",
+    "shell",
     "virtual_time",
 ]
-_OF_CLUSTERS = ("Cluster", "cluster", "encode_call", "virtual_time")
-
-
-def __getattr__(name: str) -> Any:
-    """Import the tools only when they are asked for.
-
-    Some modules below are also run as programs. Python warns if such a module is imported already.
-    """
-    if name in _OF_CLUSTERS:
-        from replog.testing import clusters
-
-        return getattr(clusters, name)
-    if name in __all__:
-        from replog.testing.machines import suite
-
-        return getattr(suite, name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

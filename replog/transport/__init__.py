@@ -1,5 +1,11 @@
-"""Raft's messages between nodes. Begin with `transport`; what comes in is checked in `decode`."""
+"""Raft's messages between nodes. Begin with `transport`; what comes in is checked in `decode`.
 
+Internal: not part of the public API.
+"""
+
+from typing import TYPE_CHECKING
+
+from replog.compat.imports import old_names
 from replog.transport.handshake import Identity
 from replog.transport.interface import DecodeFrames, PeerLost, Receive, Transport
 from replog.transport.limits import WireLimits
@@ -14,3 +20,6 @@ __all__ = [
     "Transport",
     "WireLimits",
 ]
+
+if not TYPE_CHECKING:
+    __getattr__ = old_names(__name__)

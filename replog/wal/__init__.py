@@ -18,6 +18,9 @@ Other programs read and write the same format. More is in `replog.wal.options` (
 `replog.wal.format` (the bytes).
 """
 
+from typing import TYPE_CHECKING
+
+from replog.compat.imports import old_names
 from replog.errors import (
     DiskFull,
     WalClosed,
@@ -80,3 +83,6 @@ __all__ = [
     "inspect",
     "open",
 ]
+
+if not TYPE_CHECKING:
+    __getattr__ = old_names(__name__)

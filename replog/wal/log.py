@@ -7,6 +7,7 @@ from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
+from replog.compat import attributes
 from replog.errors import WalFailed, WalSequenceUnknown
 from replog.filesystem import Bytes, File, FileSystem, join
 from replog.filesystem import Lock as DirectoryLock
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from replog.wal.metrics import WalMetrics
 
 
+@attributes.of_log
 class Log(LogWriter):
     """A log that is open for appending: locked, recovered, every entry verified.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from replog.compat import attributes
 from replog.errors import WalExists, WalExposed, WalLocked, WalMissing
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, join
 from replog.wal.format import codec_of
@@ -55,6 +56,7 @@ def create(directory: str, options: WalOptions | None = None, *, fs: FileSystem 
         raise disk_error(error, f"{directory}: creating the log") from error
 
 
+@attributes.of_open_log
 def open_log(
     directory: str,
     options: WalOptions | None = None,

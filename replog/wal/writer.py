@@ -163,8 +163,12 @@ class LogWriter(LogState):
             self._metrics.appended(len(datas), sum(map(len, datas)))
         return first, era
 
-    def append_frames(self, buffer: Bytes, ends: Sequence[int]) -> int:
-        """As `append_many`, for entries that `codec` has framed. They are not verified again."""
+    def append_frames(self, buffer: Bytes, ends: Sequence[int], *, wait: bool = True) -> int:
+        """As `append_many`, for entries that `codec` has framed. They are not verified again.
+
+        `wait=False`: return once the operating system has the bytes, whatever the sync policy. A
+        later `sync` makes them durable.
+        """
         with self._append_lock:
             era = self._append_lock.era
             if self._active.codec is not self.codec:
@@ -179,7 +183,7 @@ class LogWriter(LogState):
             self._announce()
         if self._metrics is not None:
             self._metrics.appended(len(ends), sum(map(len, self.codec.split(bytes(buffer), 0, ends))))
-        if self._waits is not None and ends:
+        if self._waits is not None and ends and wait:
             self._wait_for_promise(first + len(ends), era)
         return first
 

@@ -2,15 +2,35 @@
 
 from __future__ import annotations
 
+import ast
+import importlib
+import inspect
 import subprocess
 import sys
 
+import pytest
+
 import replog
 
+PACKAGES = ["replog", *(f"replog.{name}" for name in replog.__all__ if inspect.ismodule(getattr(replog, name)))]
 
-def test_every_public_name_is_there() -> None:
-    assert {name for name in replog.__all__ if getattr(replog, name, None) is None} == set()
-    assert set(replog.__all__) <= set(dir(replog))
+
+@pytest.mark.parametrize("name", PACKAGES)
+def test_every_public_name_is_there_and_is_the_one_that_type_checkers_see(name) -> None:
+    package = importlib.import_module(name)
+    imports = [node for node in ast.walk(ast.parse(inspect.getsource(package))) if isinstance(node, ast.ImportFrom)]
+    declared = {each.asname or each.name: (node.module, each.name) for node in imports for each in node.names}
+
+    for exported in package.__all__:
+        module, original = declared[exported]
+        assert getattr(package, exported) is getattr(importlib.import_module(module), original)
+    assert set(package.__all__) <= set(dir(package))
+
+
+def test_a_bare_import_reaches_every_feature_without_a_warning() -> None:
+    program = "import replog as r; r.objects.Queue, r.kv.KeyValueClient, r.kv.commands.Put, r.wal.open, r.testing.cluster, r.errors.Busy, r.raft.RaftCore, r.client.AdminClient, r.config.TEST_MIN"
+
+    subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=60)
 
 
 def test_a_name_that_is_not_there_is_an_ordinary_attribute_error() -> None:
@@ -18,7 +38,7 @@ def test_a_name_that_is_not_there_is_an_ordinary_attribute_error() -> None:
 
 
 def test_who_uses_only_the_log_loads_no_network_and_no_event_loop() -> None:
-    program = "import sys, replog.wal; print(*{'asyncio', 'grpc', 'ssl', 'msgspec'} & set(sys.modules))"
+    program = "import sys, replog.wal; print(*{'asyncio', 'grpc', 'ssl', 'msgspec', 'replog.config', 'replog.types'} & set(sys.modules))"
 
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=30)
 

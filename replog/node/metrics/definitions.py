@@ -7,9 +7,10 @@ cost the hot path nothing. Only what needs a distribution is observed as it happ
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
+from replog.compat.metrics import OLD_METRICS
 from replog.node.status import NodeStatus
 from replog.types import Role
 
@@ -176,4 +177,9 @@ METRICS: tuple[Metric, ...] = (
         lambda _, c: c.deadlines_missed,
     ),
     Metric("replog_status_pages", "gauge", "Browsers that have this node's page open", lambda _, c: c.status_pages),
+)
+METRICS += tuple(
+    replace(row, name=OLD_METRICS[row.name], help=f"Deprecated: use {row.name}_total")
+    for row in METRICS
+    if row.name in OLD_METRICS
 )

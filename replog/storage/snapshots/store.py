@@ -20,6 +20,7 @@ from dataclasses import replace
 from threading import Lock
 from typing import BinaryIO, Final, cast
 
+from replog.compat import attributes
 from replog.errors import SnapshotDamaged, StorageFailed
 from replog.filesystem import File, FileSystem, join, write_all
 from replog.storage.snapshots.files import (
@@ -47,6 +48,7 @@ from replog.types import Index, SnapshotMeta, SnapshotWriter, Term
 _IMPORT_CHUNK_BYTES: Final = 1 << 20
 
 
+@attributes.of_snapshot_store
 class SnapshotStore:
     """The snapshots of one node. Made by `open`.
 

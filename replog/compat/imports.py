@@ -1,0 +1,108 @@
+"""Deprecated import paths: modules that have moved, and names that a module no longer exports."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any, Final
+
+from replog.compat.deprecation import warn
+
+MODULES: Final = {
+    "replog.client.calls": "replog.client.requests",
+    "replog.metrics": "replog.node.metrics.collector",
+    "replog.metrics.collector": "replog.node.metrics.collector",
+    "replog.raft.membership": "replog.raft.rules.membership",
+    "replog.snapshot": "replog.storage.snapshots.store",
+    "replog.snapshot.store": "replog.storage.snapshots.store",
+    "replog.storage.disk": "replog.storage.data_directory",
+    "replog.storage.frames": "replog.storage.entry_frames",
+    "replog.storage.memory": "replog.testing.disks.memory_storage",
+    "replog.storage.recovery_offline": "replog.storage.quorum_recovery",
+    "replog.testing.machine_suite": "replog.testing.machines.suite",
+    "replog.testing.storage_suite": "replog.testing.disks.storage_suite",
+    "replog.transport.direct": "replog.transport.transport",
+    "replog.transport.identity": "replog.transport.handshake",
+    "replog.wal.tip": "replog.wal.append_fast",
+    "replog.wal.turn": "replog.wal.fair_lock",
+}
+"""The current module for each former one."""
+
+NAMES: Final = {
+    "replog.cli.main.main": "replog_program.main",
+    "replog.storage.DiskStorage": "replog.storage.data_directory.DiskStorage",
+    "replog.storage.EntryFrameCodec": "replog.storage.entry_frames.EntryFrameCodec",
+    "replog.storage.FrameCodec": "replog.storage.interface.FrameCodec",
+    "replog.storage.MemoryDisk": "replog.testing.MemoryDisk",
+    "replog.storage.MemoryStorage": "replog.testing.MemoryStorage",
+    "replog.storage.Recovered": "replog.storage.interface.Recovered",
+    "replog.storage.Storage": "replog.storage.interface.Storage",
+    "replog.storage.Write": "replog.storage.interface.Write",
+    "replog.storage.frames.join": "replog.storage.batches.join",
+    "replog.storage.frames.join_ends": "replog.storage.batches.join_ends",
+    "replog.storage.memory.PersistFault": "replog.compat.storage.PersistFault",
+    "replog.storage.recovery_offline.recovered_membership": "replog.compat.storage.recovered_membership",
+    "replog.wal.Header": "replog.wal.format.header.Header",
+}
+"""The current path for each former one."""
+
+REMOVED: Final = {
+    "replog.transport.GrpcTransport": "use replog.Node, which connects to its peers itself",
+    "replog.transport.InprocNetwork": "use replog.testing.cluster for a cluster in one process",
+    "replog.transport.InprocTransport": "use replog.testing.cluster for a cluster in one process",
+}
+"""Classes that can be imported but not instantiated, with the advice."""
+
+
+def old_names(module: str) -> Callable[[str], Any]:
+    """The `__getattr__` of a module that had more names in an earlier release."""
+
+    def get(name: str) -> Any:
+        path = f"{module}.{name}"
+        if path in NAMES:
+            home, _, current = NAMES[path].rpartition(".")
+            warn(path, "it has no successor" if home.startswith("replog.compat") else f"use {NAMES[path]}")
+            return getattr(import_module(home), current)
+        if path in REMOVED:
+            warn(path, REMOVED[path])
+            return _removed_class(path)
+        if path in MODULES:
+            return import_module(path)
+        if module in MODULES and not name.startswith("_"):
+            return getattr(import_module(MODULES[module]), name)
+        if name == "__all__":  # for `import *`
+            if module in MODULES:
+                return [each for each in vars(import_module(MODULES[module])) if not each.startswith("_")]
+            if names := [each.rpartition(".")[2] for each in NAMES if each.rpartition(".")[0] == module]:
+                return names
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+    return get
+
+
+def _removed_class(path: str) -> type:
+    def refuse(*_args: object, **_kwargs: object) -> None:
+        raise NotImplementedError(f"{path} was removed: {REMOVED[path]}")
+
+    return type(path.rpartition(".")[2], (), {"__init__": refuse})
+
+
+class _MovedModules:
+    """The finder and loader of `MODULES`. Python consults it only after it has found no file."""
+
+    def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
+        return ModuleSpec(name, self, is_package=True) if name in MODULES else None  # type: ignore[arg-type]
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        warn(f"the module {module.__name__}", f"use {MODULES[module.__name__]}")
+        vars(module)["__getattr__"] = old_names(module.__name__)
+
+
+def install() -> None:
+    sys.meta_path.append(_MovedModules())

@@ -1,0 +1,9 @@
+"""Deprecated metrics. They are exported beside their successors, with the same values."""
+
+from typing import Final
+
+OLD_METRICS: Final = {
+    "replog_state_repairs": "replog_state_heals",
+    "replog_transport_connects": "replog_transport_direct_connects",  # every connection is direct now
+}
+"""The former name of each counter that had one."""

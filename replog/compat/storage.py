@@ -1,0 +1,54 @@
+"""Parts of the former storage API that have no successor."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from replog.compat.deprecation import add_method
+from replog.errors import StorageError
+from replog.storage.interface import Write
+from replog.storage.quorum_recovery import LostQuorumPlan
+from replog.types import Member, Membership
+
+_Class = TypeVar("_Class", bound=type[Any])
+
+
+def recovered_membership(plan: LostQuorumPlan, incarnation: int) -> Membership:
+    member = Member(address=plan.address, incarnation=incarnation)
+    return Membership(voters=(plan.node_id,), members={plan.node_id: member}, epoch=plan.epoch)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PersistFault:
+    """The error of a failing `persist`, and the part of the write that reaches the disk."""
+
+    error: StorageError
+    keeps_hard_state: bool = True
+    keeps_entries: int = 0
+
+
+def of_memory_storage(cls: _Class) -> _Class:
+    add_method(cls, "fail_next", "override persist() in a subclass", _fail_next)
+    return cls
+
+
+def _fail_next(storage: Any, fault: PersistFault) -> None:
+    """Make the next `persist` of `storage` fail after a partial write, and all later ones too."""
+
+    def refuse(_write: Write) -> None:
+        raise fault.error
+
+    def persist_part(write: Write) -> None:
+        frames, left = [], fault.keeps_entries if write.install is None and write.discard_from is None else 0
+        for batch in write.frames:
+            if count := min(batch.count, left):
+                frames.append(batch.slice(batch.first_index, batch.first_index + count - 1))
+                left -= count
+        part = Write(hard_state=write.hard_state if fault.keeps_hard_state else None, frames=tuple(frames))
+        type(storage).persist(storage, part)
+        storage.persists -= 1
+        storage.persist = refuse
+        refuse(write)
+
+    storage.persist = persist_part

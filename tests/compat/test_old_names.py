@@ -1,0 +1,101 @@
+"""Import paths, attributes and arguments of earlier releases do what they did."""
+
+import dataclasses
+import importlib
+import json
+import pkgutil
+import sys
+
+import pytest
+from prometheus_client import generate_latest
+
+import replog
+from replog import wal
+from replog.client.cluster_report import report_of
+from replog.compat.imports import MODULES, NAMES, REMOVED
+from replog.compat.metrics import OLD_METRICS
+from replog.kv import KeyValueStore
+from replog.testing import virtual_time
+from replog.testing.shell import VirtualCluster
+from tests.compat.support import deprecated
+
+
+@pytest.mark.parametrize(("old", "new"), MODULES.items())
+def test_a_moved_module_has_the_names_of_its_successor(old, new, monkeypatch):
+    monkeypatch.delitem(sys.modules, old, raising=False)
+    with deprecated(f"use {new}"):
+        module = importlib.import_module(old)
+    current = importlib.import_module(new)
+    assert module.__all__
+    assert all(getattr(module, name) is getattr(current, name) for name in module.__all__)
+    assert not hasattr(module, "no_such_name")
+
+
+@pytest.mark.parametrize(("old", "new"), NAMES.items())
+def test_a_moved_name_is_the_same_object(old, new):
+    module, _, name = old.rpartition(".")
+    with deprecated(old):
+        found = getattr(importlib.import_module(module), name)
+    assert found is pkgutil.resolve_name(new)
+
+
+def test_import_statements_warn_at_their_own_line(monkeypatch):
+    monkeypatch.delitem(sys.modules, "replog.snapshot", raising=False)
+    with deprecated("replog.storage.snapshots.store"):
+        from replog.snapshot import verify_file
+    with deprecated("replog.storage.data_directory"):
+        from replog.storage import DiskStorage
+    assert (verify_file.__name__, DiskStorage.__name__) == ("verify_file", "DiskStorage")
+
+
+@pytest.mark.parametrize(("old", "advice"), REMOVED.items())
+def test_an_old_transport_imports_and_refuses_to_be_used_with_the_same_advice(old, advice):
+    with deprecated(advice):
+        transport = pkgutil.resolve_name(old)
+    with pytest.raises(NotImplementedError, match=advice):
+        transport("identity", limits=None)
+
+
+def test_entry_kind_session_and_with_member():
+    with deprecated("SYSTEM"):
+        assert replog.EntryKind.SESSION is replog.EntryKind(4)
+    member = replog.Member(address="a:1")
+    with deprecated("replace"):
+        assert replog.Membership(voters=("a",)).with_member("a", member).members == {"a": member}
+
+
+def test_write_frames_does_not_sync_and_vouched_sequence_is_checked(tmp_path):
+    path = str(tmp_path / "wal")
+    wal.create(path)
+    with wal.open(path, sync=wal.ImmediateSync()) as log:
+        with deprecated("append_frames"):
+            first = log.write_frames(*log.codec.encode_batch([b"a", b"b"]))
+        with deprecated("next_sequence"):
+            assert (log.durable_sequence, log.written_sequence) == (first, first + 2)
+    with deprecated("durable_sequence"):
+        log = wal.open(path, vouched_sequence=first + 2)
+    with log:
+        assert log.read(first + 1) == b"b"
+    with pytest.raises(wal.WalDamaged), deprecated("durable_sequence"):
+        wal.open(path, vouched_sequence=first + 3)
+    with pytest.raises(TypeError, match="both"):
+        wal.open(path, vouched_sequence=1, durable_sequence=1)
+
+
+@virtual_time
+async def test_old_status_fields_and_metrics_have_the_values_of_their_successors():
+    async with VirtualCluster(KeyValueStore) as cluster:
+        node = cluster.nodes[await cluster.leader()]
+        status = dataclasses.replace(node.status(), shut_out_by_epoch=3, bootstrap_pending="why")
+        lines = generate_latest(node.registry).decode().splitlines()
+    with deprecated("shut_out_by_epoch"):
+        assert status.fenced_by_epoch == 3
+    with deprecated("bootstrap_pending"):
+        assert status.founding == "why"
+    sent = json.loads(status.to_json())
+    rows = report_of({"a:1": sent}).as_json()["nodes"]
+    for fields in (sent, next(row for row in rows if row["node"] == status.node_id)):
+        assert (fields["fenced_by_epoch"], fields["founding"]) == (3, "why")
+    samples = dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
+    assert float(samples["replog_transport_direct_connects_total"]) >= 2
+    assert all(samples[f"{old}_total"] == samples[f"{new}_total"] for new, old in OLD_METRICS.items())
