@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Final, ParamSpec
 
 import msgspec
@@ -15,6 +16,7 @@ from replog.arguments import check_seconds
 from replog.errors import NodeStopped, ReplogError, UnknownCall
 from replog.interrupts import pass_on_ctrl_c
 from replog.node.deadlines import within
+from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.node.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.node.turns.loop_share import LoopShare
@@ -139,7 +141,8 @@ class NodeObjects:
     async def wait_for(self, group: Group, seconds: float, request: bytes) -> object:
         """Wait until a query of this node's own state gives something true, and return that.
 
-        It is asked after each batch of commands. Returns None after `seconds`.
+        It is asked after each batch of commands. Returns None after `seconds`. It is not asked
+        while the gate is closed.
         """
         await self._beginning.wait()  # thousands may come together
         hosted, method, arguments = self.machine.read_query(request)
@@ -150,9 +153,12 @@ class NodeObjects:
         peers = self._workers[hosted.name].waiting if is_worker else self._by_key.setdefault(key, {})
         peers[future] = None
         try:
-            with group.running().audience:
-                await group._until_restored()
-                if is_worker:
+            owner = group.running()
+            with owner.audience:
+                if not _may_look(owner.gate):
+                    self._notify(key)
+                    self._look()
+                elif is_worker:
                     self._offer_jobs()
                 else:
                     self._look_for(future)
@@ -160,8 +166,7 @@ class NodeObjects:
                     if self._looks_anyway is None:
                         self._look_anyway()
                     await asyncio.wait([future], timeout=seconds)
-                    if not future.done():
-                        await group._until_restored()
+                    if not future.done() and _may_look(owner.gate):
                         self._look_for(future)
                 return future.result() if future.done() else None
         finally:
@@ -170,7 +175,7 @@ class NodeObjects:
             if not peers and not is_worker:
                 del self._by_key[key]
 
-    def _notify(self, key: WaitKey) -> None:
+    def _notify(self, key: WaitKey | None) -> None:
         if key in self._by_key:
             self._notified.pop(key, None)
             self._notified[key] = None
@@ -210,13 +215,16 @@ class NodeObjects:
         self._will_look = None
         assert self._group is not None
         try:
-            owner = self._group.serving()
+            may_look = _may_look(self._group.started().gate)
         except NodeStopped as error:
             self._end_waiting(error)
             return
         clock = asyncio.get_running_loop().time
         began = clock()
-        if not owner.restored.is_set():  # a snapshot is replacing the state
+        if not may_look:
+            self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies nobody
+            if not self._waiting:
+                return
             self._looks_at = began + _PAUSE_SECONDS
             self._look_later()
             return
@@ -253,6 +261,14 @@ class NodeObjects:
             future.set_exception(as_exception(error))
 
 
+def _may_look(gate: Gate) -> bool:
+    """Whether the state may be read. Raises `NodeStopped` if it is no use waiting for that."""
+    refusal = gate.refusal()
+    if isinstance(refusal, NodeStopped):
+        raise refusal
+    return refusal is None
+
+
 class WithObjects(ObjectAccess):
     """The part of `Node` that serves replicated objects."""
 
@@ -260,6 +276,11 @@ class WithObjects(ObjectAccess):
     _objects: NodeObjects | None = None
     """None: the node has a state machine of the application's own."""
     _objects_ready = False
+
+    @cached_property
+    def _gate(self) -> Gate:
+        """In front of the state, for the services. Raises `NodeStopped` before the start."""
+        return self._group.started().gate
 
     def _commands_seen(self, node: NodeId, commands: bytes) -> None:
         """See `ServedNode`."""
@@ -285,7 +306,7 @@ class WithObjects(ObjectAccess):
         if self._unknown_object(names) is None:
             return
         await self._group.read_barrier()  # this node may be behind
-        await self._group._until_restored()
+        await self._gate.wait()
         unknown = self._unknown_object(names)
         if unknown is not None:
             raise unknown

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from typing import Final
 
+from replog.arguments import check_timeout
 from replog.client.requests import CONSISTENCIES, Consistency
 from replog.config import check_choice
 from replog.errors import ReplogError
@@ -22,7 +24,7 @@ async def first_query(group: Group, request: bytes) -> bytes:
     """A linearizable query. Others join it until the owner's next turn."""
     if group.running().replica.core.leader is None:
         await group.until_leader_known()
-    group.writable()
+    group.writable().gate.admit(is_embedded=True)
     assert group.queries is not None
     return await group.queries.ask(request)
 
@@ -32,6 +34,7 @@ async def query(
 ) -> bytes:
     """Ask the state machine as it is, after a lease read or with a bound on its age."""
     check_choice("consistency", consistency, CONSISTENCIES)
+    check_timeout(timeout)
     group.reads_here += 1
     if not group.reads_here % _READS_BETWEEN_PAUSES:
         # Nothing below has to wait. Without this a caller that reads in a loop would keep the
@@ -39,9 +42,11 @@ async def query(
         await asyncio.sleep(0)
     if consistency == "lease":
         await lease_read(group, timeout)
-    whole = group._until_restored() if consistency != "stale" or max_age is None else bound_age(group, max_age)
-    await (whole if timeout is None else within(timeout, whole, reads=True))
-    group.readable()
+    gate = group.running().gate
+    if consistency == "stale" and max_age is not None:
+        await _within(timeout, bound_age(group, max_age, gate.wait))
+    elif gate.refusal() is not None:
+        await _within(timeout, gate.wait())
     answer = start_answers(group.state_machine, [request])[0]
     if isinstance(answer, bytes):
         return answer
@@ -52,12 +57,17 @@ async def query(
     return await (finishing if timeout is None else within(timeout, finishing, reads=True))
 
 
+async def _within(timeout: float | None, waiting: Awaitable[None]) -> None:
+    await (waiting if timeout is None else within(timeout, waiting, reads=True))
+
+
 async def lease_read(group: Group, timeout: float | None) -> Index:
     """See `replog.node.node.Node.lease_read`."""
     if timeout is not None:
         return await within(timeout, lease_read(group, None), reads=True)
     if group.running().replica.core.leader is None:
         await group.until_leader_known()
+    group.running().gate.admit(is_embedded=True)
     return await group.request(int, None, lambda inputs, waiter: inputs.lease_reads.append(waiter))
 
 
@@ -78,11 +88,7 @@ def read_for(group: Group, waiter: Waiter, *, by_lease: bool) -> Index | None:
 def has_newest_state(group: Group) -> bool:
     """See `replog.node.node.Node._has_newest_state`."""
     owner = group.owner
-    if owner is None or owner.has_ended or owner.failure is not None:
+    if owner is None or owner.gate.refusal() is not None:
         return False
     replica = owner.replica
-    return (
-        replica.core.is_newest(replica.applied_index, owner.ticker.now_ticks())
-        and owner.restored.is_set()
-        and replica.refusal() is None
-    )
+    return replica.core.is_newest(replica.applied_index, owner.ticker.now_ticks())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Protocol
 
@@ -21,8 +22,6 @@ class Aged(Protocol):
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index: ...
 
-    async def _until_restored(self) -> None: ...
-
 
 def has_caught_up(node: Aged) -> bool:
     """Whether the state is known to hold all that was committed before `node` has started."""
@@ -32,19 +31,17 @@ def has_caught_up(node: Aged) -> bool:
         return False
 
 
-async def bound_age(node: Aged, seconds_max: float) -> None:
-    """Return when the state of `node` is whole and holds all that was committed `seconds_max` ago.
+async def bound_age(node: Aged, seconds_max: float, pass_gate: Callable[[], Awaitable[None]]) -> None:
+    """Return when the state may be read and holds all that was committed `seconds_max` ago.
 
     Read it in the same iteration of the loop. A follower learns only with some heartbeats how old
     its state is. So one that seems too old asks its leader first, for at most `seconds_max`. Raises
-    `Unavailable` when that does not help.
+    `Unavailable` when that does not help, and what `pass_gate` raises (see `replog.node.gate`).
     """
-    await node._until_restored()
-    if node.staleness_seconds() <= seconds_max:
-        return
-    with suppress(TryElsewhere, TryLater):
-        await node.read_barrier(timeout=seconds_max)
-    await node._until_restored()
+    if node.staleness_seconds() > seconds_max:
+        with suppress(TryElsewhere, TryLater):
+            await node.read_barrier(timeout=seconds_max)
+    await pass_gate()
     age = node.staleness_seconds()
     if age > seconds_max:
         raise Unavailable(

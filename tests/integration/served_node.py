@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 from replog.client import ReplogClient
 from replog.config import ClusterConfig, NodeConfig
@@ -41,6 +41,17 @@ class EchoState:
         return b"state of " + request
 
 
+class OpenGate:
+    def admit(self):
+        return
+
+    async def enter(self, seconds=0.0):
+        return
+
+    def guard(self):
+        return nullcontext()
+
+
 class ServedNode:
     """Answers proposals as `answer` says: results, or an error; by default every command's result
     is ``did <command>``.
@@ -72,6 +83,7 @@ class ServedNode:
         self.door: Door | None = None
         self.cluster = ClusterConfig(cluster_id=cluster_id, entry_bytes_max=ENTRY_BYTES_MAX)
         self.config = NodeConfig(node_id=name, data_dir="unused")
+        self._gate = OpenGate()
         self.service = ClientService(self)
 
     # -- ServedForClients -------------------------------------------------------------------------
@@ -115,9 +127,6 @@ class ServedNode:
 
     def staleness_seconds(self) -> float:
         return self.staleness
-
-    async def _until_restored(self) -> None:
-        return
 
     @property
     def applied_index(self) -> Index:

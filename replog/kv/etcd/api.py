@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError, Message
@@ -24,6 +24,7 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.clock import Clock
 from replog.kv.etcd.guard import Guard
 from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.numbers import number_of
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
@@ -45,6 +46,7 @@ from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.identity import Role
 
 if TYPE_CHECKING:
+    from replog.node.gate import Gate
     from replog.node.node import Node
 
 logger = named_logger("replog.etcd")
@@ -169,6 +171,11 @@ class EtcdApi:
 
     # -- for the services -------------------------------------------------------------------------
 
+    @cached_property
+    def gate(self) -> Gate:
+        """The node's, which is there from its start on."""
+        return self.node._gate
+
     @property
     def has_leader(self) -> bool:
         return self.node.leader_hint()[0] is not None
@@ -263,11 +270,11 @@ class EtcdApi:
         if not stale and not self.has_newest_state():
             await self._confirm_read()
         await self.query_time.wait()
-        await self.node._until_restored()
-        self.node._check_readable()
+        await self.gate.enter()
 
     async def _confirm_read(self) -> None:
         """A read that loses its leader is confirmed by the next one."""
+        self.gate.admit()
         had_leader = self.has_leader
         confirm = self.node.lease_read if self.options.lease_reads else self.node.read_barrier
         try:
@@ -364,6 +371,8 @@ class EtcdApi:
 
     def refused(self, error: Exception) -> Refused:
         self.answers.requests_refused += isinstance(error, Busy)
+        if isinstance(error, Unavailable) and self.has_leader and self.gate.refusal() is not None:
+            return Refused(streams.UNAVAILABLE, f"etcdserver: {error}")  # it says more than "timed out"
         found = errors.refused(error, has_leader=self.has_leader)
         if found is None:
             return Refused(streams.INTERNAL, f"etcdserver: {type(error).__name__}: {error}")
@@ -381,7 +390,7 @@ class EtcdApi:
         looks = 0
         if self._is_closing:
             raise Refused(*errors.STOPPED)
-        work = asyncio.get_running_loop().create_task(method.converse(stream, call))
+        work = asyncio.get_running_loop().create_task(self._behind_gate(method.converse, stream, call))
         self._streams.add(work)
         try:
             while not work.done():
@@ -402,14 +411,25 @@ class EtcdApi:
             with suppress(asyncio.CancelledError, ReplogError, Refused, streams.StreamBroken):
                 await work  # it may have failed at the same time, which nobody else would look at
 
-    def later(self, work: Coroutine[Any, Any, Any]) -> None:
+    async def _behind_gate(self, converse: StreamHandler, stream: Stream, call: Call) -> None:
+        try:
+            async with self.gate.guard():
+                await self.gate.enter()
+                await converse(stream, call)
+        except Unavailable as error:
+            if self.gate.refusal() is None:
+                raise
+            # Not "no leader": Go's client would give its watches up, and not resume them elsewhere.
+            raise Refused(streams.UNAVAILABLE, f"etcdserver: {error}") from None
+
+    def later(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[None]:
         """Do something for a caller who is gone, and may fail."""
 
         async def done() -> None:
             with suppress(ReplogError, Refused):
                 await work
 
-        self.spawn(done())
+        return self.spawn(done())
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)

@@ -42,9 +42,15 @@ class Guard:
         """Not so after a start: the state is that of the last snapshot, where auth may be off."""
 
     def is_early_for(self, caller: Caller) -> bool:
-        """Whether the node has to catch up before it judges `caller`."""
+        """Whether the node has to catch up before it judges `caller`.
+
+        A client that its certificate binds to a user is judged by no rights from before the start.
+        """
         self.knows_rights = self.knows_rights or has_caught_up(self._api.node)
-        return not self.knows_rights and caller.identity is not None and caller.identity.role in _BOUND
+        if self.knows_rights:
+            return False
+        is_bound = caller.identity is not None and caller.identity.role in _BOUND
+        return is_bound or self._api.gate.refusal() is not None
 
     def missing_rights(self, user: str, writes: bool) -> str:
         """Why replog's own API, which looks at no key, does not serve `user`; empty: it does.

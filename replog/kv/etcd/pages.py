@@ -141,10 +141,10 @@ class JsonPages:
             reason = "ALARM " + pb.AlarmType.Name(min(kinds))
         elif not self._api.has_leader:
             reason = "RAFT NO LEADER"
-        elif "serializable=true" not in request.query:
+        else:
             try:
                 async with asyncio.timeout(self._api.request_seconds_max):
-                    await self._api.read()
+                    await self._api.read(stale="serializable=true" in request.query)
             except Exception as error:  # noqa: BLE001 - whatever it is, this node cannot serve
                 reason = f"RANGE ERROR:{self._api.refused(error).text}"
         return _json(503 if reason else 200, {"health": "false" if reason else "true", "reason": reason})

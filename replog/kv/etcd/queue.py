@@ -5,9 +5,11 @@ etcd's clients build locks and elections in the same way. So theirs and ours wai
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from typing import TYPE_CHECKING, Final
 
-from replog.kv.commands import Decided, Found, Grant, Put, draw_lease
+from replog.errors import ReplogError
+from replog.kv.commands import Decided, Delete, Found, Grant, Put, draw_lease
 from replog.kv.commands import end_of as end_of_prefix
 from replog.kv.etcd.methods import Call
 from replog.kv.lock import entering, place_of
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
 
 TTL_SECONDS: int = 60
 """Of a lease that is made for a caller who has none."""
+_LEAVE_SECONDS_MAX: Final = 1.0
 
 
 def check_reader(api: EtcdApi, call: Call, name: bytes) -> None:
@@ -29,6 +32,7 @@ def check_reader(api: EtcdApi, call: Call, name: bytes) -> None:
 
 async def line_up(api: EtcdApi, call: Call, name: bytes, lease: int, value: bytes = b"") -> tuple[bytes, int, int]:
     """Make a key below `name`. Returns it, its revision and its lease. Raises `Refused`."""
+    api.gate.admit()
     has_lease, lease = bool(lease), lease or draw_lease()
     key = place_of(name, lease)
     transaction = entering(key, value, lease)
@@ -49,8 +53,22 @@ async def line_up(api: EtcdApi, call: Call, name: bytes, lease: int, value: byte
     return key, item.created, lease
 
 
-async def until_first(api: EtcdApi, name: bytes, created: int) -> None:
-    """Wait until every key below `name` that was made before `created` is gone."""
+async def until_first(api: EtcdApi, name: bytes, key: bytes, created: int) -> None:
+    """Wait until every key below `name` that was made before `created` is gone.
+
+    If the caller gives up, or this node cannot serve it any longer, its `key` leaves the queue.
+    """
+    try:
+        async with api.gate.guard():
+            await _until_first(api, name, created)
+    except BaseException as error:
+        leaving = api.later(api.ask(Delete(key)))
+        if isinstance(error, ReplogError):  # else it could delete the key of the caller's retry
+            await asyncio.wait([leaving], timeout=_LEAVE_SECONDS_MAX)
+        raise
+
+
+async def _until_first(api: EtcdApi, name: bytes, created: int) -> None:
     while True:
         await api.read()
         before = [version for version in below(api, name) if version.created < created]

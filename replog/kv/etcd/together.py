@@ -212,6 +212,8 @@ class Together:
         if api.has_newest_state():
             self._last_count = len(batch.calls)
             self.answer_reads(batch)
+        elif api.gate.refusal() is not None:
+            api.spawn(self._read_later(batch))
         else:
             self._begin(batch)
             applied_index = api.node._read_for(batch, by_lease=api.options.lease_reads)
@@ -220,9 +222,10 @@ class Together:
         self._wait_if_answered()
 
     async def _read_later(self, batch: _Reads) -> None:
-        """Wait for a leader first."""
+        """Wait for a leader, or for the gate, first."""
         try:
-            await self._api.read()
+            async with asyncio.timeout(self._api.request_seconds_max):
+                await self._api.read()
         except Exception as error:  # noqa: BLE001 - as above
             self.fail(batch.calls, error)
         else:

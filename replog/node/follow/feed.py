@@ -58,7 +58,7 @@ class Feed:
         Raises `HistoryCompacted`, `IndexUnknown`, `NodeStopped`, `WalError`.
         """
         while True:
-            with suppress(TryLater):  # the disk stalls
+            with suppress(TryLater):  # the disk stalls, or the state is being repaired
                 return await self._next(since)
             await asyncio.sleep(_STALL_SECONDS)
 
@@ -83,7 +83,7 @@ class Feed:
         """The page behind `since`, when there is one. All in it may be Raft's own entries."""
         while True:
             await self._share.wait()
-            await self._group._until_restored()
+            await self._group.running().gate.wait()
             owner = self._group.running()
             if since < owner.replica.applied_index:
                 page = self._pages.get(since) or self._keep(since, owner.replica.history.recent(since))
@@ -100,7 +100,7 @@ class Feed:
         it too. Raises `IndexUnknown` if not.
         """
         await self._group.read_barrier()
-        await self._group._until_restored()
+        await self._group.running().gate.wait()
         newest = self.applied_index
         if since > newest:
             raise IndexUnknown(since, newest)
@@ -142,7 +142,7 @@ class Feed:
     def _look(self) -> None:
         """A turn is over, or the node has ended."""
         owner = self._group.started()
-        ended = owner.has_ended or owner.replica.epoch_guard.epoch or owner.replica.members.removed
+        ended = owner.gate.refusal() is not None
         if owner.replica.applied_index == self._seen and not ended:
             return
         owner.after_turn = None
@@ -181,7 +181,7 @@ class WithChanges(WithObjects):
         """See `ObjectAccess.query_with_index`."""
         check_bytes("request", request)
         await self._group.read_barrier(timeout=timeout)
-        await self._group._until_restored()
+        await self._group.running().gate.wait()
         answer = answers_of(self._group.state_machine, [request])[0]
         if isinstance(answer, Exception):
             raise answer

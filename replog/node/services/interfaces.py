@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol, TypeVar
 
 from replog.config import ClusterConfig, NodeConfig
@@ -45,6 +46,16 @@ class WaitsFor(Protocol[_T_contra]):
 WaitsForResults = WaitsFor[list[bytes | CommandError]]
 
 
+class ReadGate(Protocol):
+    """See `replog.node.gate.Gate`."""
+
+    def admit(self) -> None: ...
+
+    async def enter(self, seconds: float = ...) -> None: ...
+
+    def guard(self) -> AbstractAsyncContextManager[None]: ...
+
+
 class ServedForClients(Served, Protocol):
     """What `ClientService` needs. All calls are on the node's loop."""
 
@@ -65,9 +76,8 @@ class ServedForClients(Served, Protocol):
 
     def staleness_seconds(self) -> float: ...
 
-    async def _until_restored(self) -> None:
-        """Wait for a whole state. It stays whole until the loop's next iteration."""
-        ...
+    @property
+    def _gate(self) -> ReadGate: ...
 
     @property
     def applied_index(self) -> Index:

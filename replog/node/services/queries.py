@@ -10,6 +10,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from types import GeneratorType
 from typing import Final
 
@@ -24,6 +25,8 @@ from replog.rpc import client_pb2 as pb
 
 AT_ONCE_MAX: Final = 128
 """Queries in one call of the state machine. They are fewer where recent answers were large."""
+GATE_SECONDS_MAX: Final = 0.5
+"""A read waits no longer at the gate of a node that is behind. The client then tries another."""
 _ERROR_BYTES: Final = 8 * KIB
 """An answer that is an error counts as so large, because it takes as long to write."""
 
@@ -38,6 +41,7 @@ class Queries:
     def __init__(self, node: ServedForClients, time: QueryTime, until_room: Callable[[], Awaitable[bool]]) -> None:
         """`until_room` waits while the client does not read its answers, and says if it did."""
         self._node = node
+        self._pass_gate = partial(node._gate.enter, GATE_SECONDS_MAX)
         self._time = time
         self._until_room = until_room
         self._answer_bytes = MIB
@@ -58,10 +62,9 @@ class Queries:
             if clock() >= deadline:
                 raise DeadlineExceeded(f"{position} of {len(requests)} queries were answered while the client waited")
             if query.consistency == pb.STALE and query.staleness_max_ms:
-                await bound_age(self._node, query.staleness_max_ms / 1000)
+                await bound_age(self._node, query.staleness_max_ms / 1000, self._pass_gate)
             else:
-                await self._node._until_restored()
-                self._node.staleness_seconds()  # raises where this node answers nothing about its state
+                await self._pass_gate()
             if await self._until_room():
                 continue  # there must be time and room at the same moment
             count = min(AT_ONCE_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1

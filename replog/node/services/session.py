@@ -30,7 +30,7 @@ from replog.node.services.following import WAITING_BYTES_MAX, Followers
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.pieces import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.proposals import Proposals
-from replog.node.services.queries import Queries, QueryTime
+from replog.node.services.queries import GATE_SECONDS_MAX, Queries, QueryTime
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.services.reply_writer import ReplyWriter
 from replog.node.services.roles import Roles, in_session
@@ -317,13 +317,15 @@ class Session:
         self._replies.open(0)
 
     async def _barrier(self, request_id: int, timeout_ms: int) -> None:
+        self._node._gate.admit()
         index = await self._node.read_barrier(timeout=_read_seconds(timeout_ms))
         self._replies.reply(request_id, partial(replies.fill_barrier, index), 0)
 
     async def _query_until_true(self, request_id: int, query: pb.Query) -> None:
         try:
             await self._confirm(query)
-            await self._followers.until_true(query)
+            async with self._node._gate.guard():
+                await self._followers.until_true(query)
         finally:
             self._end_to_wait()
         await self._answer(request_id, query)
@@ -337,6 +339,7 @@ class Session:
 
     async def _confirm(self, query: pb.Query) -> None:
         """Wait until the state here is as new as the client wants it."""
+        self._node._gate.admit()
         timeout = _read_seconds(query.timeout_ms)
         if query.consistency == pb.LINEARIZABLE:
             await self._node.read_barrier(timeout=timeout)
@@ -356,7 +359,9 @@ class Session:
 
     async def _follow(self, request_id: int, follow: pb.Follow) -> None:
         try:
-            page = await self._followers.page(follow)
+            async with self._node._gate.guard():
+                await self._node._gate.enter(GATE_SECONDS_MAX)
+                page = await self._followers.page(follow)
             self._shared.answers.check(self._client)
         finally:
             self._end_to_wait()

@@ -23,6 +23,7 @@ from replog.errors import (
 )
 from replog.log_lines import named_logger
 from replog.node.event_log import log_failure
+from replog.node.gate import Gate
 from replog.node.turns.audience import Audience
 from replog.node.turns.callers import answer, fail, fail_inputs, resolve
 from replog.node.turns.inbox import Inbox
@@ -115,6 +116,7 @@ class Owner:
         """
         self.after_turn: Callable[[], None] | None = None
         """Called after each turn, and at the end, while somebody follows the log."""
+        self.gate = Gate(self)
         self._taken = Inputs()
         """The inputs of the present turn."""
         self._effects: Iterator[Effect] = iter(())
@@ -185,6 +187,7 @@ class Owner:
         self.inbox.inputs.ticks += due
         self.inbox.wake()
         self.disk.on_tick()
+        self.gate.poll()
 
     def _measure(self, write: Write) -> None:
         """`write` is durable, and had entries."""
@@ -379,5 +382,6 @@ class Owner:
             fail([self._effect.waiter] if isinstance(self._effect, ReplyGroup) else self._effect.waiters, unknown)
         fail_inputs(self._taken, error)
         fail_inputs(self.inbox.close(), error)
+        self.gate.poll()
         if self.after_turn is not None:
             self.after_turn()

@@ -55,6 +55,7 @@ class FakeApi:
     header_begins = b""
     options = SimpleNamespace(request_bytes_max=1_000, lease_reads=False)
     guard = SimpleNamespace(knows_rights=True)
+    gate = SimpleNamespace(refusal=lambda: None)
     has_leader = True
     holds_lease = False
     request_seconds_max = 5.0

@@ -28,14 +28,15 @@ class Follower:
         self.age = 0.02
         return 1
 
-    async def _until_restored(self) -> None:
-        return
+
+async def open_gate() -> None:
+    return
 
 
 async def test_a_state_that_is_new_enough_costs_no_round_trip() -> None:
     follower = Follower()
 
-    await bound_age(follower, 3.0)
+    await bound_age(follower, 3.0, open_gate)
 
     assert not follower.asked
 
@@ -43,11 +44,11 @@ async def test_a_state_that_is_new_enough_costs_no_round_trip() -> None:
 async def test_a_state_that_seems_too_old_is_renewed_for_no_longer_than_it_may_be_old() -> None:
     follower = Follower()
 
-    await bound_age(follower, 0.2)
+    await bound_age(follower, 0.2, open_gate)
 
     assert follower.asked == [0.2]
 
 
 async def test_without_a_leader_the_read_is_refused_by_age_and_bound() -> None:
     with pytest.raises(Unavailable, match=r"the state of n2 is 3\.000 s old, the read allows 0\.200 s"):
-        await bound_age(Follower(Unavailable("nobody leads")), 0.2)
+        await bound_age(Follower(Unavailable("nobody leads")), 0.2, open_gate)

@@ -81,11 +81,7 @@ class Election:
         """Returns once the caller leads. Whoever gives up waiting leaves the queue."""
         api = self._api
         key, created, lease = await line_up(api, call, request.name, request.lease, request.value)
-        try:
-            await until_first(api, request.name, created)
-        except BaseException:
-            api.later(api.ask(Delete(key)))
-            raise
+        await until_first(api, request.name, key, created)
         if api.store.versions.live(key) is None:  # its lease has ended while it waited
             raise Refused(*_NOT_LEADER)
         leader = pb.LeaderKey(name=request.name, key=key, rev=created, lease=lease)

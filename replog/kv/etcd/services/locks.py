@@ -45,11 +45,7 @@ class Locks:
         """Whoever gives up waiting leaves the queue."""
         api = self._api
         key, created, _ = await line_up(api, call, request.name, request.lease)
-        try:
-            await until_first(api, request.name, created)
-        except BaseException:
-            api.later(api.ask(Delete(key)))
-            raise
+        await until_first(api, request.name, key, created)
         if api.store.versions.live(key) is None:
             raise Refused(errors.UNKNOWN, "mutex: session is expired")
         return pb.LockResponse(header=api.header(), key=key)

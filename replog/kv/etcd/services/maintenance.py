@@ -82,7 +82,10 @@ class Maintenance:
     async def status(self, _request: pb.StatusRequest, _call: Call) -> pb.StatusResponse:
         api, status = self._api, self._api.node.status()
         alarms = [f"memberID:{member} alarm:{pb.AlarmType.Name(kind)} " for member, kind in api.alarms]
-        size_bytes = api.size_bytes
+        size_bytes, refusal = api.size_bytes, api.gate.refusal()
+        problems = [] if status.leader is not None else [errors.NO_LEADER[1]]
+        if refusal is not None:  # the status is for operators, so it is given in any case
+            problems.append(f"etcdserver: {refusal}")
         return pb.StatusResponse(
             header=api.header(),
             version=VERSION,
@@ -92,7 +95,7 @@ class Maintenance:
             raftIndex=status.committed_index,
             raftTerm=status.term,
             raftAppliedIndex=status.applied_index,
-            errors=[*([] if status.leader is not None else [errors.NO_LEADER[1]]), *alarms],
+            errors=[*problems, *alarms],
             isLearner=status.node_id not in status.membership.voters,
             storageVersion=STORAGE_VERSION,
             dbSizeQuota=api.options.quota_bytes,
@@ -155,14 +158,15 @@ class Maintenance:
 
     async def hash(self, _request: pb.HashRequest, call: Call) -> pb.HashResponse:
         """The digest that replog's nodes compare among themselves."""
+        await self._api.read(stale=True)
         self._api.guard.check_admin(call)
         return pb.HashResponse(header=self._api.header(), hash=crc32(self._api.store.state_digest()))
 
     async def hash_keys(self, request: pb.HashKVRequest, call: Call) -> pb.HashKVResponse:
         """The same on all nodes that have compacted at the same revision."""
-        self._api.guard.check_admin(call)
         api, store = self._api, self._api.store
         await api.read(stale=True)
+        api.guard.check_admin(call)
         compacted = revision = found = -1
         while compacted != store.versions.compacted:  # somebody has compacted meanwhile: begin again
             revision = request.revision or store.revision

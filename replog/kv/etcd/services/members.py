@@ -98,8 +98,10 @@ class Members:
         raise Refused(*errors.MEMBER_UNKNOWN)
 
     async def list(self, request: pb.MemberListRequest, _call: Call) -> pb.MemberListResponse:
-        if request.linearizable:
-            await self._api.read()
+        """Operators need it without a quorum, so a node that has a log answers from that."""
+        self._api.gate.admit()
+        if request.linearizable or not self._api.node.status().last_index:
+            await self._api.read(stale=not request.linearizable)
         return pb.MemberListResponse(header=self._api.header(0), members=self._members())
 
     async def add(self, request: pb.MemberAddRequest, call: Call) -> pb.MemberAddResponse:

@@ -1,0 +1,174 @@
+"""The gate in front of the state: every read, watch, backup, wait and probe passes it.
+
+=============================================  ===============  ================================
+the node                                       error            requests, streams and waits
+=============================================  ===============  ================================
+has stopped or failed, or is stopping          `NodeStopped`    are refused and end immediately
+was removed, or fenced by a recovery           `NodeStopped`    likewise
+has diverged, or cannot restore its snapshot   `Unavailable`    likewise
+is *behind*: it restores a snapshot, replays   `Unavailable`    wait for a grace period, and are
+its log, or lacks a leader's confirmation                       refused and end after it
+=============================================  ===============  ================================
+
+The grace period hides an ordinary start and a small snapshot from clients. The application that
+embeds the node has no other node to turn to, so it uses `wait`, which has more patience.
+
+A lost quorum does not close the gate: the state is old then, but it is the newest that this node
+has served.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from replog.errors import NodeStopped, ReplogError
+
+if TYPE_CHECKING:
+    from replog.node.turns.owner import Owner
+
+
+class Gate:
+    """For the node's event loop. A state that has passed may be read until the next `await`."""
+
+    def __init__(self, owner: Owner) -> None:
+        cluster = owner.replica.config.cluster
+        self._owner = owner
+        self._replica = owner.replica
+        self._is_stopping = False
+        self._grace_seconds = cluster.election_timeout_ticks_min * cluster.tick_ms / 1000
+        self._election_seconds = 2 * cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
+        """The grace period at the start, when there may be no leader yet."""
+        self._grace_ends: float | None = asyncio.get_running_loop().time() + self._election_seconds
+        """By the loop's clock. None: the node was not behind at the last `poll`."""
+        self._had_leader = False
+        self._is_closed = False
+        """At the last `poll` the node refused, and no grace period was running."""
+        self._polled: asyncio.Event | None = None
+        """Set by the next `poll`. There while a caller waits."""
+        self._guarded: dict[asyncio.Timeout, ReplogError | None] = {}
+        """The blocks in `guard`, each with the error that ends it."""
+
+    def stop(self) -> None:
+        """The node begins to stop."""
+        self._is_stopping = True
+        self.poll()
+
+    # -- for entry points -------------------------------------------------------------------------
+
+    def refusal(self) -> ReplogError | None:
+        """Why the state must not be read now; None if it may."""
+        owner = self._owner
+        if owner.has_ended or self._is_stopping or owner.failure is not None:
+            return self._stopped()
+        return self._replica.read_refusal()
+
+    def check(self) -> None:
+        """Raise the `refusal`, if there is one."""
+        refusal = self.refusal()
+        if refusal is not None:
+            raise refusal
+
+    def admit(self, *, is_embedded: bool = False) -> None:
+        """For a request that asks the leader before it reads: raise if it would wait in vain.
+
+        Without a leader it is admitted even after the grace period, as it waits for an election.
+        """
+        if self._is_closed:
+            self.poll()
+            if self._is_closed and (not self._is_behind() or (self._had_leader and not is_embedded)):
+                self.check()
+
+    async def enter(self, seconds: float = math.inf) -> None:
+        """Return when the state may be read. It waits during a grace period, at most `seconds`."""
+        if self.refusal() is None:
+            return
+        ends = asyncio.get_running_loop().time() + seconds
+        self.poll()
+        while self._is_behind() and not self._is_closed and asyncio.get_running_loop().time() < ends:
+            await self._next_poll()
+        self.check()
+
+    async def wait(self) -> None:
+        """As `enter`, for the embedding application. It waits for as long as the node catches up.
+
+        It raises `Unavailable` when that needs a leader, and none is known for two election
+        timeouts.
+        """
+        if self.refusal() is None:
+            return
+        clock = asyncio.get_running_loop().time
+        ends = clock() + self._election_seconds
+        while self._is_behind() and clock() < ends:
+            if self._replica.core.leader is not None or self._replica.has_work or not self._owner.restored.is_set():
+                ends = clock() + self._election_seconds
+            await self._next_poll()
+        self.check()
+
+    @asynccontextmanager
+    async def guard(self) -> AsyncIterator[None]:
+        """Run a stream or a wait. If the gate closes, it is cancelled and raises the refusal.
+
+        The block may begin during a grace period, so it calls `enter` before it reads.
+        """
+        if self._is_closed:
+            self.poll()
+            if self._is_closed:
+                self.check()
+        block = asyncio.timeout(None)
+        try:
+            async with block:
+                self._guarded[block] = None
+                yield
+        except TimeoutError:
+            refusal = self._guarded[block]
+            if refusal is None:
+                raise
+            raise refusal from None
+        finally:
+            self._guarded.pop(block, None)
+
+    # -- following the node -----------------------------------------------------------------------
+
+    def poll(self) -> None:
+        """Called at each tick, and when the node ends: wake who waits, and end the streams."""
+        if self._polled is not None:
+            self._polled.set()
+            self._polled = None
+        if self.refusal() is None:
+            self._grace_ends, self._is_closed = None, False
+            return
+        was_closed, self._is_closed = self._is_closed, not (self._is_behind() and self._is_in_grace())
+        if self._is_closed and not was_closed:
+            for block in [block for block, refusal in self._guarded.items() if refusal is None]:
+                self._guarded[block] = self.refusal()  # one each, as a raised error keeps its frames
+                block.reschedule(0)
+
+    def _is_in_grace(self) -> bool:
+        """A grace period begins when the node falls behind, and again when it finds a leader."""
+        now, has_leader = asyncio.get_running_loop().time(), self._replica.core.leader is not None
+        if self._grace_ends is None or (has_leader and not self._had_leader):
+            self._grace_ends = max(self._grace_ends or now, now + self._grace_seconds)
+        self._had_leader = has_leader
+        return now < self._grace_ends
+
+    def _is_behind(self) -> bool:
+        """Whether the node refuses for a reason that passes by itself."""
+        refusal = self.refusal()
+        return refusal is not None and not isinstance(refusal, NodeStopped) and self._replica.refusal() is None
+
+    async def _next_poll(self) -> None:
+        if self._polled is None:
+            self._polled = asyncio.Event()
+        await self._polled.wait()
+
+    def _stopped(self) -> NodeStopped:
+        failure = self._owner.failure
+        if failure is None:
+            return NodeStopped("the node is not running, or is stopping; use another node")
+        stopped = NodeStopped(f"the node has failed: {failure}")
+        stopped.__cause__ = failure
+        return stopped
