@@ -56,6 +56,10 @@ class Stream(Protocol):
         """
         ...
 
+    async def write_parts(self, parts: Sequence[bytes]) -> None:
+        """As `write` with the concatenation of `parts`, without copying a large message."""
+        ...
+
     def write_if_free(self, messages: Sequence[bytes]) -> bool:
         """Send all of these small messages without waiting. False: none was sent."""
         ...
@@ -130,6 +134,9 @@ class FrameStream:
             raise StreamBroken(_reason(self._error)) from self._error
         self.frames.write((message,))
         await self._until_free()
+
+    async def write_parts(self, parts: Sequence[bytes]) -> None:
+        await self.write(b"".join(parts))  # only etcd's API has large ones, and it is not served here
 
     async def _until_free(self) -> None:
         while self.frames.is_blocked and not self._is_over:

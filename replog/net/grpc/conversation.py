@@ -100,12 +100,18 @@ class Conversation:
         return message
 
     async def write(self, message: bytes) -> None:
+        await self._write([PREFIX.pack(0, len(message)) + message])
+
+    async def write_parts(self, parts: Sequence[bytes]) -> None:
+        await self._write([PREFIX.pack(0, sum(map(len, parts))), *parts])
+
+    async def _write(self, parts: list[bytes]) -> None:
         if self._is_gone:
             raise StreamBroken("the client has given the call up")
         if not self._is_begun:
             self._is_begun = True
             self._stream.begin(HEAD)
-        if self._stream.write(PREFIX.pack(0, len(message)) + message):
+        if [self._stream.write(part) for part in parts][-1]:
             return
         if not self._is_gone:
             self._writer = asyncio.get_running_loop().create_future()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import ClassVar, Final, Protocol
 
@@ -48,6 +48,10 @@ class UnaryCall(Protocol):
 
     def reply(self, message: bytes) -> None:
         """Answer the call."""
+        ...
+
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
+        """As `reply` with the concatenation of `parts`, without copying a large message."""
         ...
 
     def fail(self, status: int, text: str) -> None:
@@ -98,6 +102,18 @@ class SmallCall(SmallRequest):
     def fail(self, status: int, text: str) -> None:
         self.refuse(status_block(status, text, with_head=True))
 
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
+        if not self.is_sent:
+            self.is_sent = True
+            _send_parts(self._as_stream(), parts)
+
+
+def _send_parts(stream: Stream, parts: Sequence[bytes]) -> None:
+    stream.begin(HEAD)
+    for part in (PREFIX.pack(0, sum(map(len, parts))), *parts):
+        stream.write(part)
+    stream.finish(DONE)
+
 
 def status_for(caller: Caller) -> int:
     """Of a call that `caller` may not make."""
@@ -134,6 +150,11 @@ class PartialCall:
         if not self.is_over:
             self._finish()
             self.stream.answer(HEAD, PREFIX.pack(0, len(message)) + message, DONE)
+
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
+        if not self.is_over:
+            self._finish()
+            _send_parts(self.stream, parts)
 
     def fail(self, status: int, text: str) -> None:
         if not self.is_over:
