@@ -257,6 +257,8 @@ class NodeConfig:
     """Snapshots that are kept. The second is the way back if the newest does not verify."""
     trailing_entries: int = 100_000
     """Entries kept behind a snapshot for slow followers, so that they need no snapshot."""
+    trailing_bytes: int = 64 * MIB
+    """Or fewer entries, if they take more than this many bytes. Only whole segments are removed."""
     caller_bytes_max: int = CALLER_BYTES_DEFAULT
     """Most bytes of requests and answers that are kept for all callers over the network.
 
@@ -333,6 +335,7 @@ class NodeConfig:
             "snapshot_entries",
             "snapshot_bytes",
             "trailing_entries",
+            "trailing_bytes",
             "promote_lag_entries",
             "snapshot_bytes_per_second",
         ):

@@ -324,6 +324,14 @@ class DiskStorage:
             path = next(info.path for info in reversed(self._log.segments()) if info.first_sequence <= first)
             raise WalDamaged(path, 0, first, str(error)) from None
 
+    def trailing_index(self, size_bytes: int) -> Index:
+        self._check()
+        for info in reversed(self._log.segments()):
+            size_bytes -= info.end_offset
+            if size_bytes <= 0:
+                break
+        return info.first_sequence - 1
+
     def compact(self, upto: Index) -> Index:
         """As `Storage.compact`, but what the oldest usable snapshot needs stays.
 

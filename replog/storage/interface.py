@@ -156,6 +156,10 @@ class Storage(Protocol):
         """
         ...
 
+    def trailing_index(self, size_bytes: int) -> Index:
+        """The highest index that `compact` can remove while at least `size_bytes` of log remain."""
+        ...
+
     def compact(self, upto: Index) -> Index:
         """Entries up to `upto` may go, because a durable snapshot covers them.
 

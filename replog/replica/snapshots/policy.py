@@ -138,7 +138,10 @@ class Snapshots:
             core = self._core
             upto = min(
                 meta.index,
-                max(0, self._applier.applied_index - self._config.trailing_entries),
+                max(
+                    self._applier.applied_index - self._config.trailing_entries,
+                    self._storage.trailing_index(self._config.trailing_bytes),
+                ),
                 self.streams.keep_behind({peer.node: peer.match_index for peer in core.status().peers}),
                 core.retain_index - 1,
             )

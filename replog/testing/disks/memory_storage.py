@@ -224,6 +224,13 @@ class MemoryStorage:
             size += piece.size_bytes
         return join(pieces)
 
+    def trailing_index(self, size_bytes: int) -> Index:
+        for batch in reversed(self.disk.batches):
+            size_bytes -= batch.size_bytes
+            if size_bytes <= 0:
+                return batch.first_index - 1
+        return self.disk.first_index - 1
+
     def compact(self, upto: Index) -> Index:
         self._check_open()
         newest = self.newest_snapshot()
