@@ -7,18 +7,17 @@ in the same way, so a program that uses them and one that uses this wait for eac
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import aclosing
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Self
 
 from replog.arguments import check_number
-from replog.errors import LeaseLost, ReplogError
+from replog.errors import ClientClosed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
 from replog.kv.commands import (
     TTL_SECONDS_MAX,
     Compare,
     Field,
     Found,
-    Item,
     Order,
     Put,
     Range,
@@ -27,14 +26,11 @@ from replog.kv.commands import (
     check_key,
     end_of,
 )
+from replog.kv.errors import RevisionCompacted
+from replog.objects.recipes.lease import RENEWALS, LeaseKeeper
 
 if TYPE_CHECKING:
     from replog.kv.client import KeyValueClient
-
-_RENEWALS: Final = 3
-"""So often a lease is renewed in the time for which it is given."""
-_SHARE_USED: Final = 0.9
-"""Of that time the holder uses so much, as two clocks may differ."""
 
 
 def place_of(name: bytes, lease: int) -> bytes:
@@ -51,103 +47,164 @@ def entering(place: bytes, value: bytes, lease: int) -> Transaction:
 class KeyValueLock:
     """``async with KeyValueLock(client, b"name") as lock: ...``.
 
-    The body is cancelled if the lock is lost: nobody could reach the cluster for `ttl` seconds.
-    Then `LeaseLost` is raised. The same happens within a third of `ttl` if somebody deletes the key
-    or revokes the lease. But then the next one has the lock already, and a body that ends sooner
-    is not told: see `token`.
+    The block is cancelled and `LeaseLost` is raised if the lease cannot be renewed for `ttl`
+    seconds. A block that held the event loop for that long raises `LeaseLost` when it ends.
+
+    The same happens as soon as the holder learns that its key was deleted or its lease revoked. By
+    then the next waiter may have the lock, so protect what matters with `token`.
     """
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:
         check_number("ttl", ttl, 1, TTL_SECONDS_MAX)
         self.name = check_key(name)
         self.ttl = ttl
-        self.key = b""
-        """Of this holder. It is there as long as the lock is held."""
-        self.token = 0
-        """Larger than those of all earlier holders. Send it along to whatever the lock protects."""
-        self.is_lost = False
-        """Its key is gone, or may be in a tenth of `ttl`."""
         self._client = client
-        self._lease = 0
-        self._ends = 0.0
-        self._keeper: asyncio.Task[None] | None = None
-        self._holder: asyncio.Task[object] | None = None
+        self._contender = _Contender(client, self.name, ttl)
+
+    @property
+    def key(self) -> bytes:
+        """Of this holder. It is there as long as the lock is held."""
+        return self._contender.key
+
+    @property
+    def token(self) -> int:
+        """A fencing token: larger than those of all earlier holders."""
+        return self._contender.token
+
+    @property
+    def is_lost(self) -> bool:
+        """Its key is gone, or may be in a tenth of `ttl`."""
+        return self._contender.is_lost
 
     async def __aenter__(self) -> Self:
-        self._holder = asyncio.current_task()
-        self.is_lost, self.token = False, 0
-        clock = asyncio.get_running_loop().time
-        self._ends = clock() + self.ttl * _SHARE_USED
-        self._lease = await self._client.grant(self.ttl)
-        self._keeper = asyncio.get_running_loop().create_task(self._keep())
-        try:
-            self.key = place_of(self.name, self._lease)
-            self.token = (await self._client.ask(entering(self.key, b"", self._lease))).revision
-            await self._until_first()
-        except BaseException:
-            await self._leave()
-            self._raise_if_lost()
-            raise
+        contender = self._contender = _Contender(self._client, self.name, self.ttl)
+        await contender.acquire()
+        contender.enter_block()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._leave()
-        self._raise_if_lost()
+        await self._contender.leave_block(error)
 
-    def _raise_if_lost(self) -> None:
-        if self.is_lost:
-            if self._holder is not None:
-                self._holder.uncancel()
-            raise LeaseLost(f"the lock {self.name[:64]!r}")
+
+class _Contender(LeaseKeeper):
+    """One use of a lock: a lease, and a key that waits for the one in front of it."""
+
+    def __init__(self, client: KeyValueClient, name: bytes, ttl: int) -> None:
+        super().__init__(name.decode(errors="replace"), ttl, f"the lock {name[:64]!r}")
+        self.key = b""
+        self.token = 0
+        self._client = client
+        self._name = name
+        self._lease_id = 0
+        self._checked = 0
+        """The revision at which the key was last seen."""
+        self._was_lost = False
+
+    @property
+    def is_lost(self) -> bool:
+        return self._was_lost or (self.lease is not None and not self.lease)
+
+    async def acquire(self) -> None:
+        """Raises `LeaseLost` if the key or the lease ends first."""
+        loop = asyncio.get_running_loop()
+        sent = loop.time()
+        self._lease_id = await self._client.grant(int(self._ttl))
+        try:
+            self.key = place_of(self._name, self._lease_id)
+            sent = await self._wait(sent)
+        except BaseException as error:
+            self._was_lost = isinstance(error, LeaseLost)
+            await self.release()
+            raise
+        self._hold(self.token, sent)
+        self._tasks.append(loop.create_task(self._lose_with_key()))
+
+    async def _wait(self, sent: float) -> float:
+        """Renew the lease until the key is first. `sent`, returned: when it was last renewed."""
+        clock = asyncio.get_running_loop().time
+        queueing = asyncio.create_task(self._until_first())
+        try:
+            while True:
+                await asyncio.wait([queueing], timeout=max(0.0, sent + self._ttl / RENEWALS - clock()))
+                if queueing.done():
+                    queueing.result()
+                    if clock() - sent < self._ttl / 2:
+                        return sent
+                sent = clock()
+                if not await self._renew_waiting():
+                    raise LeaseLost(self._description)
+                if queueing.done() and not queueing.exception():
+                    return sent
+        finally:
+            queueing.cancel()
+            await asyncio.gather(queueing, return_exceptions=True)
+
+    async def _renew_waiting(self) -> bool:
+        """False: the lease is gone, or no leader was found for a whole `ttl`."""
+        try:
+            return await self._renew_once(self._ttl)
+        except (TryLater, OutcomeUnknown) as error:
+            if isinstance(error, ClientClosed):
+                raise
+            return False
 
     async def _until_first(self) -> None:
-        first = Range(key=self.name + b"/", end=end_of(self.name + b"/"), order=Order.ASCENDING, field=Field.CREATED)
+        self.token = (await self._client.ask(entering(self.key, b"", self._lease_id))).revision
+        prefix = self._name + b"/"
+        own_and_previous = Range(
+            key=prefix,
+            end=end_of(prefix),
+            order=Order.DESCENDING,
+            field=Field.CREATED,
+            created_max=self.token,
+            limit=2,
+            keys_only=True,
+        )
         while True:
-            answer = await self._client.range(first)
+            answer = await self._client.range(own_and_previous)
             assert isinstance(answer.result, Found)
-            before = [item for item in answer.result.items if item.created < self.token]
-            if not before:
-                if not any((item.key, item.created) == (self.key, self.token) for item in answer.result.items):
-                    raise LeaseLost(f"the place in the queue of the lock {self.name[:64]!r}")
+            found = [(item.key, item.created) for item in answer.result.items]
+            if found[:1] != [(self.key, self.token)]:
+                raise LeaseLost(f"the place in the queue of {self._description}")
+            self._checked = answer.revision
+            if len(found) == 1:
                 return
-            await self._until_gone(before[-1], answer.revision + 1)
+            await self._until_gone(*found[1], answer.revision + 1)
 
-    async def _until_gone(self, item: Item, since: int) -> None:
-        async for change in self._client.watch(item.key, since=since):
-            if not change.version:
-                return
-
-    async def _keep(self) -> None:
-        """Renew the lease. The lock is lost if that fails for too long, or if the key is gone."""
-        clock = asyncio.get_running_loop().time
-        asked = clock()
+    async def _until_gone(self, key: bytes, created: int, since: int) -> None:
         while True:
-            await asyncio.sleep(max(0.0, min(asked + self.ttl / _RENEWALS, self._ends) - clock()))
-            asked = clock()
-            with suppress(ReplogError):
-                if await self._client.renew(self._lease, timeout=max(0.001, self._ends - asked)):
-                    self._ends = asked + self.ttl * _SHARE_USED
-                    if await self._has_place(max(0.001, self._ends - clock()) / _RENEWALS):
-                        continue
-                self._ends = asked
-            if clock() >= self._ends:
-                self.is_lost = True
-                if self._holder is not None:
-                    self._holder.cancel()
+            try:
+                async with aclosing(self._client.watch(key, since=since)) as changes:
+                    async for change in changes:
+                        if not change.version:
+                            return
+            except QueryFailed as failure:
+                if failure.kind != RevisionCompacted.__name__:
+                    raise
+            answer = await self._client.range(Range(key=key, keys_only=True))
+            assert isinstance(answer.result, Found)
+            if not any(item.created == created for item in answer.result.items):
+                return
+            since = answer.revision + 1
+
+    async def _lose_with_key(self) -> None:
+        while True:
+            try:
+                await self._until_gone(self.key, self.token, self._checked + 1)
+            except ReplogError:
+                await asyncio.sleep(self._ttl / RENEWALS)
+            else:
+                self._lose()
                 return
 
-    async def _has_place(self, timeout: float) -> bool:
-        """False: somebody has deleted the key."""
-        if not self.token:  # it is being made
-            return True
-        found = (await self._client.range(Range(key=self.key), timeout=timeout)).result
-        assert isinstance(found, Found)
-        return any(item.created == self.token for item in found.items)
+    async def _renew_once(self, timeout: float) -> bool:
+        return await self._client.renew(self._lease_id, timeout=timeout)
 
-    async def _leave(self) -> None:
-        if self._keeper is not None:
-            self._keeper.cancel()
-        with suppress(ReplogError):  # it ends by itself
-            await self._client.revoke(self._lease, timeout=1.0)
+    async def _release(self) -> None:
+        self._was_lost = self.is_lost
+        await super()._release()
+
+    async def _leave(self, timeout: float) -> None:
+        await self._client.revoke(self._lease_id, timeout=timeout)

@@ -1,14 +1,15 @@
-"""`Holder`: a place in the queue of a lock, which renews itself.
+"""Holding a lock: renewal, and noticing its loss before another holder can get it.
 
-The holder must know that he has lost a lock before another one may get it. He reads his own clock
-before he sends a renewal, and counts from there. The cluster counts from when it gets the renewal,
-which is later, by a clock that is never faster than real time. So the holder's time is over first,
-whatever is lost on the way. He also gives up a part of it, as two clocks may differ.
+The holder reads its own clock before it sends a renewal, and counts from there. The cluster counts
+from when it receives the renewal, which is later, by a clock that is never faster than real time.
+So the holder's time is over first, whatever is lost on the way. It also gives up a part of that
+time, because two clocks may differ.
 """
 
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -24,8 +25,10 @@ if TYPE_CHECKING:
 
 _SHARE_USED: Final = 0.9
 """Of the time that the cluster gives, the holder uses so much."""
-_RENEWALS: Final = 3
+RENEWALS: Final = 3
 """So often a lock is renewed in the time for which it is given. All but one may fail."""
+_CONNECT_SECONDS: Final = 2.0
+"""An attempt to acquire gets at least so long, as it may have to connect and find the leader."""
 _LEAVE_SECONDS: Final = 1.0
 """For giving a lock back. If that fails, it expires by itself."""
 
@@ -54,83 +57,40 @@ class Lease:
         return f"<Lease {self.name} token={self.token} {f'{self.remaining:.1f} s left' if self else 'lost'}>"
 
 
-class Holder:
-    """One who wants a lock: he waits for it, holds it, and renews it until he gives it back.
+class LeaseKeeper(ABC):
+    """Renews a lock until it is released, and cancels the block of ``async with`` if it is lost.
 
-    If it is lost while the block of ``async with`` runs, the block is cancelled, and `LeaseLost` is
-    raised.
+    Subclasses acquire the lock and call `_hold`.
     """
 
-    def __init__(self, access: ObjectAccess, name: str, *, ttl: float, limit: int, identifier: str) -> None:
+    def __init__(self, name: str, ttl: float, description: str) -> None:
+        """`description`: what `LeaseLost` calls the lock."""
         self.name = name
-        self._access = access
-        self._locks = named(LOCKS_NAME, Locks())
-        self._ttl, self._ttl_ms = ttl, int(ttl * 1000)
-        self._limit = limit
-        self._identifier = identifier
-        self._owner = ""
         self.lease: Lease | None = None
-        """None: he does not hold it."""
-        self._renewing: asyncio.Task[None] | None = None
+        """None: the lock is not held."""
+        self._ttl = ttl
+        self._description = description
+        self._tasks: list[asyncio.Task[None]] = []
+        """They run while the lock is held."""
         self._timer: asyncio.TimerHandle | None = None
         self._block: asyncio.Task[object] | None = None
         """The task that is in ``async with``; it is cancelled when the lock is lost."""
         self._cancelling = 0
         self._has_cancelled = False
 
-    # -- getting it -------------------------------------------------------------------------------
+    @abstractmethod
+    async def _renew_once(self, timeout: float) -> bool:
+        """False: the cluster no longer has the lock. Raises `ReplogError`."""
 
-    async def acquire(self, timeout: float | None) -> Lease:
-        """See `replog.objects.recipes.lock.Lock.acquire`."""
-        clock = asyncio.get_running_loop().time
-        gives_up = clock() + timeout if timeout is not None else float("inf")
-        self._owner = uuid4().hex
-        try:
-            return await self._wait(clock, gives_up)
-        except BaseException as error:
-            leaving = go_on(self._release())
-            if error.__cause__ is None:  # else no node answers, and the caller has waited long enough
-                await asyncio.shield(leaving)
-            raise
-
-    async def _wait(self, clock: Callable[[], float], gives_up: float) -> Lease:
-        """Renew the place until it has the lock."""
-        first = True
-        failure: ReplogError | None = None
-        while True:
-            sent = clock()
-            if not first and sent >= gives_up:
-                raise TimeoutError(f"{self.name}: {failure or 'others held the lock all the time'}") from failure
-            try:
-                patience = self._ttl / _RENEWALS
-                if sent < gives_up:  # else it is only asked whether the lock is free
-                    patience = min(patience, max(gives_up - sent, ANSWER_SECONDS if first else 0.01))
-                token = await self._access.options(timeout=patience).call(
-                    self._locks.enter, self.name, self._owner, self._ttl_ms, self._limit, self._identifier
-                )
-            except NodeStopped:
-                raise
-            except ReplogError as error:
-                if not is_passing(error):
-                    raise
-                first, failure = False, error
-                await asyncio.sleep(min(PAUSE_SECONDS, self._ttl / 10, max(gives_up - clock(), 0)))
-                continue
-            first, failure = False, None
-            if token:
-                if clock() - sent < self._ttl / 2:
-                    return self._hold(token, sent)
-                continue  # the answer came so late that the lock could be lost at once
-            seconds = min(self._ttl / _RENEWALS, gives_up - clock())
-            if seconds > 0:
-                # What this state says may be long over. Only the next `enter` gives the lock.
-                await self._access.wait_for(seconds, self._locks.token, self.name, self._owner)
+    @abstractmethod
+    async def _leave(self, timeout: float) -> None:
+        """Give up the lock, or the position in its queue. Raises `ReplogError`."""
 
     def _hold(self, token: int, sent: float) -> Lease:
         loop = asyncio.get_running_loop()
         lease = self.lease = Lease(self.name, token, loop.time)
         self._extend(lease, sent)
-        self._renewing = loop.create_task(self._renew(lease, sent), name=f"replog-lock-{self.name}")
+        self._tasks.append(loop.create_task(self._renew(lease, sent), name=f"replog-lock-{self.name}"))
         return lease
 
     # -- keeping it -------------------------------------------------------------------------------
@@ -146,12 +106,11 @@ class Holder:
         """`sent`: when the cluster was last asked."""
         clock = asyncio.get_running_loop().time
         while not lease.lost.is_set():
-            await asyncio.sleep(max(sent + self._ttl / _RENEWALS - clock(), 0.0))
+            await asyncio.sleep(max(sent + self._ttl / RENEWALS - clock(), 0.0))
             while not lease.lost.is_set():
                 sent = clock()
                 try:
-                    options = self._access.options(timeout=max(min(lease.remaining, self._ttl / _RENEWALS), 0.001))
-                    if not await options.call(self._locks.renew, self.name, self._owner, self._ttl_ms):
+                    if not await self._renew_once(max(lease.remaining, 0.001)):
                         self._lose()
                         return
                 except NodeStopped:
@@ -182,21 +141,15 @@ class Holder:
         lease, self.lease = self.lease, None
         if self._timer is not None:
             self._timer.cancel()
-        if self._renewing is not None:
-            self._renewing.cancel()
-            await asyncio.wait([self._renewing])
-            self._renewing = None
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
         if lease is not None:
             lease.lost.set()
         with suppress(ReplogError):
-            await self._leave()
-
-    async def _leave(self) -> None:
-        owner, self._owner = self._owner, ""
-        if owner:
-            await self._access.options(timeout=min(self._ttl / _RENEWALS, _LEAVE_SECONDS)).call(
-                self._locks.leave, self.name, owner
-            )
+            await self._leave(min(self._ttl, _LEAVE_SECONDS))
 
     def enter_block(self) -> None:
         """The task that runs now shall be cancelled if the lock is lost."""
@@ -215,6 +168,73 @@ class Holder:
                 await asyncio.sleep(0)  # the block ended just before the cancellation reached it
         await self.release()
         if cancelled and (error is None or isinstance(error, asyncio.CancelledError)):
-            raise LeaseLost(f"the lock {self.name!r}") from error
+            raise LeaseLost(self._description) from error
         if was_lost and error is None:
-            raise LeaseLost(f"the lock {self.name!r}")
+            raise LeaseLost(self._description)
+
+
+class Holder(LeaseKeeper):
+    """One contender for a lock of the replicated objects."""
+
+    def __init__(self, access: ObjectAccess, name: str, *, ttl: float, limit: int, identifier: str) -> None:
+        super().__init__(name, ttl, f"the lock {name!r}")
+        self._access = access
+        self._locks = named(LOCKS_NAME, Locks())
+        self._ttl_ms = int(ttl * 1000)
+        self._limit = limit
+        self._identifier = identifier
+        self._owner = ""
+
+    async def acquire(self, timeout: float | None) -> Lease:
+        """See `replog.objects.recipes.lock.Lock.acquire`."""
+        clock = asyncio.get_running_loop().time
+        gives_up = clock() + timeout if timeout is not None else float("inf")
+        self._owner = uuid4().hex
+        try:
+            return await self._wait(clock, gives_up)
+        except BaseException as error:
+            leaving = go_on(self._release())
+            if error.__cause__ is None:  # else no node answers, and the caller has waited long enough
+                await asyncio.shield(leaving)
+            raise
+
+    async def _wait(self, clock: Callable[[], float], gives_up: float) -> Lease:
+        """Renew the place until it has the lock."""
+        first = True
+        failure: ReplogError | None = None
+        while True:
+            sent = clock()
+            if not first and sent >= gives_up:
+                raise TimeoutError(f"{self.name}: {failure or 'others held the lock all the time'}") from failure
+            try:
+                patience = max(self._ttl / RENEWALS, _CONNECT_SECONDS)
+                if sent < gives_up:  # else it is only asked whether the lock is free
+                    patience = min(patience, max(gives_up - sent, ANSWER_SECONDS if first else 0.01))
+                token = await self._access.options(timeout=patience).call(
+                    self._locks.enter, self.name, self._owner, self._ttl_ms, self._limit, self._identifier
+                )
+            except NodeStopped:
+                raise
+            except ReplogError as error:
+                if not is_passing(error):
+                    raise
+                first, failure = False, error
+                await asyncio.sleep(min(PAUSE_SECONDS, self._ttl / 10, max(gives_up - clock(), 0)))
+                continue
+            first, failure = False, None
+            if token:
+                if clock() - sent < self._ttl / 2:
+                    return self._hold(token, sent)
+                continue  # the answer came so late that the lock could be lost at once
+            seconds = min(self._ttl / RENEWALS, gives_up - clock())
+            if seconds > 0:
+                # What this state says may be long over. Only the next `enter` gives the lock.
+                await self._access.wait_for(seconds, self._locks.token, self.name, self._owner)
+
+    async def _renew_once(self, timeout: float) -> bool:
+        return await self._access.options(timeout=timeout).call(self._locks.renew, self.name, self._owner, self._ttl_ms)
+
+    async def _leave(self, timeout: float) -> None:
+        owner, self._owner = self._owner, ""
+        if owner:
+            await self._access.options(timeout=timeout).call(self._locks.leave, self.name, owner)
