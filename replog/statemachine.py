@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import BinaryIO
+from typing import BinaryIO, Protocol
 
 from replog.compat import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
@@ -55,6 +55,18 @@ def apply_each(
         if index & 1 and seconds() > until:  # each second time is often enough
             break
     return results
+
+
+class QueryWaiters(Protocol):
+    """Clients' queries that wait on one node for a change of the state. Internal."""
+
+    joined: Callable[[], None]
+    """Called when one begins to wait, and `left` when it ends. The node sets both."""
+    left: Callable[[], None]
+
+    async def hold_back(self, request: bytes, seconds: float) -> bytes:
+        """Wait until `request` has news, for `seconds` at most. Returns the query to answer."""
+        ...
 
 
 @old_apply_batch.of_state_machine
@@ -186,6 +198,10 @@ class StateMachine(ABC):
 
     def close(self) -> None:  # noqa: B027 - optional on purpose
         """Called once when the node stops."""
+
+    def _query_waiters(self, caller_bytes_max: int) -> QueryWaiters | None:  # noqa: ARG002 - for subclasses
+        """Called when a node starts. None: queries are answered immediately."""
+        return None
 
 
 class BuiltInStateMachine(StateMachine):

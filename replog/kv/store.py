@@ -62,6 +62,7 @@ from replog.kv.ranges import find_range, joined, read_range
 from replog.kv.snapshot import Damage, Head, StoreSnapshot, read_state
 from replog.kv.transactions import Transactions, check_operation
 from replog.kv.versions import MARK_MASK, VERSION_BYTES, History, Place, Version, Versions, written_to
+from replog.kv.watch import WatchHub
 from replog.statemachine import CommandError, StateMachine
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
@@ -419,6 +420,9 @@ class KeyValueStore(StateMachine):
             if request[:1] != _GET:
                 return count or 1
         return len(requests)
+
+    def _query_waiters(self, caller_bytes_max: int) -> WatchHub:
+        return WatchHub(self, caller_bytes_max)
 
     # -- snapshots --------------------------------------------------------------------------------
 

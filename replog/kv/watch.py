@@ -17,13 +17,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from typing import Final
+from contextlib import contextmanager, suppress
+from threading import Lock
+from typing import Final, Protocol
+
+from msgspec.structs import replace
 
 from replog.budgets import bytes_for
 from replog.config import CALLER_BYTES_DEFAULT
-from replog.kv.store import KeyValueStore
-from replog.kv.versions import Place, Removal, Version, written_to
+from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
+from replog.kv.versions import Place, Removal, Version, Versions, written_to
 from replog.kv.watchers import ByKey, Watchers
 from replog.node.services.budget import Room
 
@@ -50,6 +53,15 @@ _VERSION_BYTES: Final = 200
 
 def _nothing() -> None:
     return
+
+
+class Watched(Protocol):
+    """What the hub needs of `replog.kv.store.KeyValueStore`."""
+
+    versions: Versions
+    revision: int
+    changing: Lock
+    on_written: Callable[[], None]
 
 
 class Watch:
@@ -80,7 +92,7 @@ _News = Iterator[tuple[dict[Watch, None], list[Version] | None]]
 class WatchHub:
     """Looks at what the store writes. All calls are on one event loop."""
 
-    def __init__(self, store: KeyValueStore, caller_bytes_max: int = CALLER_BYTES_DEFAULT) -> None:
+    def __init__(self, store: Watched, caller_bytes_max: int = CALLER_BYTES_DEFAULT) -> None:
         self.store = store
         self.delivered = store.revision
         """Every watch that is not behind has everything up to this revision when the round ends."""
@@ -212,6 +224,40 @@ class WatchHub:
             yield bytes_max
         finally:
             self._parts_bytes -= bytes_max
+
+    async def hold_back(self, request: bytes, seconds: float) -> bytes:
+        """Wait until a `Changes` query has something to report; see `QueryWaiters`.
+
+        The returned query skips the revisions that the hub has checked meanwhile, so writes to
+        other keys are not scanned again for each watch.
+        """
+        try:
+            wanted = decode_query(request)
+        except InvalidCommand:
+            return request
+        if not isinstance(wanted, Changes) or wanted.skipped or not wanted.key:
+            return request
+        self.look()
+        queue = WatchQueue(self, None)  # the session has counted the request
+        watch = queue.watch(wanted.key, wanted.end, max(1, wanted.since))
+        watch.goes_on |= wanted.goes_on
+        try:
+            if queue.behind:
+                with self.store.changing:
+                    if not self.has_history_of(watch) or queue.catch_up(watch, 0) or queue.behind:
+                        return request
+            self.look()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    while not queue and not queue.behind:
+                        await queue.wait()
+            if queue:
+                since = queue.take()[watch][0].revision
+            else:
+                since = watch.next if queue.behind or self._round is not None else max(watch.next, self.delivered + 1)
+            return encode_query(replace(wanted, since=since, goes_on=True))
+        finally:
+            queue.forget(watch)
 
     # -- who watches ------------------------------------------------------------------------------
 
