@@ -67,6 +67,7 @@ MET: dict[str, tuple[str, ...]] = {
         "rot",
     ),
     "interrupted-installs": ("snapshots installed", "crashes inside a write"),
+    "upgrades": ("upgrades", "rollbacks", "settled"),
 }
 """What the seeds of a profile must have met. A run that met nothing proves nothing."""
 

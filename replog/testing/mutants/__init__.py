@@ -12,7 +12,21 @@ from replog.testing.mutants.log_mutants import LOG
 from replog.testing.mutants.planting import CannotPlant, Edit, Mutant, planted
 from replog.testing.mutants.read_mutants import READS
 from replog.testing.mutants.session_mutants import SESSIONS
+from replog.testing.mutants.version_mutants import VERSIONS
 
-ALL: tuple[Mutant, ...] = (*CORE, *SESSIONS, *READS, *LOG)
+ALL: tuple[Mutant, ...] = (*CORE, *SESSIONS, *READS, *VERSIONS, *LOG)
 
-__all__ = ["ALL", "CORE", "LOG", "READS", "SESSIONS", "CannotPlant", "Edit", "Mutant", "Verdict", "judge", "planted"]
+__all__ = [
+    "ALL",
+    "CORE",
+    "LOG",
+    "READS",
+    "SESSIONS",
+    "VERSIONS",
+    "CannotPlant",
+    "Edit",
+    "Mutant",
+    "Verdict",
+    "judge",
+    "planted",
+]

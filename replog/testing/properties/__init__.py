@@ -1,6 +1,6 @@
-"""The rules that a cluster must keep: S1 to S18, each in a file of its own.
+"""The rules that a cluster must keep: S1 to S19, each in a file of its own.
 
-S1 to S18 are checked at every step of a simulated run. L1 to L3 are checked after healing, in
+S1 to S19 are checked at every step of a simulated run. L1 to L3 are checked after healing, in
 `replog.testing.simulator.liveness`. Begin with `base`, and with any rule. `ledger` is what the
 rules compare the nodes with.
 """
@@ -15,6 +15,7 @@ from replog.testing.properties.callers.s15_equal_states import EqualStates
 from replog.testing.properties.callers.s16_linearizable import Linearizable
 from replog.testing.properties.callers.s17_even_time import EvenTime
 from replog.testing.properties.callers.s18_monotonic_reads import MonotonicReads
+from replog.testing.properties.callers.s19_cluster_version import AgreedVersion
 from replog.testing.properties.protocol.s01_one_leader import OneLeader
 from replog.testing.properties.protocol.s02_leader_append_only import LeaderAppendOnly
 from replog.testing.properties.protocol.s03_log_matching import LogMatching
@@ -46,6 +47,7 @@ SAFETY: tuple[type[Property], ...] = (
     Linearizable,
     EvenTime,
     MonotonicReads,
+    AgreedVersion,
 )
 """In the order of their numbers.
 

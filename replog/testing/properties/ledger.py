@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from zlib import crc32
 
+from replog.cluster_version import VERSION_2
 from replog.codec import decode_membership
 from replog.storage.interface import Recovered, Write
 from replog.types import EntryFrames, EntryKind, HardState, Index, Membership, NodeId, Term, Time
@@ -123,6 +124,10 @@ class NodeRecord:
     committed_index: Index = 0
     applied_index: Index = 0
     incarnation: int = 0
+    supported_version: int = VERSION_2
+    """The newest cluster version that its last process offered."""
+    machine_version: int = VERSION_2
+    """The cluster version that its state machine was told."""
     match_seen: dict[NodeId, Index] = field(default_factory=dict)
     """The largest match index of each peer that was seen while this node led `term`."""
 

@@ -7,6 +7,7 @@ this needs the pre-vote). L3: what has to expire does so on every node, although
 
 from __future__ import annotations
 
+from replog.cluster_version import NEWEST_VERSION
 from replog.raft.state import NOTHING
 from replog.replica.replica import Replica
 from replog.testing.properties.ledger import PropertyBroken
@@ -76,6 +77,10 @@ def unsettled(simulator: Simulator) -> str:
     core = leader.replica.core
     if core.committed_index < core.last_index or core.membership.is_joint:
         return f"{leader.node} has committed {core.committed_index} of {core.last_index}; {_roles(simulator)}"
+    if leader.record.machine_version < NEWEST_VERSION and all(
+        simulator.nodes[name].up for name in core.membership.nodes
+    ):
+        return f"the cluster version is still {leader.record.machine_version}; {_roles(simulator)}"
     for name in core.membership.nodes:
         node = simulator.nodes[name]
         if node.replica is None:

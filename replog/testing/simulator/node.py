@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Protocol
 
+from replog.cluster_version import VERSION_2
 from replog.errors import NodeStopped, StorageError
 from replog.replica.application import Application
 from replog.replica.replica import Replica, ReplicaConfig
@@ -32,6 +34,8 @@ class NodeWorld(OwnerWorld, Protocol):
     open_storage: OpenStorage
 
     def application(self, machine: WatchedMachine) -> Application: ...
+
+    def disconnect(self, node: NodeId) -> None: ...
 
     def on_node_failed(self, node: SimulatedNode, error: Exception) -> None: ...
 
@@ -72,6 +76,7 @@ class SimulatedNode(OwnerTask):
         ledger, record = world.ledger, self.record
         mirror = ledger.recovered(record, found, frames)
         world.properties.restart(record, found, mirror)
+        record.machine_version = VERSION_2
         machine = WatchedMachine(world.workload, self.node, world.properties)
         application = world.application(machine)
         restore_state(storage, application)
@@ -98,7 +103,13 @@ class SimulatedNode(OwnerTask):
         )
         record.incarnation = found.incarnation
         record.match_seen = {}
+        record.supported_version = replica.announcer.supported_version()
+        world.disconnect(self.node)
         self._begin(replica, machine)
+
+    def install(self, cluster_version: int) -> None:
+        """From its next start on, the node runs a release that supports up to this version."""
+        self.config = replace(self.config, node=replace(self.config.node, cluster_version_max=cluster_version))
 
     def stop(self, *, power: bool) -> None:
         """End the process at once. With `power`, the disk loses what was not synced."""
@@ -112,6 +123,7 @@ class SimulatedNode(OwnerTask):
         else:
             self.disk.process_exit()
         self._end()
+        self.world.disconnect(self.node)
         self.record.alive = self.record.is_leader = False
 
     def _let_disk_go_on(self) -> None:

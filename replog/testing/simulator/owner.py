@@ -14,6 +14,7 @@ from typing import Any, Protocol
 
 from replog.errors import DiskFull, StorageError
 from replog.raft.messages import AppendEntriesReply, Heartbeat, HeartbeatReply
+from replog.replica.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.effects import (
     Answer,
@@ -132,10 +133,11 @@ class OwnerTask(ABC):
 
     # --- Inputs
 
-    def receive(self, message: Message, incarnation: int) -> None:
+    def receive(self, message: Message, incarnation: int, sender: Announcer | None = None) -> None:
         """Take a message from a node whose data directory has this `incarnation`.
 
-        As the handshake does, refuse it if the membership knows another incarnation.
+        As the handshake does, refuse it if the membership knows another incarnation, or if one side
+        lacks the other's cluster version. `sender`: None if its process has ended since.
         """
         replica = self.replica
         if replica is None:
@@ -147,7 +149,15 @@ class OwnerTask(ABC):
                 self.world.coverage.add("refused incarnations")
                 return
             replica.incarnations.seen(message.source, incarnation)
-            self._met.add(meeting)
+            if sender is not None:
+                own = replica.announcer
+                if any(
+                    one.supported_version() < other.required_version() for one, other in ((own, sender), (sender, own))
+                ):
+                    self.world.coverage.add("refused cluster versions")
+                    return
+                own.version_seen(message.source, sender.supported_version())
+                self._met.add(meeting)
         if (
             isinstance(message, (Heartbeat, HeartbeatReply))
             and self._is_idle
@@ -158,6 +168,12 @@ class OwnerTask(ABC):
         if type(message) is AppendEntriesReply:
             self._replies.append(message)
         self._wake()
+
+    def disconnected(self, peer: NodeId) -> None:
+        """The process of `peer` has ended, and its connection with it."""
+        if self.replica is not None:
+            self._met = {meeting for meeting in self._met if meeting[0] != peer}
+            self.replica.announcer.disconnected(peer)
 
     def peer_lost(self, peer: NodeId) -> None:
         if self.replica is not None and peer not in self._inputs.peers_lost:

@@ -22,6 +22,7 @@ from random import Random
 from typing import Any
 from zlib import crc32
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.config import TEST_MIN, ClusterConfig, NodeConfig
 from replog.errors import DiskFull, StorageError
 from replog.raft.events import MembershipCommitted, RoleChanged
@@ -191,6 +192,8 @@ class Simulator:
         settings |= self._drawn_limits()
         config = ReplicaConfig(cluster=cluster, node=NodeConfig(node_id=name, data_dir=f"/{name}", **settings))
         node = SimulatedNode(self, name, config, self.stream(f"node {name}"), self.stream(f"disk {name}"))
+        if self.weather.upgrades and self.stormy:
+            node.install(VERSION_2)
         if self.weather.drift:
             node.clock_rate = 1 + (self._drift.random() * 2 - 1) * self.weather.drift
         self.nodes[name] = node
@@ -289,7 +292,13 @@ class Simulator:
             f"{self.clock.now_us}{message.source}{message.target}{kind}{message.term}".encode(), self.digest
         )
         source = self.nodes.get(message.source)
-        target.receive(self._pass_on(message), source.record.incarnation if source is not None else 0)
+        sender = source.replica.announcer if source is not None and source.replica is not None else None
+        target.receive(self._pass_on(message), source.record.incarnation if source is not None else 0, sender)
+
+    def disconnect(self, node: NodeId) -> None:
+        for other in self.nodes.values():
+            if other.node != node:
+                other.disconnected(node)
 
     def _lost(self, source: NodeId, target: NodeId) -> None:
         """The transport of `source` notices a broken connection.
@@ -363,6 +372,9 @@ class Simulator:
             node.sync_us_max, node.apply_us, node.doomed = 400, 0, None
             node.disk.room_bytes, node.disk.fuse = None, None
             node.disk.fail_syncs = node.disk.fail_writes = 0
+            if node.config.node.cluster_version_max < NEWEST_VERSION:
+                node.stop(power=False)
+                node.install(NEWEST_VERSION)
             if not node.up:
                 self.start_node(name)
         self.trace("everything heals")

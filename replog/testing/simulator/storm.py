@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode
 from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.node import SimulatedNode
@@ -55,6 +56,8 @@ class Storm:
             seed = self._random.random()
             if rate:
                 self._again(rate, strike, seed)
+        if weather.upgrades:
+            self._again(weather.upgrades, self._upgrade)
 
     def _again(self, rate: float, strike: Callable[[], None], first: float | None = None) -> None:
         drawn = first if first is not None else self._random.random()
@@ -119,6 +122,16 @@ class Storm:
         self._later(
             self._simulator.weather.restart_us_min, self._simulator.weather.restart_us_max, self._bring_back, node.node
         )
+
+    def _upgrade(self) -> None:
+        """Restart a node with the newest release, or now and then with the one before."""
+        node = self._pick(self._running())
+        if node is not None:
+            version = VERSION_2 if self._random.random() < 0.15 else NEWEST_VERSION
+            self._simulator.coverage.add("rollbacks" if version == VERSION_2 else "upgrades")
+            self._simulator.trace(f"{node.node} gets a release with cluster version {version}")
+            node.install(version)
+            self._crash_node(node)
 
     def _take_down(self, node: SimulatedNode, *, power: bool) -> None:
         self._simulator.coverage.add("crashes")

@@ -75,6 +75,7 @@ class WatchedMachine(StateMachine):
             self.inner.begin_term(term)
 
     def set_cluster_version(self, version: int) -> None:
+        self._properties.ledger.records[self._node].machine_version = version
         self.inner.set_cluster_version(version)
 
     def wakes_at(self) -> Time | None:

@@ -1,1 +1,1 @@
-"""S12 to S18: what the nodes promise to those who call them."""
+"""S12 to S19: what the nodes promise to those who call them."""

@@ -63,6 +63,8 @@ class Weather:
     snapshots: float = 0.0
     """Snapshots that are asked for, beside those that nodes take by themselves."""
     slow_applies: float = 0.0
+    upgrades: float = 0.0
+    """Nodes begin at cluster version 2, and are upgraded or rolled back. No profile draws it."""
 
     def without(self, name: str) -> Weather:
         """The same weather with the fault `name` off."""
@@ -71,7 +73,7 @@ class Weather:
     def active(self) -> list[str]:
         """Names of the faults that are on, always in the same order."""
         calm, mine = _CALM, asdict(self)
-        return [field.name for field in fields(self) if mine[field.name] != calm[field.name] and field.name in _FAULTS]
+        return [field.name for field in fields(self) if mine[field.name] != calm[field.name] and field.name in _SHOWN]
 
     def describe(self) -> str:
         """One line for people."""
@@ -88,6 +90,7 @@ _PROCESS: Final = ("crashes", "blackouts", "pauses", "drift")
 _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "rot")
 _OWN: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_OWN)
+_SHOWN: Final = (*_FAULTS, "upgrades")
 _CALM: Final = asdict(Weather())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "swarm": _FAULTS,
@@ -161,6 +164,9 @@ DIRECTED: Final[dict[str, Weather]] = {
         replacements=0.3,
         snapshots=2.0,
         slow_applies=1.0,
+    ),
+    "upgrades": Weather(
+        operations_per_second=200.0, upgrades=5.0, changes=0.7, snapshots=2.0, partitions=0.7, restart_us_max=200_000
     ),
     "interrupted-installs": Weather(
         operations_per_second=3000.0, snapshots=2.0, crashes=3.0, partitions=1.0, restart_us_max=1_000_000
