@@ -70,6 +70,8 @@ class Certificates:
         self._clock = clock
         self._looked_at = clock()
         self._seen = self._stamps()
+        self._shrunk: object = None
+        """The stamps at which the revocation list was first seen to be shorter."""
         self._server, self._client, self.valid_until, self.trust = self._load()
         self._complained = ""
         self._warned_at = -math.inf
@@ -129,9 +131,13 @@ class Certificates:
                 self._complained = str(error)
                 logger.warning("the changed certificate files do not fit, the old ones stay in use: %s", error)
             return
+        dropped = before - self.trust.revoked
+        if dropped and stamps != self._shrunk:  # the list may be in the middle of being copied
+            self._shrunk, self.trust = stamps, Trust(self.trust.authorities, self.trust.revoked | before)
+            return
         self._seen, self._complained, self._warned_at, self.revocation_error = stamps, "", -math.inf, ""
         logger.info("new certificates are in use: %s", self._files.certificate)
-        if dropped := before - self.trust.revoked:
+        if dropped:
             logger.warning("%s: no longer revoked: %s", self._files.revoked, " ".join(sorted(dropped)))
 
     def _read_revoked(self) -> None:

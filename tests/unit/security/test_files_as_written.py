@@ -109,6 +109,10 @@ def test_an_unreadable_line_stops_a_start_and_on_reload_lets_nobody_in(authority
     Path(node.revoked).write_text(f"{second}\n{third}\n")
     clock[0] += 1
     certificates.look()
+    assert is_revoked(earlier, certificates.trust), "the file may be incomplete, as during a copy"
+    clock[0] += 1
+    certificates.look()
+    assert not is_revoked(earlier, certificates.trust)
     assert not certificates.revocation_error
     assert first in caplog.text.partition("no longer revoked: ")[2]
 
