@@ -66,7 +66,7 @@ class ClusterReport:
 
     cluster_id: str | None = None
     leader: str | None = None
-    """Who says that it leads, in the highest term."""
+    """The leader of the highest term, by its own answer or by that of a follower."""
     leaderless_seconds: float | None = None
     """Nobody who answers has heard from a leader for so long; None: there is one."""
     term: int | None = None
@@ -113,13 +113,13 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
             notes=tuple(f"{address}: no answer: {_cause(why, address)}" for address, why in found.silent.items()),
         )
     membership = best["membership"]
-    leads = best["role"] == "leader"
+    witness = _witness(best, found)
     rows = tuple(_row(node, best, found) for node in sorted({*membership["members"], *found.by_node}))
     return ClusterReport(
         cluster_id=best["cluster_id"],
-        leader=best["node_id"] if leads else None,
+        leader=_leader_of(witness) if witness is not None else None,
         leaderless_seconds=_leaderless_seconds(best, found),
-        term=best["term"],
+        term=(witness or best)["term"],
         epoch=membership["epoch"],
         membership_index=best["membership_index"],
         joint=bool(membership["voters_outgoing"]),
@@ -130,6 +130,24 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         nodes=rows,
         notes=tuple(_notes(best, rows, found)),
     )
+
+
+def _witness(best: Status, found: _Sorted) -> Status | None:
+    """The status that names the newest leader, which this client may be unable to reach."""
+
+    def is_credible(status: Status) -> bool:
+        leader = _leader_of(status)
+        if leader is None or status["membership"]["epoch"] != best["membership"]["epoch"]:
+            return False
+        # A follower names its leader until an election timeout, also after that one has died.
+        return status["role"] == "leader" or not (leader in found.by_node or leader in status["silent_seconds"])
+
+    return max(filter(is_credible, found.by_node.values()), key=lambda status: status["term"], default=None)
+
+
+def _leader_of(status: Status) -> str | None:
+    leader: str | None = status["node_id"] if status["role"] == "leader" else status["leader"]
+    return leader
 
 
 def _row(node: str, best: Status, found: _Sorted) -> NodeRow:
@@ -198,14 +216,20 @@ def _lag(node: str, best: Status, status: Status | None) -> int | None:
 
 
 def _leaderless_seconds(best: Status, found: _Sorted) -> float | None:
-    if best["role"] == "leader":
+    if _witness(best, found) is not None:
         return None
     return min(float(status["leaderless_seconds"]) for status in found.by_node.values())
 
 
 def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]:
     notes: list[str] = []
-    if best["role"] != "leader":
+    witness = _witness(best, found)
+    if witness is not None and witness["role"] != "leader":
+        notes.append(
+            f"{witness['leader']} leads according to {witness['node_id']}, but does not answer at its member address: "
+            "name every node in --endpoints to see them all"
+        )
+    elif witness is None:
         notes.append(
             "no node that answers leads, and none has heard from a leader for "
             + duration(_leaderless_seconds(best, found) or 0.0)

@@ -157,6 +157,20 @@ def test_nobody_answers() -> None:
     assert "10.0.0.2:7000  no answer" in text
 
 
+def test_a_leader_that_cannot_be_reached_from_here_is_known_from_its_follower() -> None:
+    report = report_of({**answers(status("n2")), "10.0.0.1:7000": "no route"})
+
+    assert (report.leader, report.leaderless_seconds) == ("n1", None)
+    assert report.notes[0].startswith("n1 leads according to n2, but does not answer")
+    deposed = report_of(answers(LEADER, status("n2", term=8, leader="n3")))
+    assert (deposed.leader, deposed.term) == ("n3", 8)
+
+
+def test_a_follower_is_not_believed_about_a_leader_that_is_gone_or_denies_it() -> None:
+    assert report_of(answers(status("n2", silent_seconds={"n1": 0.3}))).leader is None
+    assert report_of(answers(status("n1", leader=None), status("n2"))).leader is None
+
+
 def test_nobody_leads() -> None:
     report = report_of(
         answers(status("n2", leader=None, leaderless_seconds=9.0), status("n3", leader=None, leaderless_seconds=4.2))
