@@ -106,11 +106,20 @@ def newest_time(storage: Storage) -> Time:
 
 
 def base_membership(cluster: ClusterConfig, found: Recovered) -> Membership:
-    """The membership in front of the log: the snapshot's, or the configured one."""
+    """The membership in front of the log: the snapshot's, or the cluster's first one."""
     if found.snapshot is not None:
         return found.snapshot.membership
-    members = {node: Member(address=address) for node, address in sorted(cluster.initial_members.items())}
+    addresses = cluster.initial_members
+    if addresses and found.memberships and _records_incarnations(first := found.memberships[0][1]):
+        addresses = {node: member.address for node, member in first.members.items()}  # the setting may be edited
+    members = {node: Member(address=address) for node, address in sorted(addresses.items())}
     return Membership(voters=tuple(members), members=members)
+
+
+def _records_incarnations(first: Membership) -> bool:
+    """Whether the log's `first` membership is the initial one, with only incarnations added."""
+    is_plain = not (first.epoch or first.learners or first.voters_outgoing)
+    return is_plain and any(member.incarnation for member in first.members.values())
 
 
 def membership_at(index: Index, base: Membership, changes: Sequence[tuple[Index, Membership]]) -> Membership:

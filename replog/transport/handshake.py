@@ -11,11 +11,15 @@ reaches us by, its own name. And for the sake of what it once promised:
 - its epoch: a cluster that lost its quorum was recovered under a higher one, and who still lives in
   the older one is shut out. A node that has no log yet (`joining`) belongs to no epoch.
 
+The first membership only keeps strangers apart. It is not compared for a peer that has a log and
+shows its recorded incarnation, so operators may edit `initial_members` once the cluster runs.
+
 A peer is also refused if it does not support the cluster version that this node has logged.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -121,13 +125,25 @@ class Identity:
     on_rejected: Callable[[NodeId, str], None] = _ignore
     """Told the member in whose membership this node has no place, and what it said."""
 
+    _insisting: set[NodeId] = dataclasses.field(default_factory=set, init=False)
+    """Members that have just refused our first membership: an earlier release, or one whose log
+    lacks this node. The next hello leaves it out, as that of a node that joined later does.
+    """
+    _not_shown: set[NodeId] = dataclasses.field(default_factory=set, init=False)
+    """Those whose last hello left it out."""
+
     def hello(self, target: NodeId) -> pb.Hello:
+        """What opens the next connection to `target`."""
+        self._not_shown.discard(target)
+        if target in self._insisting:
+            self._insisting.remove(target)
+            self._not_shown.add(target)
         return pb.Hello(
             version=PROTOCOL_VERSION,
             oldest_version=OLDEST_VERSION,
             cluster_id=self.cluster_id,
             fingerprint=self.fingerprint,
-            members_fingerprint=self.members_fingerprint,
+            members_fingerprint="" if target in self._not_shown else self.members_fingerprint,
             source=self.node_id,
             target=target,
             incarnation=self.incarnation,
@@ -185,7 +201,8 @@ class Identity:
         if hello.fingerprint != self.fingerprint:
             return self._refused(*first_difference("fingerprint", hello.fingerprint, self.fingerprint))
         theirs, ours = hello.members_fingerprint, self.members_fingerprint
-        if theirs and ours and theirs != ours:
+        is_proven = not hello.joining and self._is_recorded(hello.source, hello.incarnation)
+        if theirs and ours and theirs != ours and not is_proven:
             return self._refused(*first_difference("members_fingerprint", theirs, ours))
         if hello.source == self.node_id:
             return self._refused("source", hello.source, "another node than myself")
@@ -197,6 +214,11 @@ class Identity:
 
     def judge_accepted(self, accepted: pb.Accepted, target: NodeId) -> None:
         """Raises `PeerRefused` when the node that accepted us is not the one we want to talk to."""
+        if target in self._not_shown and (accepted.joining or not self._is_recorded(target, accepted.incarnation)):
+            raise PeerRefused(
+                f"refused {target}: its data directory is new, and its initial_members differ from this node's; "
+                "start it without initial_members"
+            )
         is_target = accepted.node == target
         refused = self._judge_run(target, accepted) if is_target else self._refused("node", accepted.node, target)
         if refused is not None:
@@ -205,6 +227,11 @@ class Identity:
     def refused_by(self, node: NodeId, refused: pb.Refused) -> None:
         """What `node` tells of itself by refusing us."""
         if not refused.incarnation or refused.field in {"cluster_id", "target", "version"}:
+            return
+        if refused.field.startswith(("initial_members.", "members_fingerprint")):
+            # Do not note its incarnation: a leader would record it, and so vouch for a stranger.
+            if self._is_recorded(node, refused.incarnation):
+                self._insisting.add(node)
             return
         self.on_incarnation_seen(node, refused.incarnation)
         is_stranger = (refused.field, refused.expected) == ("source", _A_MEMBER)
@@ -222,6 +249,10 @@ class Identity:
                 self.on_epoch_seen(node, int(theirs))
         elif refused.field in _OF_PROMISES and self.expected_incarnation(node) == refused.incarnation:
             self.on_restored(node, describe(refused))
+
+    def _is_recorded(self, node: NodeId, incarnation: int) -> bool:
+        """Whether this node's log knows that data directory as `node`."""
+        return incarnation != 0 and self.expected_incarnation(node) == incarnation
 
     def _judge_run(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> pb.Refused | None:
         expected = self.expected_incarnation(node)

@@ -27,7 +27,7 @@ def test_a_peer_of_the_same_cluster_is_welcome() -> None:
     [
         (identity("a", cluster_id="other"), "b", "cluster_id", "other", "test"),
         (identity("a", fingerprint="beef"), "b", "fingerprint", "beef", "f00d"),
-        (identity("a", members_fingerprint="1"), "b", "members_fingerprint", "1", "2"),
+        (identity("a", members_fingerprint="1", incarnation=12), "b", "members_fingerprint", "1", "2"),
         (identity("a"), "c", "target", "c", "b"),
         (identity("b"), "b", "source", "b", "another node than myself"),
         (identity("stranger"), "b", "source", "stranger", "a member of the cluster"),
