@@ -21,6 +21,8 @@ from replog import parsing
 from replog.cli import values
 from replog.cli.main import is_usage_error, say_usage_error
 from replog.cli.output import say
+from replog.cli.serve import serve
+from replog.compat import cluster_commands
 from replog.errors import CallerError, ConfigError, OperatorError, ReplogError
 from replog.server.config_file import load
 from replog.server.process import EXIT_FAILED, EXIT_REFUSED, loop_factory, print_error, run
@@ -83,16 +85,28 @@ Plant = Annotated[
 # --- Processes that the commands start
 
 
-@app.command(hidden=True)
+@app.command(short_help="Deprecated: use `replog serve`.")
 def node(
-    config: Annotated[str, typer.Option("--config", parser=values.path)],
+    config: Annotated[
+        str | None, typer.Option("--config", parser=values.path, help="TOML file; REPLOG_... variables override it.")
+    ] = None,
+    certificates: Annotated[
+        str | None, typer.Option("--certificates", parser=values.path, help="Directory with the node's certificate.")
+    ] = None,
+    insecure: Annotated[bool, typer.Option("--insecure", help="Plain text, on a loopback address.")] = False,
+    insecure_anywhere: Annotated[
+        bool, typer.Option("--insecure-anywhere", help="With --insecure: on any address.")
+    ] = False,
     plant: Plant = "",
     switched_disk: Annotated[
         bool, typer.Option("--switched-disk", help="A disk that can be made full, slow or failing.")
     ] = False,
 ) -> None:
-    """A node that can be broken on purpose."""
-    raise SystemExit(run(load(config, os.environ), node_process.maker(plant, switched_disk=switched_disk)))
+    """Run one node. With --plant or --switched-disk it is a node for fault injection."""
+    if plant or switched_disk:
+        raise SystemExit(run(load(config, os.environ), node_process.maker(plant, switched_disk=switched_disk)))
+    cluster_commands.notify("`python -m cluster node`", "`replog serve`")
+    serve(config=config, certificates=certificates, insecure=insecure, insecure_anywhere=insecure_anywhere)
 
 
 @app.command(name="bench-node", hidden=True)
@@ -129,7 +143,7 @@ def demo(
     if directory is not None and Path(directory).exists() and any(Path(directory).iterdir()):
         raise ConfigError("--dir", directory, "a new or empty directory")
 
-    def say(line: str) -> None:
+    def progress(line: str) -> None:
         if not as_json:
             say(f"  {line}")
 
@@ -139,7 +153,7 @@ def demo(
     ):
         if plant:
             local.command = node_process.command(plant)
-        report = _run(Demo(local, say, clients=clients).run())
+        report = _run(Demo(local, progress, clients=clients).run())
     if as_json:
         say(report.to_json())
     else:
@@ -361,3 +375,6 @@ def bench(
 
     with tempfile.TemporaryDirectory(prefix="replog-bench-") as temporary:
         _run(measure(directory or temporary))
+
+
+cluster_commands.register(app)

@@ -21,6 +21,7 @@ from rich.table import Table
 from replog.cli.options import NODES_DEFAULT, Directory
 from replog.cli.output import console, format_size, say
 from replog.cli.rendering import styled
+from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.ownership import keeping_owner
@@ -79,6 +80,8 @@ async def run_up(directory: str, count: int, port: int, *, insecure: bool = Fals
     with held(directory, known.nodes.values() if known is not None else ()):
         if known is None:
             return await _run(LocalCluster.create(directory, count, port=port, secure=not insecure), directory)
+        if choose_transport_security(known, insecure=insecure) and not insecure:
+            say(f"{directory} had no certificates: they were created, and clients need them now", stderr=True)
         known.renew_certificates()
         return await _run(known, directory)
 

@@ -33,6 +33,7 @@ from replog.client.requests import (
     in_parts,
 )
 from replog.client.sessions import NumberedBatch, Sessions
+from replog.compat import attributes
 from replog.config import check_address, check_choice
 from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
 from replog.net.certificates import Certificates
@@ -131,11 +132,13 @@ class ReplogClient(ObjectAccess):
 
     # -- requests ---------------------------------------------------------------------------------
 
-    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
+    async def propose(self, command: bytes, *, timeout: float | None = None, idempotent: bool | None = None) -> bytes:
         """Commit `command`; returns what the state machine's `apply` returned.
 
-        It is applied once, however often it has to be sent.
+        It is applied once, however often it has to be sent. `idempotent` is deprecated.
         """
+        if idempotent is not None:
+            attributes.warn_of_idempotent()
         if type(command) is not bytes:
             check_bytes("command", command)
         if timeout is not None:
@@ -168,12 +171,16 @@ class ReplogClient(ObjectAccess):
         self._attempts.begin(call)
         return future
 
-    async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
+    async def propose_many(
+        self, commands: Sequence[bytes], *, timeout: float | None = None, idempotent: bool | None = None
+    ) -> list[Result]:
         """Commit `commands`, in their order, as one batch.
 
         Over 2 MiB they go as several batches, one after another. Returns their results in order,
-        with a `CommandError` where `apply` raised.
+        with a `CommandError` where `apply` raised. `idempotent` is deprecated.
         """
+        if idempotent is not None:
+            attributes.warn_of_idempotent()
         check_many_bytes("commands", commands)
         if timeout is not None:
             check_seconds("timeout", timeout)

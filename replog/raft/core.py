@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import assert_never
 
+from replog.compat import attributes
 from replog.errors import Busy, MalformedMessage, NotLeader
 from replog.raft.config import CoreConfig
 from replog.raft.log import Log
@@ -52,6 +53,7 @@ from replog.types import EntryId, HardState, Index, Membership, NodeId, Role, Sn
 _LEADER = Role.LEADER
 
 
+@attributes.of_raft_core
 class RaftCore(CoreView, Output, ShortWays):
     """A node's part in the protocol."""
 

@@ -20,7 +20,7 @@ import os
 import random
 import socket
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 from typing import Final
 
@@ -153,7 +153,8 @@ def read_cluster(directory: str) -> tuple[str, str, list[LocalNode]]:
     path = Path(directory) / CLUSTER_FILE
     try:
         content = json.loads(path.read_text(encoding="utf-8"))
-        written = [LocalNode(**node) for node in content["nodes"]]
+        # Other keys are ignored: the first release also listed an `http_address`.
+        written = [LocalNode(**{each.name: node[each.name] for each in fields(LocalNode)}) for node in content["nodes"]]
         root = path.parent.resolve()
         nodes = [_at_home(local, root) for local in written]
         if nodes != written:

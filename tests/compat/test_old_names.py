@@ -18,6 +18,7 @@ from replog.kv import KeyValueStore
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from tests.compat.support import deprecated
+from tests.unit.raft.support import CONFIG, members
 
 
 @pytest.mark.parametrize(("old", "new"), MODULES.items())
@@ -99,3 +100,28 @@ async def test_old_status_fields_and_metrics_have_the_values_of_their_successors
     samples = dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
     assert float(samples["replog_transport_direct_connects_total"]) >= 2
     assert all(samples[f"{old}_total"] == samples[f"{new}_total"] for new, old in OLD_METRICS.items())
+
+
+@virtual_time
+async def test_idempotent_is_accepted():
+    async with VirtualCluster(KeyValueStore) as cluster:
+        client, put = cluster.client(), replog.kv.commands.encode_put(b"k", b"v")
+        with deprecated("exactly once"):
+            first = await client.propose(put, idempotent=True)
+        with deprecated("exactly once"):
+            (second,) = await client.propose_many([put], idempotent=False)
+        await client.close()
+    assert [int.from_bytes(each, "little") for each in (first, second)] == [2, 3]
+
+
+def test_a_founder_waits_until_it_is_told_to_found_the_cluster():
+    given = {"draw_timeout": lambda: 10, "hard_state": replog.raft.HardState(), "membership": members(("1", "2", "3"))}
+    with deprecated("is_initial_member"):
+        core = replog.raft.RaftCore(replog.raft.CoreConfig(node_id="1", **CONFIG), **given, is_founder=True)
+    with deprecated("waits_for_initial_members"):
+        assert core.waits_for_founders
+    with deprecated("bootstrap"):
+        core.found()
+    assert not core.waits_for_initial_members
+    with deprecated("Ready.reads"):
+        assert core.awaits_round is False

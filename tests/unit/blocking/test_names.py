@@ -55,7 +55,9 @@ def parameters(function: Callable[..., Any]) -> list[str]:
     """Names, kinds, types and defaults, and the result as a thread gets it."""
     signature = inspect.signature(function)
     result = re.sub(r"^(?:Coroutine\[Any, Any, (.*)\]|Async(Iterator.*))$", r"\1\2", str(signature.return_annotation))
-    given = [str(each).replace("Awaitable[_R]", "_R") for each in signature.parameters.values()]
+    given = [
+        str(each).replace("Awaitable[_R]", "_R") for each in signature.parameters.values() if each.name != "idempotent"
+    ]
     return [*given, re.sub(r"\b(queue|lease|changes)\.", "", result)]
 
 
