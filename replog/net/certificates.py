@@ -244,7 +244,9 @@ def _misfit(files: CertificateFiles, error: Exception) -> ConfigError:
 
 def read_pem(path: str) -> bytes:
     """Raises `ConfigError`."""
-    return read_normalized(path, "tls")
+    if pem := read_normalized(path, "tls"):
+        return pem
+    raise ConfigError("tls", path, "a PEM file (-----BEGIN ...)")  # given nothing, gRPC trusts the system's CAs
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:

@@ -186,7 +186,7 @@ async def test_a_node_that_has_failed_says_why_and_keeps_no_messages(
         owner.on_tick(1)
 
         assert not owner.inbox.inputs
-        assert "n2: this node has failed" in caplog.text
+        assert [each.levelname for each in caplog.records if "n2: this node has failed" in each.message] == ["ERROR"]
         assert ("Traceback" in caplog.text) == isinstance(error, AssertionError)
 
 

@@ -179,6 +179,13 @@ def test_a_truncated_bundle_is_refused(authority):
         Certificates(node, node="n1")
 
 
+def test_a_file_without_pem_is_not_handed_to_grpc_as_nothing(tmp_path):
+    (tmp_path / "ca.crt").write_text("404 Not Found")
+
+    with pytest.raises(ConfigError, match=r"ca\.crt.*a PEM file"):
+        read_pem(str(tmp_path / "ca.crt"))
+
+
 def issue(name, issuer=None, *, names=(), usages=(), serial=None):
     """A key and a certificate of an outside CA. Without `names` it is that of a CA."""
     key, subject = ec.generate_private_key(ec.SECP256R1()), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
