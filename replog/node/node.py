@@ -21,6 +21,7 @@ from replog.client.requests import Consistency
 from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, NodeStopped, NotLeader
+from replog.filesystem import OS_FILE_SYSTEM
 from replog.node import on_sigterm
 from replog.node.deadlines import within
 from replog.node.event_log import Observations
@@ -36,6 +37,7 @@ from replog.objects.machine import ObjectMachine, Objects
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
 from replog.statemachine import QueryWaiters, StateMachine
+from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.types import Index, NodeId, Numbers, Term, Time
 
@@ -78,10 +80,8 @@ class Node(WithChanges, ForOperators):
         check_type("config", config, NodeConfig)
         if not isinstance(state_machine, StateMachine):
             state_machine = ObjectMachine(state_machine)
-        if cluster.initial_members and config.node_id not in cluster.initial_members:
-            known = ", ".join(sorted(cluster.initial_members))
-            allowed = f"one of initial_members: {known}; or no initial_members to join a running cluster"
-            raise ConfigError("node_id", config.node_id, allowed)
+        if open_storage is None and not hard_state.exists(OS_FILE_SYSTEM, config.directory):
+            _check_is_initial_member(cluster, config)  # before a directory is made
         config.check_plain_text()
         self.cluster = cluster
         self.config = config
@@ -138,6 +138,8 @@ class Node(WithChanges, ForOperators):
     async def _start(self) -> None:
         replica, repair_log = await self._group.open(self._open_storage, self._draw_timeout)
         waiters = self._query_waiters = self.state_machine._query_waiters(self.config.caller_bytes_max)
+        if not replica.core.last_index:
+            _check_is_initial_member(self.cluster, self.config)
         services = self._services(self) if self._services is not None else None
         self._host = host = Host(self, replica, repair_log, self.registry, self._group.clock, services)
         owner = self._group.connect(replica, host, self._observers)
@@ -394,3 +396,11 @@ class Node(WithChanges, ForOperators):
         """``host:port`` the gRPC server listens on."""
         assert self._host is not None
         return self._host.bound_address
+
+
+def _check_is_initial_member(cluster: ClusterConfig, config: NodeConfig) -> None:
+    """For a node without a log. One that has a log takes its membership from there."""
+    if cluster.initial_members and config.node_id not in cluster.initial_members:
+        known = ", ".join(sorted(cluster.initial_members))
+        allowed = f"one of initial_members: {known}; or no initial_members to join a running cluster"
+        raise ConfigError("node_id", config.node_id, allowed)

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from replog.config import ClusterConfig
-from replog.errors import PeerRefused
+from replog.errors import ConfigError, PeerRefused
 from replog.replica.start import base_membership
 from replog.transport.handshake import Identity
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
@@ -70,10 +70,20 @@ async def restarted_with(cluster: NodeCluster, name, members):
     return await cluster.start(name)
 
 
-async def test_a_member_takes_part_whatever_the_list_says_now():
+async def test_a_node_without_a_log_must_be_in_the_list():
+    cluster = NodeCluster(1)
+    cluster.cluster = replace(cluster.cluster, initial_members={"n2": "127.0.0.1:1"})
+
+    with pytest.raises(ConfigError, match="one of initial_members: n2"):
+        await cluster.start("n1")
+
+
+@pytest.mark.parametrize("dropped", ["", "n3"])
+async def test_a_member_takes_part_whatever_the_list_says_now(dropped):
     async with nodes(3) as cluster:
         original = dict(cluster.cluster.initial_members)
-        node = await restarted_with(cluster, "n3", {**original, "n4": "127.0.0.1:1"})
+        kept = {name: address for name, address in original.items() if name != dropped}
+        node = await restarted_with(cluster, "n3", {**kept, "n4": "127.0.0.1:1"})
 
         await asyncio.wait_for(node.propose(b"through the edited node"), 30)
 
