@@ -12,7 +12,6 @@
 import sys
 import threading
 import time
-from contextlib import suppress
 
 from flask import Flask
 
@@ -43,10 +42,14 @@ def report() -> tuple[str, int]:
 
 
 def send_mails() -> None:
-    with suppress(replog.NodeStopped):
-        while True:
+    while True:
+        try:
             with node.job(mails, ttl=10) as job:
                 print(f"{name} sends a mail to {job.item}, attempt {job.attempt}", flush=True)
+        except replog.NodeStopped:
+            return
+        except Exception:  # the job is retried later; the worker continues with the next one
+            app.logger.exception("a job failed")
 
 
 with replog.blocking.Node(cluster, config, mails) as node:
