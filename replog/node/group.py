@@ -12,7 +12,7 @@ import secrets
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
 from functools import partial
 from threading import get_ident
@@ -22,7 +22,15 @@ from replog.arguments import SECONDS_MAX, check_seconds
 from replog.client.client import ReplogClient
 from replog.compat.unversioned_log import check_unversioned_log
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import NodeStopped, NotLeader, ReplogError, SnapshotDamaged, StateMachineFailed, Unavailable
+from replog.errors import (
+    NodeStopped,
+    NotLeader,
+    ReplogError,
+    SnapshotDamaged,
+    StateMachineFailed,
+    StorageError,
+    Unavailable,
+)
 from replog.node.deadlines import within
 from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.host import Host
@@ -43,7 +51,7 @@ from replog.replica.start import restore_state
 from replog.statemachine import StateMachine
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Storage
+from replog.storage.interface import Storage, Write
 from replog.types import Index, Numbers
 
 _T = TypeVar("_T")
@@ -198,10 +206,18 @@ class Group:
             steps.push_async_callback(asyncio.to_thread, self._threads.shutdown)
             if self._storage is not None:
                 steps.push_async_callback(self._in_thread, self._storage.close)
+                steps.push_async_callback(self._write_final_mark, self._storage)
             if self.persister is not None:
                 steps.callback(self.persister.stop)
             if self.owner is not None:
                 steps.push_async_callback(self.owner.snapshots.settle)
+
+    async def _write_final_mark(self, storage: Storage) -> None:
+        """After a clean shutdown the next run can serve stale reads without a quorum."""
+        owner = self.owner
+        if owner is not None and owner.failure is None and (mark := owner.replica.final_mark()) is not None:
+            with suppress(StorageError):  # the storage has failed, and closing it says so
+                await self._in_thread(storage.persist, Write(applied=mark))
 
     async def _opened_storage(self, open_storage: OpenStorage) -> Storage:
         opened: list[Storage] = []
@@ -325,16 +341,16 @@ class Group:
                     return await forwarder.propose_again(commands, numbers)
 
     def readable(self) -> Owner:
-        """As `running`. Raises why this node answers nothing about its state, if it does not."""
+        """As `running`. See `Gate.check`."""
         owner = self.running()
-        refusal = owner.replica.state_doubt.reason()
-        if refusal is not None:
-            raise refusal
+        owner.gate.check()
         return owner
 
     def staleness_seconds(self) -> float:
         """See `replog.node.node.Node.staleness_seconds`."""
-        return self.readable().staleness_seconds()
+        owner = self.running()
+        owner.gate.admit(is_embedded=True)
+        return owner.staleness_seconds()
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
         """See `replog.node.node.Node.read_barrier`."""
@@ -342,18 +358,12 @@ class Group:
             return await within(timeout, self.read_barrier(), reads=True)
         if self.running().replica.core.leader is None:
             await self.until_leader_known()
+        self.running().gate.admit(is_embedded=True)
         return await self.request(int, None, lambda inputs, waiter: inputs.reads.append(waiter))
 
     async def _until_restored(self) -> None:
-        """Wait while a snapshot replaces the state.
-
-        The state is whole then, until the loop's next iteration.
-        """
-        owner = self.running()
-        while not owner.restored.is_set():
-            await owner.restored.wait()
-            if owner.failure is not None:
-                raise NodeStopped(f"the node has failed: {owner.failure}") from owner.failure
+        """See `Gate.wait`."""
+        await self.running().gate.wait()
 
     async def until_leader_known(self) -> None:
         """Wait for a leader, at most for two election timeouts: just after the start there is none.

@@ -117,6 +117,7 @@ class Host:
             promises=replica.process_runs.own,
             broken_promise=replica.process_runs.broken_promise,
             on_restored=replica.process_runs.on_restored,
+            on_rejected=replica.members.on_rejected,
         )
         replica.process_runs.on_renumbered = self._renumbered
         self._repair_log = repair_log

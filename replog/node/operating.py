@@ -135,7 +135,8 @@ async def _transfer_leadership(group: Group, target: NodeId | None, timeout: flo
 
 
 async def hand_over(group: Group) -> None:
-    """A leader that stops names its successor, so that nobody waits for an election timeout."""
+    """Send readers elsewhere, and as the leader name a successor to save an election."""
+    group.started().gate.stop()
     core = group.started().replica.core
     if not core.is_leader or len(core.membership.all_voters) < 2:
         return

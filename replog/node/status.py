@@ -6,6 +6,7 @@ import json
 import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
+from typing import Final
 
 from replog.compat import attributes
 from replog.node.turns.owner import Owner
@@ -14,6 +15,11 @@ from replog.replica.replica import Replica
 from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.repairs import Repair, RepairKind
 from replog.types import Index, Membership, NodeId, Term
+
+_FRESHNESS_HEARTBEATS: Final = 4
+"""A healthy follower learns the age of its state with at most this delay."""
+_LAG_SECONDS_MIN: Final = 2.0
+"""A node may always lag this much and stay ready, however short the election timeout is."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -198,6 +204,21 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
         refusals = [error for error in peer_errors.values() if "refused" in error]
         pending = [replica.bootstrap.reason()] if replica.bootstrap.reason() else []
         return "; ".join(["no leader is known", *pending, *refusals[:1]])
-    if replica.unapplied_entries:
-        return f"{replica.unapplied_entries} committed entries are not applied yet"
-    return ""
+    refusal = owner.gate.refusal()
+    return str(refusal) if refusal is not None else _lag(owner)
+
+
+def _lag(owner: Owner) -> str:
+    """Why the node has not caught up with its leader; empty if it has.
+
+    The lag is measured in time. Under load there are always entries that are not applied yet.
+    """
+    replica, cluster = owner.replica, owner.replica.config.cluster
+    if replica.core.is_leader and not replica.unapplied_entries:
+        return ""
+    ticks_max = cluster.election_timeout_ticks_max + _FRESHNESS_HEARTBEATS * cluster.heartbeat_ticks
+    seconds = owner.staleness_seconds()
+    if seconds <= max(_LAG_SECONDS_MIN, ticks_max * cluster.tick_ms / 1000):
+        return ""
+    behind = f"up to {seconds:.1f} s behind" if math.isfinite(seconds) else "not confirmed by the leader yet"
+    return f"catching up: the state at index {replica.applied_index} is {behind}"
