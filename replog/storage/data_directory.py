@@ -32,6 +32,7 @@ from itertools import pairwise
 from typing import BinaryIO
 
 from replog.codec import decode_membership
+from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     DirectoryExposed,
@@ -75,6 +76,7 @@ def _draw_run_key() -> int:
     return secrets.randbits(32)
 
 
+@attributes.of_disk_storage
 class DiskStorage:
     """Implements `replog.storage.interface.Storage`. Made by `open`."""
 

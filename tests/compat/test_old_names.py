@@ -1,5 +1,6 @@
 """Import paths, attributes and arguments of earlier releases do what they did."""
 
+import contextlib
 import dataclasses
 import importlib
 import json
@@ -14,7 +15,13 @@ from replog import wal
 from replog.client.cluster_report import report_of
 from replog.compat.imports import MODULES, NAMES, REMOVED
 from replog.compat.metrics import OLD_METRICS
+from replog.compat.storage import PersistFault
+from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv import KeyValueStore
+from replog.storage.data_directory import DiskStorage
+from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.interface import Write
+from replog.storage.snapshots.store import verify_file
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from tests.compat.support import deprecated
@@ -125,3 +132,31 @@ def test_a_founder_waits_until_it_is_told_to_found_the_cluster():
     assert not core.waits_for_initial_members
     with deprecated("Ready.reads"):
         assert core.awaits_round is False
+
+
+def batch_of(*commands):
+    return EntryFrameCodec.of(replog.ClusterConfig()).encode(1, 1, replog.EntryKind.COMMAND, commands)
+
+
+def test_export_snapshot_writes_a_file_that_verifies(tmp_path):
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path / "n1")
+    with contextlib.closing(DiskStorage.open_for(replog.ClusterConfig(), config)) as storage:
+        storage.persist(Write(hard_state=replog.raft.HardState(term=1), frames=(batch_of(b"a"),)))
+        meta = replog.SnapshotMeta(index=1, term=1, membership=members(("n1",)))
+        meta = storage.write_snapshot(meta, replog.BytesSnapshot(b"state"))
+        with deprecated("replog snapshot export"):
+            storage.export_snapshot(meta, str(tmp_path / "copy"))
+        with deprecated("repairs"):
+            assert (storage.damaged_snapshots, storage.log_recovery.cut_at) == ((), None)
+    assert verify_file(OS_FILE_SYSTEM, str(tmp_path / "copy")).meta == meta
+
+
+def test_fail_next_keeps_a_part_of_the_write():
+    disk, config = replog.testing.MemoryDisk(), replog.NodeConfig(node_id="n1", data_dir="unused")
+    storage = replog.testing.MemoryStorage.open(disk, replog.ClusterConfig(), config)
+    with deprecated("persist"):
+        storage.fail_next(PersistFault(error=replog.errors.StorageFailed("planted"), keeps_entries=1))
+    for _ in range(2):
+        with pytest.raises(replog.errors.StorageFailed, match="planted"):
+            storage.persist(Write(frames=(batch_of(b"a", b"b"),)))
+    assert (disk.last_index, storage.persists) == (1, 0)

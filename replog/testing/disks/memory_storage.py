@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import BinaryIO
 
 from replog.codec import decode_membership
+from replog.compat import storage as old_storage
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     DirectoryLocked,
@@ -74,6 +75,7 @@ class MemoryDisk:
                 self.batches.append(batch.slice(batch.first_index, first_lost - 1))
 
 
+@old_storage.of_memory_storage
 class MemoryStorage:
     """Implements `replog.storage.interface.Storage` over a `MemoryDisk`."""
 
@@ -82,6 +84,8 @@ class MemoryStorage:
         self.disk = disk
         self._node = node
         self._is_open = True
+        self.persists = 0
+        """Successful calls of `persist`."""
         self.recovered = self._recover()
 
     @classmethod
@@ -180,6 +184,7 @@ class MemoryStorage:
             if batch.count:
                 assert batch.first_index == disk.last_index + 1
                 disk.batches.append(batch)
+        self.persists += 1
 
     def _install(self, meta: SnapshotMeta) -> None:
         disk = self.disk
