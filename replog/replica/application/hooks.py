@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from io import BytesIO
 from typing import Any, BinaryIO, Final
 
 from replog.cluster_version import VERSION_2
+from replog.compat import format_1
 from replog.errors import ApplicationOutdated, MalformedMessage, ReplogError, StateMachineFailed
 from replog.interrupts import pass_on_ctrl_c
 from replog.replica.application.failures import Failures, wrong_type
@@ -256,7 +258,15 @@ class Application:
 
         Raises `StateMachineFailed`. The state is in doubt then.
         """
-        self.sessions.restore(source, index)
+        try:
+            self.sessions.restore(source, index)
+        except MalformedMessage:
+            if cluster_version != VERSION_2:
+                raise
+            # The body has passed its checksum, so it is intact and has no session table: it was
+            # exported under data format 1, whose header is that of format 2.
+            source.seek(0)
+            self.sessions.restore(BytesIO(format_1.NO_SESSIONS), index)
         if sessions_only:
             self.cluster_version = cluster_version
             return

@@ -60,6 +60,7 @@ def decode_changes(payload: bytes) -> list[Change]:
 
 _MAGIC: Final = b"RSES"
 _VERSION: Final = 1
+_READ_BYTES: Final = 1 << 20
 _HEAD: Final = struct.Struct("<4sHHQQQQI")
 """Magic, version, zero, and the fields of `Table`; of its sessions the count."""
 _SESSION: Final = struct.Struct("<QQQQQII")
@@ -108,8 +109,8 @@ def read_table(source: BinaryIO) -> Table:
 
     Raises `MalformedMessage`, `FormatUnknown`.
     """
-    magic, version, _, time, leader, ended_leader, drawn_min, count = _HEAD.unpack(_read(source, _HEAD.size))
-    if magic == _MAGIC and version > _VERSION:
+    magic, version, zero, time, leader, ended_leader, drawn_min, count = _HEAD.unpack(_read(source, _HEAD.size))
+    if magic == _MAGIC and version > _VERSION and not zero:
         raise FormatUnknown("snapshot", version, _VERSION, "session table format")
     if magic != _MAGIC or version != _VERSION:
         raise MalformedMessage(f"the sessions of a snapshot begin with {magic!r} {version}, not {_MAGIC!r} {_VERSION}")
@@ -140,7 +141,13 @@ def _read_result(source: BinaryIO) -> Result:
 
 
 def _read(source: BinaryIO, size: int) -> bytes:
-    data = source.read(size)
+    data = source.read(min(size, _READ_BYTES))
+    if len(data) < size:  # in pieces: a wrong size must not allocate more than the file has
+        pieces, missing = [data], size - len(data)
+        while missing and (piece := source.read(min(missing, _READ_BYTES))):
+            pieces.append(piece)
+            missing -= len(piece)
+        data = b"".join(pieces)
     if len(data) != size:
         raise MalformedMessage(f"the sessions of a snapshot end early: {len(data)} bytes where {size} belong")
     return data
