@@ -30,10 +30,12 @@ from replog.wal.segment import last_nonzero_end, parse_segment_name, scan_segmen
 
 _SEARCH_BYTES_MAX: Final = 1 << 20
 """Further bytes are not searched, as that is slow. Their size alone gives the bound."""
-_FRAME_BYTES_MIN: Final = 1 + ENTRY_HEAD_BYTES + 4
+_FRAMING_BYTES_MIN: Final = 1 + 4
 
 
-def possible_end(fs: FileSystem, wal_directory: str, options: WalOptions) -> Index:
+def possible_end(
+    fs: FileSystem, wal_directory: str, options: WalOptions, *, entry_head_bytes: int = ENTRY_HEAD_BYTES
+) -> Index:
     """The last index that recovery will cut off and that may have been acknowledged; 0 for none.
 
     Changes nothing. Raises OSError.
@@ -54,9 +56,8 @@ def possible_end(fs: FileSystem, wal_directory: str, options: WalOptions) -> Ind
         rest = file.pread(min(end - start, _SEARCH_BYTES_MAX), start)
         if not _has_hole(rest, start):
             return 0
-        return (
-            _last_index_in(segment.codec, rest, segment.next_sequence) + (end - start - len(rest)) // _FRAME_BYTES_MIN
-        )
+        unsearched = (end - start - len(rest)) // (_FRAMING_BYTES_MIN + entry_head_bytes)
+        return _last_index_in(segment.codec, rest, segment.next_sequence, entry_head_bytes) + unsearched
     finally:
         file.close()
 
@@ -68,13 +69,13 @@ def _has_hole(rest: bytes, offset: int) -> bool:
     return any(start < stop and not any(rest[start:stop]) for start, stop in pairwise(cuts))
 
 
-def _last_index_in(codec: Codec, rest: bytes, first_index: Index) -> Index:
+def _last_index_in(codec: Codec, rest: bytes, first_index: Index, entry_head_bytes: int) -> Index:
     """The highest index of a good entry in `rest`.
 
     At least `first_index`: that of the bad entry with which `rest` begins.
     """
     found = first_index
-    highest = first_index + len(rest) // _FRAME_BYTES_MIN
+    highest = first_index + len(rest) // (_FRAMING_BYTES_MIN + entry_head_bytes)
     position, size = 1, len(rest)
     while position < size:
         if not rest[position]:
@@ -86,7 +87,7 @@ def _last_index_in(codec: Codec, rest: bytes, first_index: Index) -> Index:
             position += max(1, zeros - 8)
             continue
         decoded = codec.decode_length(rest, position, size)
-        if decoded is not None and ENTRY_HEAD_BYTES <= decoded[0] <= size:
+        if decoded is not None and entry_head_bytes <= decoded[0] <= size:
             data_start = position + decoded[1]
             end = data_start + decoded[0] + codec.check_bytes
             index = int.from_bytes(rest[data_start + 8 : data_start + 16], "little")

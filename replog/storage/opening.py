@@ -30,6 +30,7 @@ from replog.errors import (
     DirectoryCopied,
     DirectoryLocked,
     DiskFull,
+    FormatUnknown,
     HardStateDamaged,
     IdentityMismatch,
     MalformedMessage,
@@ -100,10 +101,17 @@ def open_directory(
 
     Raises StorageError, as `DiskStorage.open` says.
     """
+    from replog.compat import migration  # it is built on the checks of this module
+
     path = join(directory, WAL_DIRECTORY)
     if not hard_state_file.exists(fs, directory):
         _create(fs, directory, cluster, node, options, draw_incarnation)
-    stored = hard_state_file.load(fs, directory)
+    try:
+        stored = hard_state_file.load(fs, directory)
+    except (FormatUnknown, HardStateDamaged):
+        if not migration.migrate(fs, directory, cluster.cluster_id, node.node_id, options):
+            raise
+        stored = hard_state_file.load(fs, directory)
     try:
         # The process before this one may have been killed between a rename and its sync.
         fs.sync_dir(directory)
@@ -131,7 +139,8 @@ def open_directory(
         stored = _finish_install(fs, directory, stored, log, newest, codec)
         check_ends(path, log.first_sequence, log.last_sequence, newest, snapshots)
         terms, memberships = read_log(log, codec)
-        _check_terms(directory, stored, newest, terms)
+        check_terms(directory, stored, newest, terms)
+        migration.remove_originals(fs, directory)
         membership = memberships[-1][1] if memberships else newest.membership if newest is not None else None
         stored = _begin_run(fs, directory, stored, membership, cluster, draw_incarnation, draw_run_key)
     except BaseException:
@@ -325,26 +334,28 @@ def read_log(
             found = log.read_frames(index, info.next_sequence - 1, _READ_BYTES)
             try:
                 frames = codec.from_wal(found)
-                _check_ascent(terms, frames)
-                memberships += _memberships(frames)
+                extend_terms(terms, frames)
+                memberships += memberships_in(frames)
                 cluster_version_in(frames, info.path)
             except MalformedMessage as error:
                 if isinstance(error, UnknownEntryKind):
                     error.raise_if_newer(info.path)
                 raise WalDamaged(info.path, offset, index, f"in the block that begins there: {error}") from None
-            terms += frames.terms[1:] if terms and terms[-1][1] == frames.terms[0][1] else frames.terms
             index += frames.count
             offset += len(found.buffer)
     return tuple(terms), tuple(memberships)
 
 
-def _check_ascent(terms: list[tuple[Index, Term]], frames: EntryFrames) -> None:
+def extend_terms(terms: list[tuple[Index, Term]], frames: EntryFrames) -> None:
+    """Append the runs of equal term in `frames`. Raises `MalformedMessage` if the term descends."""
     index, term = frames.terms[0]
     if terms and term < terms[-1][1]:
         raise MalformedMessage(f"entry {index} has term {term}, the one before it term {terms[-1][1]}")
+    terms += frames.terms[1:] if terms and terms[-1][1] == term else frames.terms
 
 
-def _memberships(frames: EntryFrames) -> list[tuple[Index, Membership]]:
+def memberships_in(frames: EntryFrames) -> list[tuple[Index, Membership]]:
+    """Raises `MalformedMessage`."""
     kind = int(EntryKind.MEMBERSHIP)
     if kind not in frames.kinds:
         return []
@@ -363,7 +374,7 @@ def cluster_version_in(frames: EntryFrames, where: str) -> int:
     return version
 
 
-def _check_terms(
+def check_terms(
     directory: str, stored: StoredHardState, newest: SnapshotMeta | None, terms: tuple[tuple[Index, Term], ...]
 ) -> None:
     """Raise if the hard state is older than log and snapshot, or these two have other entries."""

@@ -25,6 +25,7 @@ from typing import Any
 
 from replog import wal
 from replog.codec import decode_entry, decode_membership, encode_membership
+from replog.compat import format_1, migration
 from replog.config import ClusterConfig, NodeConfig, check_address
 from replog.errors import (
     CommittedEntriesLost,
@@ -34,7 +35,6 @@ from replog.errors import (
     WalMissing,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
-from replog.storage import hard_state as hard_state_file
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
@@ -193,7 +193,7 @@ def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: _Survey) 
         return
     with _locked(fs, plan.directory):
         stored = replace(survey.stored, durable_index=min(survey.stored.durable_index, plan.last_index))
-        hard_state_file.store(fs, plan.directory, stored)
+        migration.store_hard_state(fs, plan.directory, stored)
         if plan.snapshot_alone:
             with wal.open(
                 join(plan.directory, WAL_DIRECTORY),
@@ -209,6 +209,7 @@ def _locked(fs: FileSystem, directory: str) -> Iterator[None]:
     """Raises DirectoryLocked while the node runs."""
     lock = lock_directory(fs, directory)
     try:
+        migration.resume(fs, directory)
         yield
     finally:
         lock.release()
@@ -245,7 +246,7 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
 
 def _survey(fs: FileSystem, directory: str) -> _Survey:
     """Read everything, change nothing."""
-    stored = hard_state_file.load(fs, directory)
+    stored, is_format_1 = migration.load_hard_state(fs, directory), migration.is_format_1(fs, directory)
     newest = newest_usable(fs, join(directory, SNAPSHOT_DIRECTORY))
     path = join(directory, WAL_DIRECTORY)
     try:
@@ -275,7 +276,7 @@ def _survey(fs: FileSystem, directory: str) -> _Survey:
         if sequence > last or snapshot_alone:
             break
         try:
-            entry = decode_entry(data)
+            entry = decode_entry(format_1.convert_entry(data) if is_format_1 else data)
             if entry.kind is EntryKind.MEMBERSHIP:
                 membership = decode_membership(entry.payload)
         except MalformedMessage as error:

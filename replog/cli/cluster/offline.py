@@ -19,6 +19,7 @@ from replog import wal
 from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.output import JSON_OPTION, Form, Json, console, emit, emit_one, format_size, say
+from replog.compat import migration
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, MalformedMessage, SnapshotDamaged, StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM, join
@@ -70,6 +71,7 @@ def _stopped(directory: str) -> Iterator[str]:
     with keeping_owner(directory):
         lock = lock_directory(_FS, directory)
         try:
+            migration.resume(_FS, directory)
             yield join(directory, SNAPSHOT_DIRECTORY)
         finally:
             lock.release()
@@ -221,6 +223,7 @@ def import_(
     if not Path(file).is_file():
         raise ConfigError("FILE", file, "a file that can be read")
     cluster, node = _identity(directory, node_id, cluster_id)
+    verify_file(_FS, os.path.realpath(file))  # before the directory is created, or migrated
     is_new = not os.path.exists(directory)
     with keeping_owner(directory):
         storage = DiskStorage.open(directory, cluster, node, _FS, prepare_segments=False)
@@ -247,7 +250,8 @@ def _identity(directory: str, node_id: str, cluster_id: str) -> tuple[ClusterCon
                 "DIR", directory, "the data directory of a node; for a new one --node-id and --cluster-id"
             )
         return ClusterConfig(cluster_id=cluster_id), NodeConfig(node_id=node_id, data_dir=directory)
-    stored = hard_state_file.load(_FS, directory)
+    with _stopped(directory):
+        stored = migration.load_hard_state(_FS, directory)
     for name, given, found in (("--node-id", node_id, stored.node_id), ("--cluster-id", cluster_id, stored.cluster_id)):
         if given and given != found:
             raise ConfigError(name, given, f"{found}, whose directory {directory} is")
@@ -329,11 +333,13 @@ def moved(
     Leave it as it is, and use `replog member readmit`.
     """
     with _stopped(directory):
-        stored = hard_state_file.load(_FS, directory)
+        stored, is_format_1 = migration.load_hard_state(_FS, directory), migration.is_format_1(_FS, directory)
         is_copy = stored.is_copy or bool(stored.copied_from)
         if is_copy and yes:
             stored = claim_copy(_FS, directory)
-    if not is_copy:
+    if is_format_1:
+        message = f"{directory}: data format 1 does not detect copies, so it needs no confirmation; nothing was changed"
+    elif not is_copy:
         message = f"{directory}: this is no copy; nothing was changed"
     elif yes:
         message = f"{directory}: taken as the data directory {stored.incarnation} of {stored.node_id}"

@@ -20,6 +20,7 @@ from typing import Final
 
 from replog.cli.output import Json
 from replog.cli.wal.entries import segment_firsts
+from replog.compat import migration
 from replog.errors import WalTrailingBytes
 from replog.filesystem import FileSystem, join
 from replog.storage import hard_state
@@ -212,8 +213,10 @@ def _note_loss(fs: FileSystem, plan: Plan) -> None:
     data_directory = str(PurePath(plan.directory).parent)
     if not plan.loses_entries or not hard_state.exists(fs, data_directory):
         return
-    stored = hard_state.load(fs, data_directory)
-    hard_state.store(fs, data_directory, replace(stored, durable_index=max(stored.durable_index, plan.next_sequence)))
+    stored = migration.load_hard_state(fs, data_directory)
+    migration.store_hard_state(
+        fs, data_directory, replace(stored, durable_index=max(stored.durable_index, plan.next_sequence))
+    )
 
 
 def settings_of(inspection: Inspection, options: WalOptions) -> WalOptions:
