@@ -49,7 +49,7 @@ def state_of(store):
 @pytest.mark.parametrize("leader", ["n1", "n2"])
 @virtual_time
 async def test_a_key_value_cluster_keeps_its_keys_and_revisions_and_agrees(leader, snapshot_entries, caplog):
-    """n3 is behind: n1 sends it an old snapshot, n2 old entries. Only n1 has the uncommitted put."""
+    """n3 is behind: n1 sends it an old snapshot, n2 old entries. Only n1 has the last put."""
     cluster = old_cluster(KeyValueStore, ["kv/n1", "kv/n2", "kv/n3"], snapshot_entries=snapshot_entries)
     revision, expected = KV["committed"]["revision"], KV["committed"]["items"]
     if leader == "n1":

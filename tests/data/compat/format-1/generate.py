@@ -7,8 +7,8 @@ That commit also needs `grpcio-health-checking`. The committed fixtures are froz
 how they were made, or to add one, but do not replace them.
 
     wal/                 a stand-alone log
-    kv/n1, n2, n3        a key-value cluster, all killed. Each has its snapshots at other indexes; n3
-                         is far behind; the log of n1 ends in entries that were never committed
+    kv/n1, n2, n3        a killed key-value cluster. The snapshots are at different indexes;
+                         n3 is far behind; the log of n1 ends in an uncommitted entry
     custom/, counter/    single nodes with an application's state machine, and the `counter` app
     kv.snap, custom.snap exported snapshots
     expected.json        what the old code answered
