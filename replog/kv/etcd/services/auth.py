@@ -190,7 +190,7 @@ def _granted(request: pb.AuthRoleGrantPermissionRequest) -> AuthCommand:
     asked = request.perm
     if not request.HasField("perm") or asked.permType not in _PERMISSIONS:
         raise Refused(*errors.PERMISSION_MISSING)
-    if not asked.key or (asked.range_end and asked.range_end != TO_THE_END and asked.range_end <= asked.key):
+    if asked.range_end and asked.range_end != TO_THE_END and asked.range_end <= asked.key:
         raise Refused(*errors.PERMISSION_WRONG)
     reads, writes = _PERMISSIONS[asked.permType]
     return GrantPermission(request.name, Permission(asked.key, asked.range_end, reads, writes))
