@@ -26,7 +26,7 @@ def styled(text: str, style: str = "") -> Text:
 class TextConsole(Console):
     """Escapes every string, in table cells and titles too. Use `styled` for colour."""
 
-    def render_str(self, text: str, **options: Any) -> Text:  # type: ignore[override]
+    def render_str(self, text: str, **options: Any) -> Text:
         return super().render_str(escape(text), **{**options, "markup": False, "emoji": False, "highlight": False})
 
 
