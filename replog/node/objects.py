@@ -1,6 +1,6 @@
-"""What a node does for its replicated objects: it announces commands, and wakes who waits.
+"""What a node does for its replicated objects: it wakes the callers that wait for a change.
 
-See `replog.objects.versions` for why commands are announced.
+Calls first wait until the node's commands are announced (`replog.objects.versions`).
 """
 
 from __future__ import annotations
@@ -10,10 +10,8 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Final, ParamSpec
 
-import msgspec
-
 from replog.arguments import check_seconds
-from replog.errors import NodeStopped, ReplogError, UnknownCall
+from replog.errors import NodeStopped, UnknownCall
 from replog.interrupts import pass_on_ctrl_c
 from replog.node.deadlines import within
 from replog.node.gate import Gate
@@ -21,19 +19,17 @@ from replog.node.group import Group
 from replog.node.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.node.turns.loop_share import LoopShare
 from replog.objects.access import ObjectAccess, query_of
-from replog.objects.calls import encode
 from replog.objects.machine import ObjectMachine, no_object
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
-from replog.objects.versions import Announcement, Commands
-from replog.raft.events import LeaderChanged, MembershipCommitted, SnapshotInstalled
+from replog.raft.events import LeaderChanged, SnapshotInstalled
 from replog.replica.application import as_exception
 from replog.replica.effects import Observe
-from replog.types import EntryId, NodeId
+from replog.types import NodeId
 
 _P = ParamSpec("_P")
 _PAUSE_SECONDS: Final = 0.2
-"""Before an announcement is tried again."""
+"""Between two checks whether a snapshot has replaced the state."""
 _LOOK_SECONDS: Final = 1.0
 """Those who wait for a change look so often in any case, as a snapshot may have brought it."""
 _LOOKS_SECONDS_MAX: Final = 0.002
@@ -50,10 +46,8 @@ class NodeObjects:
         self.announced = asyncio.Event()
         """The cluster knows which commands this node has."""
         self._node_id = node_id
-        self._known: dict[NodeId, Commands] = {node_id: machine.commands}
-        """The commands of each node that has connected to this one, and its own."""
         self._news = asyncio.Event()
-        """There may be another leader, membership, state, or version of the application."""
+        """The state may have another announcement, or the node may have ended."""
         self._waiting: dict[asyncio.Future[object], Callable[[], object]] = {}
         self._by_key: dict[WaitKey | None, dict[asyncio.Future[object], None]] = {}
         """Those of `_waiting` that are no idle workers. None: any change may concern them."""
@@ -85,7 +79,7 @@ class NodeObjects:
     def start(self, group: Group) -> None:
         self._group = group
         self._task = asyncio.get_running_loop().create_task(
-            self._announce(group), name=f"replog-objects-{self._node_id}"
+            self._follow_announcements(group), name=f"replog-objects-{self._node_id}"
         )
 
     async def stop(self) -> None:
@@ -95,46 +89,19 @@ class NodeObjects:
 
     def observe(self, observed: Observe) -> None:
         """An observer of the node."""
-        if any(isinstance(event, LeaderChanged | MembershipCommitted | SnapshotInstalled) for event in observed.events):
+        if any(isinstance(event, LeaderChanged | SnapshotInstalled) for event in observed.events):
             self._news.set()
 
-    def seen(self, node: NodeId, commands: bytes) -> None:
-        """`node` has connected, and says that it knows these commands."""
-        try:
-            self._known[node] = msgspec.msgpack.decode(commands, type=Commands)
-        except msgspec.DecodeError:  # no replicated objects, or those of another replog
-            self._known.pop(node, None)
-        self._news.set()
-
-    async def _announce(self, group: Group) -> None:
+    async def _follow_announcements(self, group: Group) -> None:
         try:
             while not group.ended.is_set():
                 self._news.clear()
                 if self.machine.versions.announced.get(self._node_id) == self.machine.commands:
                     self.announced.set()
-                try:
-                    await self._announce_changes(group)
-                except ReplogError:
-                    await asyncio.sleep(_PAUSE_SECONDS)
-                else:
-                    await self._news.wait()
+                await self._news.wait()
         finally:
             self.announced.set()  # nobody shall wait for it any more
             self._end_waiting(NodeStopped(f"{self._node_id} is stopping"))
-
-    async def _announce_changes(self, group: Group) -> None:
-        """On a leader: write who the members are, and what they know, if the log says otherwise."""
-        replica, versions = group.started().replica, self.machine.versions
-        if not replica.core.is_leader:
-            return
-        members = list(replica.core.membership.nodes)
-        known = {node: self._known[node] for node in members if node in self._known}
-        if versions.members == members and known.items() <= versions.announced.items():
-            return
-        news = encode(Announcement(members, known))
-        await group.request(
-            EntryId, None, lambda inputs, waiter: inputs.changes.append((lambda: replica.announce(news), waiter))
-        )
 
     # -- waiting ----------------------------------------------------------------------------------
 
@@ -284,8 +251,7 @@ class WithObjects(ObjectAccess):
 
     def _commands_seen(self, node: NodeId, commands: bytes) -> None:
         """See `ServedNode`."""
-        if self._objects is not None:
-            self._objects.seen(node, commands)
+        self._group.started().replica.announcer.commands_seen(node, commands)
 
     def _in_older_words(self, call: bytes) -> bytes | None:
         """See `ObjectAccess`."""

@@ -58,13 +58,12 @@ from replog.replica.pending.reads import PendingReads
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.requests import take_requests
-from replog.replica.sessions.format import VERSIONS
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restoring import Restoring
 from replog.replica.start import base_membership, initial_applied_index, membership_at, newest_time, start_core
 from replog.statemachine import StateMachine
 from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
-from replog.types import EntryId, Index, SnapshotMeta, Time
+from replog.types import Index, SnapshotMeta, Time
 
 _APPLIED_LATER_MAX: Final = 4_096
 """So many committed entries may wait for the next tick. That is about what one turn applies."""
@@ -250,10 +249,6 @@ class Replica:
     def not_leader(self) -> NotLeader:
         """Where the leader is, as far as this node knows."""
         return self._proposals.not_leader()
-
-    def announce(self, versions: bytes) -> EntryId:
-        """Log who has which version of the application. Call it as one of `Inputs.changes`."""
-        return self._proposals.announce(VERSIONS + versions)
 
     def check_size(self, payload: bytes) -> None:
         """Called before a command is queued. Raises `ProposalTooLarge`."""
