@@ -12,6 +12,7 @@ from typing import Any, Final, Self
 from google.protobuf.message import DecodeError, Message
 
 from replog.arguments import check_seconds, check_sequence, check_type
+from replog.compat.status import completed
 from replog.config import MIB, check_address
 from replog.errors import (
     MalformedMessage,
@@ -93,7 +94,13 @@ class AdminClient:
             status = None
         if not isinstance(status, dict):
             raise Unavailable(f"{self.address} answered {methods.STATUS} with what is no status of replog")
-        return status
+        found = status.get("status_format", methods.STATUS_FORMAT)
+        if found != methods.STATUS_FORMAT:
+            raise MalformedMessage(
+                f"{self.address}: status format {found!r:.20} is newer than this release supports "
+                f"(up to {methods.STATUS_FORMAT}); upgrade replog"
+            )
+        return completed(status)
 
     async def health(self) -> tuple[bool, bool, str]:
         """(live, ready, why not)."""

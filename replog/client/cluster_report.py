@@ -12,6 +12,7 @@ from datetime import timedelta
 from typing import Any
 
 from replog.compat import attributes
+from replog.compat.status import completed
 from replog.objects.versions import are_alike
 from replog.security.description import WARNING_DAYS, remaining
 
@@ -56,6 +57,9 @@ class NodeRow:
     application_failures: tuple[Mapping[str, Any], ...] = ()
     """By method of the application: `hook`, `count` and the `last` one."""
     certificate_seconds_left: int | None = None
+    cluster_version: int | None = None
+    cluster_version_max: int | None = None
+    """The newest cluster version that it supports."""
     disk_stalls: bool = False
     failure: str | None = None
 
@@ -71,6 +75,8 @@ class ClusterReport:
     """Nobody who answers has heard from a leader for so long; None: there is one."""
     term: int | None = None
     epoch: int | None = None
+    cluster_version: int | None = None
+    """The highest one that a node has applied."""
     membership_index: int | None = None
     joint: bool = False
     voters: tuple[str, ...] = ()
@@ -96,6 +102,7 @@ class _Sorted:
 
 def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
     """Put the answers (by address) together."""
+    statuses = {address: each if isinstance(each, str) else completed(each) for address, each in statuses.items()}
     best = newest(statuses.values())
     found = _Sorted()
     for address, status in statuses.items():
@@ -121,6 +128,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         leaderless_seconds=_leaderless_seconds(best, found),
         term=(witness or best)["term"],
         epoch=membership["epoch"],
+        cluster_version=max(status["cluster_version"] for status in found.by_node.values()),
         membership_index=best["membership_index"],
         joint=bool(membership["voters_outgoing"]),
         voters=tuple(membership["voters"]),
@@ -188,6 +196,8 @@ def _row(node: str, best: Status, found: _Sorted) -> NodeRow:
                 "repairs",
                 "application_failures",
                 "certificate_seconds_left",
+                "cluster_version",
+                "cluster_version_max",
                 "disk_stalls",
                 "failure",
             )
@@ -269,7 +279,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         if not row.answers:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
-    notes += _different_machines(found)
+    notes += _different_machines(found) + _different_releases(found)
     silent = {row.node for row in rows if not row.answers}
     shut_out = {row.node for row in rows if row.shut_out_by_epoch}
     for node, status in sorted(found.by_node.items()):
@@ -288,13 +298,23 @@ def _different_machines(found: _Sorted) -> list[str]:
     """A note if the nodes apply their commands with different state machines."""
     nodes: dict[str, list[str]] = {}
     for node, status in sorted(found.by_node.items()):
-        nodes.setdefault(status["state_machine"], []).append(node)
-    first, *others = nodes
+        if status["state_machine"]:
+            nodes.setdefault(status["state_machine"], []).append(node)
+    first, *others = nodes or [""]
     if all(are_alike(first, each) for each in others):
         return []
     each = "; ".join(f"{name} on {', '.join(where)}" for name, where in sorted(nodes.items()))
     advice = "unless an upgrade has renamed it, stop the nodes that are wrong, and start them with the right one"
     return [f"the nodes have different state machines, so their answers differ: {each}: {advice}"]
+
+
+def _different_releases(found: _Sorted) -> list[str]:
+    """A note if some nodes support a newer cluster version than others."""
+    supported = {node: status["cluster_version_max"] for node, status in sorted(found.by_node.items())}
+    newest_version = max(supported.values())
+    older = ", ".join(node for node, version in supported.items() if version < newest_version)
+    advice = "upgrade replog there, or raise cluster_version_max"
+    return [f"cluster version {newest_version} is not supported by {older}: {advice}"] if older else []
 
 
 def _cause(error: str, address: str = "") -> str:

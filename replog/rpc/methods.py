@@ -36,6 +36,9 @@ OLDEST_VERSION: Final = 1
 """... and what it still understands, so that a cluster can be upgraded node by node."""
 
 
+STATUS_FORMAT: Final = 1
+"""Of a node's status. Fields may be added; it rises if one is removed or changes its meaning."""
+
 FOLLOW_VERSION: Final = 2
 """From here on nodes answer `Follow`, and `Query.wants_index`."""
 SHORT_VERSION: Final = 3

@@ -43,6 +43,8 @@ def print_status(console: Console, report: ClusterReport) -> None:
         numbers = (row.committed_index, row.applied_index, row.last_index, row.snapshot_index, row.lag)
         table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
     print_table(console, table)
+    if report.cluster_version is not None:
+        console.print(styled(f"cluster version {report.cluster_version}"))
     _print_notes(console, report)
 
 
