@@ -220,6 +220,10 @@ class BuiltInStateMachine(StateMachine):
         """Why builds without a cluster version disagree on this command; empty: they agree."""
         return ""
 
+    def is_of_format_1(self, request: bytes, *, is_query: bool) -> bool:  # noqa: ARG002 - as above
+        """Whether a client of data format 1 may have sent this, and meant something else by it."""
+        return False
+
     def check_snapshot(self, source: BinaryIO) -> None:
         """Raise `FormatUnknown` if a newer release wrote this state. Changes nothing."""
 

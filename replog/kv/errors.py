@@ -69,6 +69,7 @@ class TooManyOperations(StoreRefusal):
     """A transaction has too many parts. Make several of it."""
 
     def __init__(self, limit: int, parts: str = "operations or comparisons") -> None:
+        self.limit, self.parts = limit, parts
         super().__init__(f"more than {limit} {parts} in a transaction")
 
 

@@ -22,8 +22,9 @@ from typing import BinaryIO, Final, TypeVar
 from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_2, VERSION_3
-from replog.compat import format_1_kv
+from replog.compat import format_1_kv, format_1_wire, version_2_kv
 from replog.errors import Unavailable
+from replog.kv import screening
 from replog.kv.adoption import Adoption, adopt
 from replog.kv.auth import Auth
 from replog.kv.commands import (
@@ -59,11 +60,11 @@ from replog.kv.commands import (
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
 from replog.kv.ranges import find_range, joined, read_range
-from replog.kv.snapshot import Damage, Head, StoreSnapshot, read_state
-from replog.kv.transactions import Transactions, check_operation
+from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, read_state
+from replog.kv.transactions import Transactions, check_operation, check_rules
 from replog.kv.versions import MARK_MASK, VERSION_BYTES, History, Place, Version, Versions, written_to
 from replog.kv.watch import WatchHub
-from replog.statemachine import CommandError, StateMachine
+from replog.statemachine import BuiltInStateMachine, CommandError
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
@@ -80,7 +81,7 @@ _KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in r
 ALARMS_MAX: Final = 1000
 
 
-class KeyValueStore(StateMachine):
+class KeyValueStore(BuiltInStateMachine):
     """`replog.kv.commands` has the commands and queries, and their bytes."""
 
     def __init__(self) -> None:
@@ -204,11 +205,18 @@ class KeyValueStore(StateMachine):
         return map(_pack_revision, revisions)
 
     def _apply(self, payload: bytes) -> bytes:
-        command = decode_command(payload)
+        try:
+            command = decode_command(payload)
+        except InvalidCommand as error:
+            if self.cluster_version < VERSION_3:
+                raise
+            raise screening.error_of(payload, error, self.cluster_version) from None
         result: Result = Done()
         match command:
             case Put() | Delete() | Transaction() | Range():
-                check_operation(command)
+                if self.cluster_version < VERSION_3 and type(command) is Transaction:
+                    version_2_kv.check_limits(command)
+                check_rules(command)
                 result, self.revision = self._transactions.run(command, self.revision)
                 self._copied_bytes += self._transactions.copied_bytes
                 if payload[0] != OTHER:
@@ -276,6 +284,15 @@ class KeyValueStore(StateMachine):
 
     def set_cluster_version(self, version: int) -> None:
         self.cluster_version = version
+
+    def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
+        return screening.screen(payloads)
+
+    def ambiguity(self, payload: bytes) -> str:
+        return version_2_kv.ambiguity(payload)
+
+    def is_of_format_1(self, request: bytes, *, is_query: bool) -> bool:
+        return format_1_wire.is_query(request) if is_query else format_1_wire.is_command(request)
 
     def wakes_at(self) -> Time | None:
         lease = None if self.adoption.holds_leases(self.revision) else self.leases.next_end()
@@ -444,6 +461,9 @@ class KeyValueStore(StateMachine):
             self.versions.kept,
         )
         return StoreSnapshot(head, frozen, self._damage)
+
+    def check_snapshot(self, source: BinaryIO) -> None:
+        check_format(source)
 
     def restore(self, source: BinaryIO) -> None:
         """Replace the state by a snapshot's.

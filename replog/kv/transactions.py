@@ -8,6 +8,7 @@ before the transaction. Ranges see what the transaction has written in front of 
 from __future__ import annotations
 
 import operator
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from heapq import heappop, heappush
 from typing import Any, Final
@@ -72,7 +73,14 @@ _NUMBERS: Final[dict[Field, Callable[[Version], int]]] = {
 def check_operation(operation: Operation) -> None:
     """Raise `InvalidCommand` or a `StoreRefusal` if no state allows this."""
     if isinstance(operation, Transaction):
-        check_size(operation)
+        check_limits(operation)
+    check_rules(operation)
+
+
+def check_rules(operation: Operation) -> None:
+    """The part of `check_operation` that `apply` does. To change it takes a new cluster version."""
+    if isinstance(operation, Transaction):
+        _check_shape(operation, sys.maxsize)
         _writes(operation.success)
         _writes(operation.failure)
     else:
@@ -81,18 +89,31 @@ def check_operation(operation: Operation) -> None:
 
 def check_size(transaction: Transaction, operations_max: int = OPERATIONS_MAX) -> None:
     """The quick part of `check_operation`. `operations_max` counts as in etcd: along each path."""
+    check_limits(transaction)
+    _check_shape(transaction, operations_max)
+
+
+def check_limits(transaction: Transaction) -> None:
+    """The limits that a release may change (`replog.kv.screening`). Raises `TooManyOperations`."""
+    check_counts(transaction, OPERATIONS_MAX, PAST_RANGES_MAX)
+
+
+def check_counts(transaction: Transaction, operations_max: int, past_ranges_max: int) -> None:
     count, past_ranges, nested = 0, 0, [transaction]
     for each in nested:
         count += len(each.compare) + len(each.success) + len(each.failure)
-        if count > OPERATIONS_MAX:
-            raise TooManyOperations(OPERATIONS_MAX)
+        if count > operations_max:
+            raise TooManyOperations(operations_max)
         for operation in (*each.success, *each.failure):
             if type(operation) is Transaction:
                 nested.append(operation)
             elif type(operation) is Range and operation.revision and operation.end:
                 past_ranges += 1
-    if past_ranges > PAST_RANGES_MAX:
-        raise TooManyOperations(PAST_RANGES_MAX, "ranges of several keys at a revision")
+    if past_ranges > past_ranges_max:
+        raise TooManyOperations(past_ranges_max, "ranges of several keys at a revision")
+
+
+def _check_shape(transaction: Transaction, operations_max: int) -> None:
     if is_too_deep(transaction):
         raise InvalidCommand(TOO_DEEP)
     _check_transaction(transaction, operations_max, operations_max)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Sized
 from functools import partial
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 from replog.budgets import bytes_for
@@ -36,6 +37,7 @@ from replog.node.services.reply_writer import ReplyWriter
 from replog.node.services.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
+from replog.statemachine import BuiltInStateMachine
 from replog.transport.limits import WireLimits
 
 logger = named_logger("replog.client_service")
@@ -57,6 +59,10 @@ _BEGUN_AT_ONCE: Final = 64
 """Requests. Then the session looks whether the loop has time for more."""
 _ALONE_BYTES_MAX: Final = 4 * KIB
 """A message of more bytes is not looked at for a lone command."""
+_UPGRADE_THE_CLIENT: Final = (
+    "this request is in the key-value encoding of data format 1, and nothing was done: upgrade replog on the client. "
+    f"A client that uses today's encoding sends hello.version = {PROTOCOL_VERSION}"
+)
 HELLO_SECONDS_MAX: Final = 5.0
 READ_SECONDS_MAX: Final = 30.0
 """A read that nobody confirms ends after this time, also when the client named none."""
@@ -111,6 +117,7 @@ class Session:
         self._is_bound = shared.roles.is_bound(stream.caller)
         self._always_allowed = shared.roles.always_allowed(stream.caller)
         self._is_greeted = False
+        self._may_be_of_format_1 = False
         self._begun = 0
         self._reading: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -231,7 +238,10 @@ class Session:
             raise MalformedMessage("the first request of a session is a hello")
         shared, hello = self._shared, first.hello
         if not is_understood(hello.version, hello.oldest_version):
-            raise MalformedMessage(f"hello.version: found {hello.version}, this node speaks {describe_versions()}")
+            raise MalformedMessage(
+                f"hello.version: found {hello.version}, this node speaks {describe_versions()}; "
+                "a newer client needs an upgrade of the node"
+            )
         if hello.cluster_id and hello.cluster_id != shared.cluster_id:
             raise MalformedMessage(
                 f"hello.cluster_id: found {hello.cluster_id[:64]!r}, this node is of cluster {shared.cluster_id!r}"
@@ -252,6 +262,16 @@ class Session:
         self._replies.open(0)
         self._replies.reply(first.id, partial(replies.fill_welcome, welcome), 0)
         self._is_greeted = True
+        self._may_be_of_format_1 = hello.version == 1
+
+    def _is_of_format_1(self, request: pb.Request) -> bool:
+        """Whether the state machine would misread it; see `replog.compat.format_1_wire`."""
+        machine = self._node.state_machine
+        if not isinstance(machine, BuiltInStateMachine) or request.propose.session:  # that client had none
+            return False
+        is_query = request.HasField("query")
+        items = request.query.requests if is_query else request.propose.commands
+        return any(machine.is_of_format_1(item, is_query=is_query) for item in islice(items, REQUEST_ITEMS_MAX))
 
     def _begin(self, request: pb.Request, size: int = 0) -> None:
         """Start one request of about `size` bytes; nothing here waits."""
@@ -264,6 +284,10 @@ class Session:
                 self._replies.open(0)
                 self._replies.fail(request.id, PermissionDenied(refusal), 0)
                 return
+        if self._may_be_of_format_1 and self._is_of_format_1(request):
+            self._replies.open(0)
+            self._replies.fail(request.id, MalformedMessage(_UPGRADE_THE_CLIENT), 0)
+            return
         match content:
             case "propose":
                 count = len(request.propose.commands)

@@ -425,7 +425,7 @@ def test_a_snapshot_that_is_cut_anywhere_is_refused_and_the_old_state_stays() ->
     with pytest.raises(SnapshotDamaged, match="goes on behind"):
         store.restore(io.BytesIO(body + b"x"))
     with pytest.raises(SnapshotDamaged, match="begins with"):
-        store.restore(io.BytesIO(b"RKV9" + body[4:]))
+        store.restore(io.BytesIO(b"XKV2" + body[4:]))
 
     assert found(store) == [Item(b"key", 2, b"a value of some bytes", created=2)]
 
