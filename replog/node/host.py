@@ -11,7 +11,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
-from replog.compat import http_address
+from replog.compat import format_1_peers, http_address
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, NodeStopped
 from replog.log_lines import named_logger, say_left_out
@@ -161,6 +161,7 @@ class Host:
             },
             {
                 SESSION: self._client_service.converse,
+                format_1_peers.DELIVER: format_1_peers.refuse,
                 WATCH: self._health_service.watch,
                 **(services.streaming if services is not None else {}),
             },
@@ -269,7 +270,6 @@ class Host:
     def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
         """Warn once of each that differs. It is not refused: an upgrade may rename the class."""
         self._replica.announcer.commands_seen(node, commands)
-        self._node._commands_seen(node, commands)
         ours = self.identity.state_machine
         if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
             logger.warning(

@@ -250,7 +250,7 @@ class WithObjects(ObjectAccess):
         return self._group.started().gate
 
     def _commands_seen(self, node: NodeId, commands: bytes) -> None:
-        """See `ServedNode`."""
+        """For the deprecated `Node.commands_seen`."""
         self._group.started().replica.announcer.commands_seen(node, commands)
 
     def _in_older_words(self, call: bytes) -> bytes | None:

@@ -8,10 +8,12 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
+from replog.cluster_version import VERSION_2
 from replog.compat import attributes
 from replog.node.turns.owner import Owner
 from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
+from replog.rpc.methods import STATUS_FORMAT
 from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.repairs import Repair, RepairKind
 from replog.types import Index, Membership, NodeId, Term
@@ -53,6 +55,12 @@ class NodeStatus:
     incarnation: int
     state_machine: str = ""
     """What applies the commands: the name of its class, or of the replicated objects."""
+    cluster_version: int = VERSION_2
+    """The one in force at `applied_index` (`replog.cluster_version`)."""
+    cluster_version_max: int = VERSION_2
+    """The newest one that this node supports."""
+    status_format: int = STATUS_FORMAT
+    """Version of this set of fields."""
     membership: Membership
     membership_index: Index
     """Index of the entry that made the membership in force; 0: the initial one."""
@@ -147,6 +155,8 @@ def describe(
         log_bytes=replica.storage.size_bytes,
         incarnation=replica.storage.recovered.incarnation,
         state_machine=machine_name(replica.application.state_machine),
+        cluster_version=replica.application.cluster_version,
+        cluster_version_max=replica.announcer.supported_version(),
         membership=core.membership,
         membership_index=core.membership_index,
         peers=core.peers,

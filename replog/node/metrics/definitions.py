@@ -73,6 +73,10 @@ METRICS: tuple[Metric, ...] = (
     Metric("replog_log_bytes", "gauge", "Bytes of the log's segments on disk", lambda s, _: s.log_bytes),
     Metric("replog_voters", "gauge", "Voters in the membership in force", lambda s, _: len(s.membership.all_voters)),
     Metric("replog_learners", "gauge", "Learners in the membership in force", lambda s, _: len(s.membership.learners)),
+    Metric("replog_cluster_version", "gauge", "Cluster version in force", lambda s, _: s.cluster_version),
+    Metric(
+        "replog_cluster_version_max", "gauge", "Newest cluster version supported", lambda s, _: s.cluster_version_max
+    ),
     Metric("replog_pending_proposals", "gauge", "Proposals without a result yet", lambda _, c: c.pending_proposals),
     Metric(
         "replog_turn_bytes_max",

@@ -174,9 +174,5 @@ class MoreServices(Protocol):
 class ServedNode(ServedForClients, ServedForOperators, Protocol):
     """What `replog.node.host.Host` needs: a whole node."""
 
-    def _commands_seen(self, node: NodeId, commands: bytes) -> None:
-        """`node` has connected, and knows these commands (`VersionedStateMachine`)."""
-        ...
-
     @property
     def _observations(self) -> Observations: ...
