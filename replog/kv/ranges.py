@@ -7,23 +7,23 @@ visit its whole range. Either way the work is split into steps of about a millis
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator
-from heapq import merge
+from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
 from typing import Final
 
 from replog.kv.commands import Field, Found, Item, Order, Range
+from replog.kv.sorting import STEP_ITEMS, merge_sort
 from replog.kv.versions import Version, Versions, count_at, scan
-from replog.kv.versions.uncollected import uncollected
 
 ITEM_BYTES: Final = 32
 """What an item costs in an answer, beside its key and its value."""
 NEWEST: Final = sys.maxsize
 """In place of a revision, for a read during which nothing is written."""
-_STEP_ITEMS: Final = 1024
 _STEP_BYTES: Final = 1024 * 1024
-"""One step merges this many items, and copies values of about this size."""
+"""One step copies values of about this size."""
+_STEP_VALUES: Final = 16
+"""One step merges this many items by their values, each of which may be large."""
 _SORT_KEYS: Final = {
     Field.KEY: attrgetter("key"),
     Field.VALUE: attrgetter("value"),
@@ -52,6 +52,15 @@ def joined(parts: Iterable[Found]) -> Found:
     return Found(items, part.count, part.more)
 
 
+def gathered(parts: Iterable[Found]) -> Generator[None, None, Found]:
+    """As `joined`, with a step for each part."""
+    items: list[Item] = []
+    for part in parts:
+        items += part.items
+        yield
+    return Found(items, part.count, part.more)
+
+
 def read_range(versions: Versions, wanted: Range, revision: int) -> Iterator[Found]:
     """The answer to `wanted` at `revision`, one part for each step.
 
@@ -76,7 +85,7 @@ def read_range(versions: Versions, wanted: Range, revision: int) -> Iterator[Fou
 def chosen_by(wanted: Range, found: Iterable[Version]) -> Iterator[Version]:
     """Which of the versions in its range `wanted` asks for, however many bytes they have."""
     limit, versions = _limit_of(wanted), iter(found)
-    size = min(limit or _STEP_ITEMS, _STEP_ITEMS)
+    size = min(limit or STEP_ITEMS, STEP_ITEMS)
     steps = _filtered(iter(lambda: [*islice(versions, size)], []), wanted)
     if wanted.field != Field.KEY or wanted.order == Order.DESCENDING:
         steps = _sorted(steps, wanted, limit)
@@ -118,7 +127,7 @@ def _filtered(steps: _Steps, wanted: Range) -> _Steps:
 
 
 def _sorted(steps: _Steps, wanted: Range, needed: int | None) -> _Steps:
-    """A merge sort that yields at least the first `needed` versions. None: all.
+    """At least the first `needed` versions. None: all.
 
     As in etcd, equal ones stay in key order, in both directions.
     """
@@ -127,23 +136,8 @@ def _sorted(steps: _Steps, wanted: Range, needed: int | None) -> _Steps:
         steps = _first(steps, wanted.limit + 1)  # as in etcd, a sort without an order is within the page
     if wanted.field == Field.VALUE:
         steps = _cut_by_bytes(steps)
-    runs: list[list[Version]] = []
-    for step in steps:
-        if step and runs and len(runs[-1]) < len(step):  # few runs make the merge cheap
-            step = runs.pop() + step
-        if step:
-            runs.append(uncollected(sorted(step, key=key, reverse=reverse)[:needed]))
-        yield []
-    merged = merge(*map(_draining, runs), key=key, reverse=reverse)
-    size = min(needed or _STEP_ITEMS, _STEP_ITEMS if wanted.field != Field.VALUE else 8)
-    yield from iter(lambda: [*islice(merged, size)], [])
-
-
-def _draining(run: list[Version]) -> Iterator[Version]:
-    """Empties `run` on the way, so that the last step does not release a million references."""
-    run.reverse()
-    while run:
-        yield run.pop()
+    step_items = _STEP_VALUES if wanted.field == Field.VALUE else STEP_ITEMS
+    return merge_sort(steps, key, reverse=reverse, needed=needed, step_items=step_items)
 
 
 def _first(steps: _Steps, count: int) -> _Steps:

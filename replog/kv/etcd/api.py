@@ -7,8 +7,8 @@ Each method is written once (`Method`) and served twice: as gRPC, and as JSON on
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
@@ -23,7 +23,7 @@ from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
 from replog.kv.etcd.clock import Clock
 from replog.kv.etcd.guard import Guard
-from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd.methods import Call, Encoded, Method
 from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.numbers import number_of
 from replog.kv.etcd.options import EtcdOptions
@@ -53,6 +53,8 @@ logger = named_logger("replog.etcd")
 
 CALLS_MAX: Final = 100_000
 """Calls under way on all connections. One client has half."""
+_JOINED_BYTES_MAX: Final = 256 * 1024
+"""A response up to this size is sent in one piece."""
 _LOOK_SECONDS: Final = 0.25
 _KNOWN_SECONDS_MAX: Final = 1.0
 """For a follower to learn of a write that was answered."""
@@ -272,6 +274,23 @@ class EtcdApi:
         await self.query_time.wait()
         await self.gate.enter()
 
+    async def assemble(self, call: Call, steps: Generator[Message, None, None]) -> Encoded:
+        """The response that consists of what `steps` yields. Raises `Busy` if it gets too large."""
+        parts: list[bytes] = []
+        held_bytes = 0
+        try:
+            with closing(steps):
+                for step in steps:
+                    if part := step.SerializeToString():
+                        self.answers.grow(call.client, held_bytes, len(part))
+                        held_bytes += len(part)
+                        parts.append(part)
+                    if not self.query_time.is_left:
+                        await self.query_time.wait()
+        finally:
+            self.answers.add(call.client, -held_bytes)
+        return Encoded(type(step), parts if held_bytes > _JOINED_BYTES_MAX else [b"".join(parts)])
+
     async def _confirm_read(self) -> None:
         """A read that loses its leader is confirmed by the next one."""
         self.gate.admit()
@@ -312,9 +331,15 @@ class EtcdApi:
         except Refused as refused:
             call.fail(refused.status, refused.text)
         else:
-            call.reply(response.SerializeToString())
+            parts = response.parts if isinstance(response, Encoded) else [response.SerializeToString()]
+            if len(parts) == 1:
+                call.reply(parts[0])
+            else:
+                call.reply_in_parts(parts)
 
-    async def run(self, method: Method, request: Message, call: Call, seconds: float | None = None) -> Message:
+    async def run(
+        self, method: Method, request: Message, call: Call, seconds: float | None = None
+    ) -> Message | Encoded:
         """Answer a request. Raises `Refused`, and nothing else."""
         if method.role_for is not None:
             method = self._authorized(method, method.role_for(request), call)
@@ -350,7 +375,7 @@ class EtcdApi:
         if (refused.status, refused.text) in errors.NOT_ALLOWED:
             self._audit.refused(call.address, call.caller, path, refused.text)
 
-    async def _run(self, method: Method, request: Message, call: Call, seconds: float | None) -> Message:
+    async def _run(self, method: Method, request: Message, call: Call, seconds: float | None) -> Message | Encoded:
         assert method.answer is not None
         if call.needs_leader and not self.has_leader:
             raise Refused(*errors.NO_LEADER)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from typing import Final
 
 from replog.kv.commands import (
@@ -25,7 +25,7 @@ from replog.kv.commands import (
 from replog.kv.commands.auth import Permission
 from replog.kv.etcd import errors
 from replog.kv.versions import Version
-from replog.net.streams import Refused
+from replog.net.streams import INVALID_ARGUMENT, Refused
 from replog.rpc.etcd import api_pb2 as pb
 
 _SORT_FIELDS: Final = {
@@ -42,6 +42,7 @@ _COMPARED: Final = {
     pb.Compare.VALUE: (Field.VALUE, "value"),
     pb.Compare.LEASE: (Field.LEASE, "lease"),
 }
+_STEP_ITEMS: Final = 1024
 _RESULTS_BYTES_MAX: Final = 2**31 - 1
 
 
@@ -54,7 +55,7 @@ def _check_key(key: bytes) -> bytes:
 def range_of(request: pb.RangeRequest) -> Range:
     """Raises `Refused`, as all of these."""
     if request.sort_order not in pb.RangeRequest.SortOrder.values() or request.sort_target not in _SORT_FIELDS:
-        raise Refused(errors.OUT_OF_RANGE, "etcdserver: invalid sort option")
+        raise Refused(INVALID_ARGUMENT, "etcdserver: invalid sort option")
     return Range(
         key=_check_key(request.key),
         end=request.range_end,
@@ -96,7 +97,7 @@ def transaction_of(request: pb.TxnRequest) -> Transaction:
 
 def _compare_of(compare: pb.Compare) -> Compare:
     if compare.target not in _COMPARED or compare.result not in pb.Compare.CompareResult.values():
-        raise Refused(errors.OUT_OF_RANGE, "etcdserver: invalid comparison")
+        raise Refused(INVALID_ARGUMENT, "etcdserver: invalid comparison")
     field, name = _COMPARED[compare.target]
     expected: int | bytes = getattr(compare, name)
     return Compare(_check_key(compare.key), Relation(compare.result), field, expected, compare.range_end)
@@ -144,10 +145,15 @@ def written(header: pb.ResponseHeader, previous: Item | None) -> pb.PutResponse:
     return pb.PutResponse(header=header, prev_kv=key_value(previous) if previous is not None else None)
 
 
-def decided(header: pb.ResponseHeader, succeeded: bool, results: Sequence[Result]) -> pb.TxnResponse:
+def in_steps(items: Sequence[Item]) -> Iterator[list[pb.KeyValue]]:
+    return (key_values(items[start : start + _STEP_ITEMS]) for start in range(0, len(items), _STEP_ITEMS))
+
+
+def decided(header: pb.ResponseHeader, result: Decided) -> Generator[None, None, pb.TxnResponse]:
     """As etcd has it: what comes before the first write has the revision before it."""
-    responses, _ = _responses(results, header.revision - any(map(_has_written, results)), header.revision)
-    return pb.TxnResponse(header=header, succeeded=succeeded, responses=responses)
+    response = pb.TxnResponse(header=header)
+    yield from _fill(response, result, header.revision - _has_written(result), header.revision)
+    return response
 
 
 def _has_written(result: Result) -> bool:
@@ -159,25 +165,29 @@ def _has_written(result: Result) -> bool:
     return isinstance(result, Written)
 
 
-def _responses(results: Sequence[Result], revision: int, newest: int) -> tuple[list[pb.ResponseOp], int]:
-    """Returns the revision after them, too. `newest`: the one of all writes."""
-    responses: list[pb.ResponseOp] = []
-    for result in results:
-        revision = newest if _has_written(result) and not isinstance(result, Decided) else revision
+def _fill(response: pb.TxnResponse, outcome: Decided, revision: int, newest: int) -> Generator[None, None, int]:
+    """Returns the revision after `outcome`. `newest`: the one of all writes."""
+    response.succeeded = outcome.succeeded
+    for result in outcome.results:
+        yield
+        operation = response.responses.add()
+        if isinstance(result, Decided):
+            operation.response_txn.header.SetInParent()
+            revision = yield from _fill(operation.response_txn, result, revision, newest)
+            continue
+        revision = newest if _has_written(result) else revision
         header = pb.ResponseHeader(revision=revision)
         match result:
             case Found(items, count, more):
-                found = pb.RangeResponse(header=header, kvs=key_values(items), count=count, more=more)
-                responses.append(pb.ResponseOp(response_range=found))
+                operation.response_range.CopyFrom(pb.RangeResponse(header=header, count=count, more=more))
+                for some in in_steps(items):
+                    operation.response_range.kvs.extend(some)
+                    yield
             case Written(previous):
-                responses.append(pb.ResponseOp(response_put=written(header, previous)))
+                operation.response_put.CopyFrom(written(header, previous))
             case Deleted(count, gone):
-                deleted = pb.DeleteRangeResponse(header=header, deleted=count, prev_kvs=key_values(gone))
-                responses.append(pb.ResponseOp(response_delete_range=deleted))
-            case Decided(succeeded, inside):
-                inner, revision = _responses(inside, revision, newest)
-                answer = pb.TxnResponse(header=pb.ResponseHeader(), succeeded=succeeded, responses=inner)
-                responses.append(pb.ResponseOp(response_txn=answer))
-            case _:
-                raise AssertionError("no result of a transaction")
-    return responses, revision
+                operation.response_delete_range.CopyFrom(pb.DeleteRangeResponse(header=header, deleted=count))
+                for some in in_steps(gone):
+                    operation.response_delete_range.prev_kvs.extend(some)
+                    yield
+    return revision

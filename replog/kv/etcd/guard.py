@@ -133,12 +133,11 @@ class Guard:
         if self._api.store.auth.is_on and found is not None and found.keys:
             self._check_lease(self.user_of(call), lease)
 
-    def check_lease_reader(self, call: Call, lease: int) -> None:
-        """The caller may read the keys that end with a lease. How long it lives is no secret."""
-        found = self._api.store.leases.by_id.get(lease)
+    def check_keys(self, call: Call, keys: Iterable[bytes]) -> None:
+        """The caller may read each of these keys."""
         if self._api.store.auth.is_on:
             user = self.user_of(call)
-            for key in found.keys if found is not None else ():
+            for key in keys:
                 self._need(user, key, b"", writes=False)
 
     def check_token(self, call: Call) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -48,7 +48,15 @@ class Call:
         return self.metadata.get(TOKEN) or self.metadata.get(TOKEN_OF_JSON) or ""
 
 
-Unary = Callable[[Any, Call], Awaitable[Message]]
+@dataclass(frozen=True, slots=True)
+class Encoded:
+    """A large response, which was encoded in steps. Protobuf merges concatenated messages."""
+
+    kind: type[Message]
+    parts: Sequence[bytes]
+
+
+Unary = Callable[[Any, Call], Awaitable[Message | Encoded]]
 """Takes the request. Raises whatever `replog.kv.etcd.errors` knows."""
 Converse = Callable[[Stream, Call], Coroutine[Any, Any, None]]
 

@@ -1,29 +1,25 @@
 """The JSON form of etcd's API, on the same address: ``POST /v3/kv/put`` and so on.
 
-Names are those of the messages, 64-bit numbers are strings, bytes are in base64, and what has its
-default is left out. A stream has all its requests in the body, one after another, and a line
-``{"result": ...}`` for each answer.
+`replog.kv.etcd.json_codec` has the form of the messages. A stream has all its requests in the body,
+one after another, and a line ``{"result": ...}`` for each answer.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import re
 from collections import deque
-from collections.abc import AsyncGenerator, Sequence
-from decimal import Decimal
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qs
 
-from google.protobuf import json_format
-from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from replog.errors import Busy
 from replog.kv.commands import OPERATIONS_MAX
-from replog.kv.etcd import errors
-from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd import errors, json_codec
+from replog.kv.etcd.methods import Call, Encoded, Method
 from replog.kv.etcd.options import VERSION
 from replog.net import streams
 from replog.net.http1 import Request, Response
@@ -42,22 +38,12 @@ _ALIASES: Final = {
     "kv/lease/leases": "lease/leases",
 }
 _JSON: Final = "application/json"
-_BASE64_DIGITS: Final = re.compile(r"[\w+/-]*", re.ASCII)
-"""Of either alphabet."""
-_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,4})?")
-"""JSON's grammar, which also holds inside quotes. Python's `int` would take ``1_0`` and ``+1``."""
-_INTEGERS: Final = (FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64)
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """Of a request. A comma or a bracket stands in front of each, and base64 has neither."""
 _TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
 """Streams that take several requests. The others take one."""
-_REQUESTS_MAX: Final = 1_000
-"""In the body of such a stream."""
-_SPACE: Final = re.compile(r"\s*", re.ASCII)
-_UNREADABLE: Final = (json_format.ParseError, ValueError, ArithmeticError, RecursionError, SystemError)
-"""What a bad body causes. protobuf raises the last one for text with a lone surrogate."""
-_decoder: Final = json.JSONDecoder(parse_float=Decimal)
-"""A float would round a lease ID such as ``9007199254740993.0`` to another one."""
+_WHOLE_BYTES_MAX: Final = 1024 * 1024
+"""A larger response is sent while it is being encoded."""
 SOON_SECONDS: Final = 0.5
 _HTTP_STATUS: Final = {
     streams.CANCELLED: 408,
@@ -94,8 +80,6 @@ class JsonPages:
 
     async def answer(self, request: Request) -> Response | None:
         """None: the request is not for this API."""
-        if request.path in ("/version", "/health") and request.method not in ("GET", "HEAD"):
-            return _not_allowed("GET, HEAD")
         if request.path == "/version":
             return _json(200, {"etcdserver": VERSION, "etcdcluster": VERSION.rpartition(".")[0] + ".0"})
         if request.path == "/health":
@@ -110,28 +94,67 @@ class JsonPages:
             return _not_allowed("POST")
         if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
             return _failure(Refused(*errors.TOO_LARGE))
-        try:
-            objects = _objects_in(request.body) if method.path in _TAKE_MANY else [_object_in(request.body)]
-            messages = [_message_of(fields, method) for fields in objects]
-        except _UNREADABLE as error:
-            return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))
         call = Call(request.headers, request.caller, request.peer)
-        if method.converse is not None:
-            stream = _WholeRequests(request, messages)
-            return Response(200, b"", _JSON, parts=self._lines(method, stream, call))
         room, size_bytes = self._api.rooms[method.waits], len(request.body)
         try:
             room.take(call.client, size_bytes)
         except Busy:
             return _failure(Refused(*errors.TOO_MANY_REQUESTS))
+        try:
+            decoding = json_codec.decode(request.body, method.request, many=method.path in _TAKE_MANY)
+            await self._api.query_time.wait()
+            messages = await self._api.query_time.finish(decoding)
+        except json_codec.UNREADABLE as error:
+            return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))
+        finally:
+            room.give_back(call.client, size_bytes)
+        if method.converse is not None:
+            stream = _WholeRequests(request, messages)
+            return Response(200, b"", _JSON, parts=self._lines(method, stream, call))
+        room.take(call.client, size_bytes)  # it was given back in this very step
         task = asyncio.get_running_loop().create_task(self._api.run(method, messages[0], call))
         task.add_done_callback(lambda _: room.give_back(call.client, size_bytes))
         if method.waits and not await _is_done_soon(task):
             return Response(200, b"", _JSON, parts=self._when_ready(task))
         try:
-            return _json(200, _fields(await task))
+            response = await task
         except Refused as refused:
             return _failure(refused)
+        return await self._response(response, call)
+
+    async def _response(self, response: Message | Encoded, call: Call) -> Response:
+        """A small one has a body and a length, and a large one is a stream."""
+        parts, begun, size_bytes = json_codec.encode(response), [], 0
+        for part in parts:
+            begun.append(part)
+            size_bytes += len(part)
+            if size_bytes > _WHOLE_BYTES_MAX:
+                break
+            if len(begun) > 1:
+                await self._api.query_time.wait()
+        else:
+            return Response(200, b"".join(begun), _JSON)
+        size_bytes = sum(map(len, response.parts)) if isinstance(response, Encoded) else response.ByteSize()
+        try:
+            self._api.answers.check(call.client, size_bytes)
+        except Busy as busy:
+            return _failure(self._api.refused(busy))
+        return Response(200, b"", _JSON, parts=self._counted(chain(begun, parts), call, size_bytes))
+
+    async def _counted(self, parts: Iterator[bytes], call: Call, size_bytes: int) -> AsyncGenerator[bytes, None]:
+        """The response stays in memory for as long as the client takes to read it."""
+        self._api.answers.add(call.client, size_bytes)
+        try:
+            async for part in self._paced(parts):
+                yield part
+        finally:
+            self._api.answers.add(call.client, -size_bytes)
+
+    async def _paced(self, parts: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
+        for part in parts:
+            if part:
+                yield part
+            await self._api.query_time.wait()
 
     async def _health(self, request: Request) -> Response:
         """As etcd: whether a linearizable read succeeds, and no alarm is on."""
@@ -149,10 +172,10 @@ class JsonPages:
                 reason = f"RANGE ERROR:{self._api.refused(error).text}"
         return _json(503 if reason else 200, {"health": "false" if reason else "true", "reason": reason})
 
-    async def _when_ready(self, task: asyncio.Task[Message]) -> AsyncGenerator[bytes, None]:
+    async def _when_ready(self, task: asyncio.Task[Message | Encoded]) -> AsyncGenerator[bytes, None]:
         """The one answer, however long it takes. The status has left by then, also of a failure."""
         try:
-            yield json.dumps(_fields(await task), separators=(",", ":")).encode()
+            yield b"".join(json_codec.encode(await task))
         except Refused as refused:
             yield _failure(refused).body
         finally:
@@ -163,9 +186,14 @@ class JsonPages:
         task = asyncio.get_running_loop().create_task(self._api.converse(method, stream, call))
         task.add_done_callback(lambda _: stream.end())
         try:
-            while (data := await stream.next_written()) is not None:
-                response = _RESPONSES[method.path].FromString(data)
-                yield json.dumps({"result": _fields(response)}, separators=(",", ":")).encode() + b"\n"
+            while (written := await stream.next_written()) is not None:
+                line = b'{"result":'
+                async for part in self._paced(json_codec.encode(Encoded(_RESPONSES[method.path], written))):
+                    if len(line) > _WHOLE_BYTES_MAX:
+                        yield line
+                        line = b""
+                    line += part
+                yield line + b"}\n"
             if not task.cancelled() and isinstance(error := task.exception(), Refused):
                 status = _HTTP_STATUS.get(error.status, 500)
                 body = {"code": error.status, "grpc_code": error.status, "http_code": status, "message": error.text}
@@ -184,7 +212,7 @@ class _WholeRequests:
         self.fields = request.headers
         self._messages = deque(message.SerializeToString() for message in messages)
         self._is_endless = request.path.endswith(("/watch", "/observe"))
-        self._written: asyncio.Queue[bytes | None] = asyncio.Queue(maxsize=1)
+        self._written: asyncio.Queue[Sequence[bytes] | None] = asyncio.Queue(maxsize=1)
         self._is_over = False
 
     async def read(self) -> bytes | None:
@@ -195,14 +223,17 @@ class _WholeRequests:
         return None
 
     async def write(self, message: bytes) -> None:
+        await self.write_parts((message,))
+
+    async def write_parts(self, parts: Sequence[bytes]) -> None:
         if self._is_over:
             raise StreamBroken("the client is gone")
-        await self._written.put(message)
+        await self._written.put(parts)
 
     def write_if_free(self, messages: Sequence[bytes]) -> bool:  # noqa: ARG002 - a task turns each into JSON
         return False
 
-    async def next_written(self) -> bytes | None:
+    async def next_written(self) -> Sequence[bytes] | None:
         """None: that was all."""
         if self._is_over and self._written.empty():
             return None
@@ -214,7 +245,7 @@ class _WholeRequests:
             self._written.put_nowait(None)
 
 
-async def _is_done_soon(task: asyncio.Task[Message]) -> bool:
+async def _is_done_soon(task: asyncio.Task[Message | Encoded]) -> bool:
     """Wait for a short time, so that a refusal still has its own status."""
     try:
         done, _ = await asyncio.wait([task], timeout=SOON_SECONDS)
@@ -222,84 +253,6 @@ async def _is_done_soon(task: asyncio.Task[Message]) -> bool:
         task.cancel()
         raise
     return bool(done)
-
-
-def _object_in(body: bytes) -> Any:
-    """The request of a unary call. Raises ValueError."""
-    return json.loads(body.strip() or b"{}", parse_float=Decimal)
-
-
-def _objects_in(body: bytes) -> list[Any]:
-    """The requests of a stream. Raises ValueError."""
-    text, objects, at = body.decode("utf-8-sig").strip() or "{}", list[Any](), 0
-    while at < len(text):
-        if len(objects) == _REQUESTS_MAX:
-            raise ValueError(f"more than {_REQUESTS_MAX} requests in one body")
-        fields, at = _decoder.raw_decode(text, at)
-        objects.append(fields)
-        at = _SPACE.match(text, at).end()  # type: ignore[union-attr]  # it matches anywhere
-    return objects
-
-
-def _message_of(fields: Any, method: Method) -> Message:
-    """Raises one of `_UNREADABLE`."""
-    message = method.request()
-    _normalize(fields, message.DESCRIPTOR)
-    json_format.ParseDict(fields, message, ignore_unknown_fields=True)
-    return message
-
-
-def _normalize(fields: Any, kind: Any) -> None:
-    """Validate in place what protobuf's parser would drop or misread. Raises ValueError."""
-    if not isinstance(fields, dict):
-        raise ValueError(f"{kind.name}: an object is expected")  # noqa: TRY004 - the caller has sent it
-    for name, value in fields.items():
-        field = kind.fields_by_name.get(name) or kind.fields_by_camelcase_name.get(name)
-        if field is None or value is None:
-            continue
-        if field.message_type is not None:
-            for each in value if isinstance(value, list) else (value,):
-                _normalize(each, field.message_type)
-        elif field.type in _INTEGERS:  # no request has a list of them
-            fields[name] = _integer(name, value)
-        elif field.enum_type is not None:
-            for each in value if isinstance(value, list) else (value,):
-                _check_enum(name, each, field.enum_type)
-        elif field.type == field.TYPE_BYTES and isinstance(value, str):  # no request has a list of them
-            fields[name] = value.replace("\r", "").replace("\n", "")
-            if not _is_base64(fields[name]):
-                raise ValueError(f"invalid value for bytes field {name}: {value[:64]!r} is not base64")
-
-
-def _integer(name: str, value: Any) -> int:
-    """A whole number, bare or in quotes. Raises ValueError."""
-    if type(value) is int:
-        return value
-    if isinstance(value, str | Decimal) and _NUMBER.fullmatch(str(value)):
-        number = Decimal(value)
-        if -(2**63) <= number < 2**64 and number == int(number):
-            return int(number)
-    raise ValueError(f"invalid value for integer field {name}: {str(value)[:64]!r}")
-
-
-def _check_enum(name: str, value: Any, kind: Any) -> None:
-    """A misspelt name must not silently stand for the default. Raises ValueError."""
-    is_known = value in kind.values_by_name if isinstance(value, str) else type(value) is int and abs(value) < 2**31
-    if not is_known:
-        allowed = ", ".join(each.name for each in kind.values)
-        raise ValueError(f"invalid value for enum field {name}: {str(value)[:64]!r}; allowed: {allowed}")
-
-
-def _is_base64(text: str) -> bool:
-    """With or without the padding."""
-    digits = _BASE64_DIGITS.match(text)
-    assert digits is not None
-    count = digits.end()
-    return count % 4 != 1 and text[count:] in ("", "=" * (-count % 4))
-
-
-def _fields(message: Message) -> dict[str, Any]:
-    return json_format.MessageToDict(message, preserving_proto_field_name=True)
 
 
 def _json(status: int, content: dict[str, Any]) -> Response:

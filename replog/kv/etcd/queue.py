@@ -9,11 +9,11 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from replog.errors import ReplogError
-from replog.kv.commands import Decided, Delete, Found, Grant, Put, draw_lease
+from replog.kv.commands import Decided, Delete, Field, Found, Grant, Item, Order, Put, Range, draw_lease
 from replog.kv.commands import end_of as end_of_prefix
 from replog.kv.etcd.methods import Call
 from replog.kv.lock import entering, place_of
-from replog.kv.versions import Version
+from replog.kv.ranges import gathered
 from replog.kv.watch import WatchQueue
 
 if TYPE_CHECKING:
@@ -30,12 +30,14 @@ def check_reader(api: EtcdApi, call: Call, name: bytes) -> None:
     api.guard.check_range(call, prefix, end_of_prefix(prefix))
 
 
-async def line_up(api: EtcdApi, call: Call, name: bytes, lease: int, value: bytes = b"") -> tuple[bytes, int, int]:
+async def line_up(
+    api: EtcdApi, call: Call, name: bytes, lease: int, value: bytes | None = None
+) -> tuple[bytes, int, int]:
     """Make a key below `name`. Returns it, its revision and its lease. Raises `Refused`."""
     api.gate.admit()
     has_lease, lease = bool(lease), lease or draw_lease()
     key = place_of(name, lease)
-    transaction = entering(key, value, lease)
+    transaction = entering(key, value or b"", lease)
     check_reader(api, call, name)
     api.guard.check(call, transaction)
     if not has_lease:
@@ -48,7 +50,7 @@ async def line_up(api: EtcdApi, call: Call, name: bytes, lease: int, value: byte
     (found,) = decided.results
     assert isinstance(found, Found)
     (item,) = found.items
-    if item.value != value:
+    if value is not None and item.value != value:
         await api.ask(Put(key, value, lease), needs_room=True)
     return key, item.created, lease
 
@@ -71,20 +73,27 @@ async def until_first(api: EtcdApi, name: bytes, key: bytes, created: int) -> No
 async def _until_first(api: EtcdApi, name: bytes, created: int) -> None:
     while True:
         await api.read()
-        before = [version for version in below(api, name) if version.created < created]
-        if not before:
+        before = await _first_below(api, name, Order.DESCENDING, created - 1) if created > 1 else None
+        if before is None:
             return
-        await until_gone(api, max(before, key=lambda version: version.created))
+        await until_gone(api, before)
 
 
-def below(api: EtcdApi, name: bytes) -> list[Version]:
-    """The keys below `name`, the first one first."""
+async def first_below(api: EtcdApi, name: bytes) -> Item | None:
+    """The oldest key below `name`, as of the beginning of this call."""
+    return await _first_below(api, name, Order.ASCENDING, 0)
+
+
+async def _first_below(api: EtcdApi, name: bytes, order: Order, created_max: int) -> Item | None:
     prefix = name + b"/"
-    found = api.store.versions.between(prefix, end_of_prefix(prefix), None)
-    return sorted(found, key=lambda version: version.created)
+    wanted = Range(
+        key=prefix, end=end_of_prefix(prefix), limit=1, order=order, field=Field.CREATED, created_max=created_max
+    )
+    found = await api.query_time.finish(gathered(api.store.read(wanted)))
+    return found.items[0] if found.items else None
 
 
-async def until_gone(api: EtcdApi, version: Version) -> None:
+async def until_gone(api: EtcdApi, version: Item) -> None:
     queue = WatchQueue(api.hub, None)  # the call is counted, so watches of readers cannot keep it out
     watch = queue.watch(version.key, b"", 0)
     try:

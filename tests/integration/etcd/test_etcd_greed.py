@@ -90,7 +90,7 @@ async def work() -> AsyncIterator[SlowWork]:
 async def test_ranges_that_come_together_are_answered_few_at_a_time(
     etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch, work: SlowWork
 ) -> None:
-    monkeypatch.setattr(etcd.api.store, "pages", work.slowed(etcd.api.store.pages))
+    monkeypatch.setattr(etcd.api.store, "read", work.slowed(etcd.api.store.read))
 
     await asyncio.gather(*(etcd.range(b"a", b"z") for _ in range(100)))
 

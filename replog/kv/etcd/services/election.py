@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
-from replog.kv.commands import Answer, Compare, Decided, Delete, Field, Put, Relation, Transaction, end_of
+from replog.kv.commands import Answer, Compare, Decided, Delete, Field, Item, Put, Relation, Transaction, end_of
 from replog.kv.etcd import errors
 from replog.kv.etcd.convert import key_value
 from replog.kv.etcd.methods import Call, Method, next_message
-from replog.kv.etcd.queue import below, check_reader, line_up, until_first
+from replog.kv.etcd.queue import check_reader, first_below, line_up, until_first
 from replog.kv.versions import Version
 from replog.kv.watch import WatchQueue
 from replog.net import streams
@@ -111,10 +111,10 @@ class Election:
     async def leader(self, request: pb.LeaderRequest, call: Call) -> pb.LeaderResponse:
         await self._api.read()
         check_reader(self._api, call, request.name)
-        found = below(self._api, request.name)
-        if not found:
+        header, found = self._api.header(), await first_below(self._api, request.name)
+        if found is None:
             raise Refused(*_NO_LEADER)
-        return pb.LeaderResponse(header=self._api.header(), kv=key_value(found[0]))
+        return pb.LeaderResponse(header=header, kv=key_value(found))
 
     async def observe(self, stream: Stream, call: Call) -> None:
         """Who leads, and whatever he proclaims, until the client is gone."""
@@ -127,22 +127,21 @@ class Election:
         check_reader(api, call, name)
         queue, prefix = WatchQueue(api.hub, call.client), name + b"/"
         watch = queue.watch(prefix, end_of(prefix), 0)
-        told: Version | None = None
+        told: Item | Version | None = None
         try:
             while True:
                 queue.skip()
-                found = below(api, name)
-                if not found:
+                leader = await first_below(api, name)
+                if leader is None:
                     await queue.wait()
                     continue
-                leader = found[0]
                 if told is None or (told.key, told.revision) != (leader.key, leader.revision):
                     await self._tell(stream, leader)
                 told = await self._tell_proclaimed(stream, queue, leader)
         finally:
             queue.forget(watch)
 
-    async def _tell_proclaimed(self, stream: Stream, queue: WatchQueue, told: Version) -> Version:
+    async def _tell_proclaimed(self, stream: Stream, queue: WatchQueue, told: Item | Version) -> Item | Version:
         """Tell each new value of the leader's key. Returns the last one that was told.
 
         It ends when the key is deleted, or when the observer has fallen far behind.
@@ -160,7 +159,7 @@ class Election:
                     await self._api.query_time.wait()  # thousands of observers may have as much to tell
                     await self._tell(stream, told := version)
 
-    async def _tell(self, stream: Stream, leader: Version) -> None:
+    async def _tell(self, stream: Stream, leader: Item | Version) -> None:
         await stream.write(pb.LeaderResponse(header=self._api.header(), kv=key_value(leader)).SerializeToString())
 
 

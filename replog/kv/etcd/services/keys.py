@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import closing
 from itertools import chain
 from typing import TYPE_CHECKING
 
 from replog.kv.commands import (
     OPERATIONS_MAX,
-    PAGE_BYTES_MAX,
     Compact,
     Decided,
     Deleted,
-    Order,
+    Found,
     Put,
     Range,
     Transaction,
@@ -24,15 +25,14 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.convert import (
     decided,
     delete_of,
-    key_value,
+    in_steps,
     key_values,
     put_of,
     range_of,
     transaction_of,
     written,
 )
-from replog.kv.etcd.methods import Call, Method
-from replog.kv.ranges import ITEM_BYTES
+from replog.kv.etcd.methods import Call, Encoded, Method
 from replog.kv.transactions import check_operation, check_size
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
@@ -71,29 +71,12 @@ class Keys:
             ),
         ]
 
-    async def range(self, request: pb.RangeRequest, call: Call) -> pb.RangeResponse:
-        """Large answers are put together in pages, all at one revision."""
+    async def range(self, request: pb.RangeRequest, call: Call) -> Encoded:
+        """All of it is read at one revision, which a compaction does not take away meanwhile."""
         api, wanted = self._api, range_of(request)
         await api.read(stale=request.serializable)
         api.guard.check(call, wanted)
-        revision = api.store.revision
-        is_ordered = wanted.order != Order.DESCENDING and wanted.field == type(wanted.field).KEY
-        response = pb.RangeResponse(header=api.header())
-        client, held_bytes = call.caller.counted_as(call.address), 0
-        try:
-            for page in api.store.pages(wanted, PAGE_BYTES_MAX if is_ordered else wanted.bytes_max):
-                size = sum(ITEM_BYTES + len(item.key) + len(item.value) for item in page.items)
-                api.answers.grow(client, held_bytes, size)
-                held_bytes += size
-                response.kvs.extend(key_values(page.items))
-                response.count = max(response.count, page.count)
-                response.more = page.more
-                if page.more:
-                    await api.query_time.wait()
-        finally:
-            api.answers.add(client, -held_bytes)
-        assert response.header.revision == revision
-        return response
+        return await api.assemble(call, _range_response(api.header(), api.store.read(wanted)))
 
     async def put(self, request: pb.PutRequest, call: Call) -> pb.PutResponse:
         api, put = self._api, put_of(request)
@@ -106,14 +89,12 @@ class Keys:
         assert isinstance(answer.result, Written)
         return written(api.header(answer.revision), answer.result.previous)
 
-    async def delete(self, request: pb.DeleteRangeRequest, call: Call) -> pb.DeleteRangeResponse:
+    async def delete(self, request: pb.DeleteRangeRequest, call: Call) -> Encoded:
         delete = delete_of(request)
         self._api.guard.check(call, delete)
         answer = await self._api.ask(delete)
         assert isinstance(answer.result, Deleted)
-        previous = [key_value(item) for item in answer.result.previous]
-        header = self._api.header(answer.revision)
-        return pb.DeleteRangeResponse(header=header, deleted=answer.result.count, prev_kvs=previous)
+        return await self._api.assemble(call, _delete_response(self._api.header(answer.revision), answer.result))
 
     async def transaction(self, request: pb.TxnRequest, call: Call) -> pb.TxnResponse:
         api = self._api
@@ -121,6 +102,7 @@ class Keys:
             raise Refused(*errors.TOO_LARGE)
         _check_count(request)
         transaction = transaction_of(request)
+        await api.query_time.wait()  # each of these phases takes some ms for the largest request
         check_size(transaction, api.options.operations_max)
         kinds = _kinds_in(transaction)
         if kinds <= {Range}:
@@ -130,9 +112,11 @@ class Keys:
         else:
             api.guard.check(call, transaction)
             check_operation(transaction)
+            await api.query_time.wait()
             answer = await api.ask(transaction, needs_room=Put in kinds)
         assert isinstance(answer.result, Decided)
-        return decided(api.header(answer.revision), answer.result.succeeded, answer.result.results)
+        await api.query_time.wait()
+        return await api.query_time.finish(decided(api.header(answer.revision), answer.result))
 
     async def compact(self, request: pb.CompactionRequest, _call: Call) -> pb.CompactionResponse:
         api = self._api
@@ -147,6 +131,21 @@ class Keys:
         if request.physical:
             await api.free_compacted()
         return pb.CompactionResponse(header=api.header(answer.revision))
+
+
+def _range_response(
+    header: pb.ResponseHeader, parts: Generator[Found, None, None]
+) -> Generator[pb.RangeResponse, None, None]:
+    with closing(parts):
+        yield pb.RangeResponse(header=header)
+        for part in parts:
+            yield pb.RangeResponse(kvs=key_values(part.items), count=part.count, more=part.more)
+
+
+def _delete_response(header: pb.ResponseHeader, deleted: Deleted) -> Generator[pb.DeleteRangeResponse, None, None]:
+    yield pb.DeleteRangeResponse(header=header, deleted=deleted.count)
+    for some in in_steps(deleted.previous):
+        yield pb.DeleteRangeResponse(prev_kvs=some)
 
 
 def _role_for(request: pb.TxnRequest) -> Role:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Generator
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
 from replog.kv.commands import TTL_SECONDS_MAX, Grant, Leased, Renew, Revoke, decode_answer, draw_lease, encode_command
 from replog.kv.etcd import errors
-from replog.kv.etcd.methods import Call, Method, next_message
+from replog.kv.etcd.methods import Call, Encoded, Method, next_message
+from replog.kv.leases import Lease
+from replog.kv.sorting import draining, merge_sort
 from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.node.turns.callers import error_of
@@ -115,28 +119,39 @@ class LeaseService:
             response = pb.LeaseKeepAliveResponse(header=api.header(answer.revision), ID=lease, TTL=answer.result.ttl)
             await stream.write(response.SerializeToString())
 
-    async def time_to_live(self, request: pb.LeaseTimeToLiveRequest, call: Call) -> pb.LeaseTimeToLiveResponse:
+    async def time_to_live(
+        self, request: pb.LeaseTimeToLiveRequest, call: Call
+    ) -> pb.LeaseTimeToLiveResponse | Encoded:
         api = self._api
         await api.read()
         lease = api.store.leases.by_id.get(request.ID)
         if lease is None:
             return pb.LeaseTimeToLiveResponse(header=api.header(), ID=request.ID, TTL=-1)
-        if request.keys:
-            api.guard.check_lease_reader(call, request.ID)
         left_ms = max(0, lease.expires - api.now())
-        return pb.LeaseTimeToLiveResponse(
-            header=api.header(),
-            ID=lease.lease,
-            TTL=left_ms // 1000,
-            grantedTTL=lease.ttl,
-            keys=sorted(lease.keys) if request.keys else (),
+        response = pb.LeaseTimeToLiveResponse(
+            header=api.header(), ID=lease.lease, TTL=left_ms // 1000, grantedTTL=lease.ttl
         )
+        return await api.assemble(call, self._with_keys(response, [*lease.keys], call)) if request.keys else response
 
-    async def leases(self, _request: pb.LeaseLeasesRequest, _call: Call) -> pb.LeaseLeasesResponse:
+    def _with_keys(
+        self, response: pb.LeaseTimeToLiveResponse, keys: list[bytes], call: Call
+    ) -> Generator[pb.LeaseTimeToLiveResponse, None, None]:
+        yield response
+        for some in merge_sort(draining(keys), None):
+            self._api.guard.check_keys(call, some)
+            yield pb.LeaseTimeToLiveResponse(keys=some)
+        self._api.guard.check_keys(call, ())  # a lease without keys needs a valid user too
+
+    async def leases(self, _request: pb.LeaseLeasesRequest, call: Call) -> Encoded:
         api = self._api
         await api.read()
-        leases = sorted(api.store.leases.by_id.values(), key=lambda lease: lease.expires)
-        return pb.LeaseLeasesResponse(header=api.header(), leases=[pb.LeaseStatus(ID=lease.lease) for lease in leases])
+        return await api.assemble(call, _listed(api.header(), [*api.store.leases.by_id.values()]))
+
+
+def _listed(header: pb.ResponseHeader, leases: list[Lease]) -> Generator[pb.LeaseLeasesResponse, None, None]:
+    yield pb.LeaseLeasesResponse(header=header)
+    for some in merge_sort(draining(leases), attrgetter("expires")):
+        yield pb.LeaseLeasesResponse(leases=[pb.LeaseStatus(ID=lease.lease) for lease in some])
 
 
 async def _read_renewals(api: EtcdApi, stream: Stream, asked: asyncio.Queue[int | Exception | None]) -> None:

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _SMALL_BYTES: Final = 64 * 1024
 """Answers up to this size are not counted."""
+_JOINED_BYTES_MAX: Final = 1024 * 1024
 _GOES_ON: Final = pb.WatchResponse(fragment=True).SerializeToString()
 
 
@@ -74,9 +75,11 @@ class Telling:
     async def send(self) -> None:
         """Send what is there, if there is anything."""
         if self._parts:
-            data = b"".join(self._parts)
-            self._parts.clear()
-            await self._stream.write(data)
+            parts, self._parts = self._parts, []
+            if self._size_bytes > _JOINED_BYTES_MAX:
+                await self._stream.write_parts(parts)
+            else:
+                await self._stream.write(b"".join(parts))
             self._forget()
 
     def _forget(self) -> None:

@@ -1,0 +1,62 @@
+"""Large responses are built in steps and sent in parts, and arrive whole."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import patch
+
+from replog.kv.commands import Compact, Grant, Put, encode_command
+from replog.rpc.etcd import api_pb2 as pb
+from tests.integration.etcd.test_etcd_json import first_lines, page, text
+
+KEYS = [b"k/%04d" % each for each in range(2500)]
+VALUE = bytes(500)
+
+
+async def fill(etcd):
+    commands = [Grant(1, 100), *(Put(key, VALUE, 1) for key in reversed(KEYS))]
+    await etcd.api.node.propose_many([encode_command(each) for each in commands])
+
+
+async def test_a_range_without_a_revision_survives_compactions_between_its_steps(etcd):
+    await fill(etcd)
+    api, wait, revision, steps = etcd.api, etcd.api.query_time.wait, etcd.api.store.revision, []
+
+    async def overwrite_and_compact():
+        if api.store.versions._pins:
+            steps.append(await api.ask(Put(KEYS[-1], b"newer")))
+            await api.ask(Compact(api.store.revision))
+            api.store.versions.hurry()
+            for _ in range(10):
+                api.store.versions.clean(10_000)
+        await wait()
+
+    with (
+        patch.object(api.query_time, "wait", overwrite_and_compact),
+        patch.object(type(api.query_time), "is_left", False),
+    ):
+        found = await etcd.range(b"k/", b"k0")
+
+    assert len(steps) > 2
+    assert [(each.key, each.value) for each in found.kvs] == [(key, VALUE) for key in KEYS]
+    assert (found.header.revision, found.count, found.more) == (revision, len(KEYS), False)
+
+
+async def test_large_responses_arrive_whole_by_grpc_and_json(etcd):
+    await fill(etcd)
+    everything, expected = {"key": text(b"k/"), "range_end": text(b"k0")}, [*map(text, KEYS)]
+
+    assert [*(await etcd.time_to_live(1, keys=True)).keys] == KEYS
+    status, found = await page(etcd, "/v3/kv/range", everything)
+    assert (status, [each["key"] for each in found["kvs"]], found["count"]) == (200, expected, "2500")
+
+    request = pb.DeleteRangeRequest(key=b"k/", range_end=b"k0", prev_kv=True)
+    deleted = await etcd.call("KV/DeleteRange", request, pb.DeleteRangeResponse)
+    assert [each.key for each in deleted.prev_kvs] == KEYS
+
+    watch, since = etcd.watch(), {"start_revision": deleted.header.revision, "prev_kv": True}
+    await watch.create(b"k/", b"k0", **since)
+    assert [each.prev_kv.key for each in (await watch.next()).events] == KEYS
+    body = {"create_request": everything | since}
+    lines = await asyncio.to_thread(first_lines, etcd.api.node.config.bind_address, "/v3/watch", body, 2)
+    assert [each["prev_kv"]["key"] for each in lines[1]["result"]["events"]] == expected
