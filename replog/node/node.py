@@ -36,7 +36,7 @@ from replog.node.turns.owner import Observer
 from replog.objects.machine import ObjectMachine, Objects
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
-from replog.statemachine import QueryWaiters, StateMachine
+from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.types import Index, NodeId, Numbers, Term, Time
@@ -95,7 +95,7 @@ class Node(WithChanges, ForOperators):
         if isinstance(state_machine, ObjectMachine):
             self._objects = NodeObjects(config.node_id, state_machine)
             self._observers += (self._objects.observe,)
-        self._query_waiters: QueryWaiters | None = None
+        self._query_waiters = state_machine._query_waiters(config.caller_bytes_max)
         self._host: Host | None = None
         self._stop: asyncio.Task[None] | None = None
         self._start_is_over: asyncio.Event | None = None
@@ -137,13 +137,12 @@ class Node(WithChanges, ForOperators):
 
     async def _start(self) -> None:
         replica, repair_log = await self._group.open(self._open_storage, self._draw_timeout)
-        waiters = self._query_waiters = self.state_machine._query_waiters(self.config.caller_bytes_max)
         if not replica.core.last_index:
             _check_is_initial_member(self.cluster, self.config)
         services = self._services(self) if self._services is not None else None
         self._host = host = Host(self, replica, repair_log, self.registry, self._group.clock, services)
         owner = self._group.connect(replica, host, self._observers)
-        if waiters is not None:
+        if (waiters := self._query_waiters) is not None:
             waiters.joined, waiters.left = owner.audience.join, owner.audience.leave
         await host.start(owner)
         self._group.start()

@@ -80,7 +80,8 @@ class EtcdApi:
         self.store = node.state_machine
         self.options = options if options is not None else EtcdOptions()
         bytes_max = node.config.caller_bytes_max
-        self.hub = WatchHub(self.store, bytes_max)
+        assert isinstance(node._query_waiters, WatchHub)
+        self.hub = node._query_waiters
         self.guard = Guard(self)
         self.cluster_number = number_of(node.cluster.cluster_id)
         self.member_number = number_of(node.config.node_id)
@@ -128,7 +129,6 @@ class EtcdApi:
 
     def start(self, audit: AuditLog) -> None:
         self._audit = audit
-        self.hub.joined, self.hub.left = self.node._audience.join, self.node._audience.leave
         self.spawn(self._look())
 
     async def stop(self) -> None:

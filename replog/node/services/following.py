@@ -66,9 +66,14 @@ class Followers:
         return page
 
     async def until_true(self, query: pb.Query) -> None:
-        """Return when it is time to answer a query that waits for a change."""
+        """Return when it is time to answer a query that waits for a change. It may be rewritten."""
+        seconds, waiters = min(query.wait_ms / 1000, WAIT_SECONDS_MAX), self._node._query_waiters
+        if waiters is not None:
+            await self._node._gate.enter()
+            query.requests[0] = await waiters.hold_back(query.requests[0], seconds)
+            return
         try:
-            await self._node._query_until_true(query.requests[0], min(query.wait_ms / 1000, WAIT_SECONDS_MAX))
+            await self._node._query_until_true(query.requests[0], seconds)
         except NodeStopped:
             raise
         except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered

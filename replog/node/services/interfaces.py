@@ -12,6 +12,7 @@ from replog.net.http1 import Request, Response
 from replog.node.event_log import Observations
 from replog.raft.rules.membership import MembershipChange
 from replog.security.audit import AuditLog
+from replog.statemachine import QueryWaiters
 from replog.types import CommandError, EntryId, Index, NodeId, Numbers, Page, SnapshotMeta, Time
 
 _T_contra = TypeVar("_T_contra", contravariant=True)
@@ -90,6 +91,11 @@ class ServedForClients(Served, Protocol):
 
     async def _applied_page(self, since: Index, seconds: float) -> Page:
         """The next commands that were applied behind `since`; none if none comes in `seconds`."""
+        ...
+
+    @property
+    def _query_waiters(self) -> QueryWaiters | None:
+        """None: the state machine has none of its own."""
         ...
 
     async def _query_until_true(self, request: bytes, seconds: float) -> object:
