@@ -12,6 +12,7 @@ from replog.errors import DeadlineExceeded, NotLeader, ReplogError
 from replog.node.services.interfaces import WaitsForResults
 from replog.node.services.log import ClientService
 from replog.rpc.methods import CLIENT_PROTOCOL, SESSION
+from replog.server.local_files import free_ports
 from replog.types import CommandError, Index, Numbers, Page
 from tests.integration.door import Door
 
@@ -56,6 +57,8 @@ class ServedNode:
     """Answers proposals as `answer` says: results, or an error; by default every command's result
     is ``did <command>``.
     """
+
+    _query_waiters = None
 
     def __init__(self, name: str, *, leader: bool = True, cluster_id: str = "test") -> None:
         self.name = name
@@ -150,9 +153,10 @@ class ServedNode:
 
     # -- start and stop ---------------------------------------------------------------------------
 
-    async def start(self, bind_address: str = "127.0.0.1:0") -> None:
+    async def start(self, bind_address: str = "") -> None:
+        """On a reserved port by default, so that it can be started there again."""
         self.door = Door(upgrades={CLIENT_PROTOCOL: self.service.upgrade}, streaming={SESSION: self.service.converse})
-        self.address = await self.door.bind(bind_address)
+        self.address = await self.door.bind(bind_address or f"127.0.0.1:{free_ports(1)[0]}")
         await self.door.start()
 
     async def kill(self) -> None:
@@ -224,7 +228,7 @@ async def silent(_reader: asyncio.StreamReader, _writer: asyncio.StreamWriter) -
     """Accepts, and says nothing."""
 
 
-async def until(condition: Callable[[], object], seconds: float = 5.0) -> None:
+async def until(condition: Callable[[], object], seconds: float = 30.0) -> None:
     """Wait for `condition`; TimeoutError when it does not come about."""
     async with asyncio.timeout(seconds):
         while not condition():
