@@ -2,26 +2,38 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import os
+import signal
+import sys
+import time
 from collections.abc import Generator
 from operator import itemgetter
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from pytest_asyncio import is_async_test
 
 from replog import log_lines
 from tests.own_clock import own_the_clock
+from tests.stall_free_clock import StallFreeClock
 
 # How long an example takes says how busy the machine is.
 settings.register_profile("replog", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("replog")
 
+# Tests start hundreds of processes, and each would compile all of replog for itself.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-"""Tests start hundreds of processes, and each would compile all of replog for itself."""
+sys.dont_write_bytecode = False
+
+# A shell ignores SIGINT in background jobs. The processes that tests interrupt would inherit that.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 _REAL = tuple(str(Path(__file__).parent / name) for name in ("integration", "fault"))
+_ON_THE_REAL_CLOCK = tuple(str(Path(__file__).parent / name) for name in ("performance", "fault", "containers"))
 
 
 @pytest.fixture(autouse=True)
@@ -34,6 +46,21 @@ def lines_of_one_test(monkeypatch: pytest.MonkeyPatch) -> None:
 async def own_clock() -> None:
     """For each test in memory that counts iterations of the loop, or has short deadlines."""
     own_the_clock()
+
+
+@pytest.fixture
+async def stall_free_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = asyncio.get_running_loop()
+    if isinstance(loop, asyncio.SelectorEventLoop):  # uvloop's clock cannot be replaced
+        monkeypatch.setattr(time, "sleep", StallFreeClock(loop).sleep)
+
+
+@pytest.fixture(autouse=True)
+def clock_of_async_tests(request: pytest.FixtureRequest) -> None:
+    """Not for tests that count function calls, or whose nodes run in other processes."""
+    is_exempt = "own_clock" in request.fixturenames or str(request.path).startswith(_ON_THE_REAL_CLOCK)
+    if is_async_test(request.node) and not is_exempt:
+        request.getfixturevalue("stall_free_clock")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -67,10 +94,6 @@ def fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
     if report.skipped and os.environ.get("FAIL_ON_SKIP"):
         _, _, reason = report.longrepr
         report.outcome, report.longrepr = "failed", f"{reason} (FAIL_ON_SKIP is set)"
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "platform: may be skipped in CI too, as it depends on the OS or the filesystem")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

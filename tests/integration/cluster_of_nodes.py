@@ -69,6 +69,7 @@ class NodeCluster:
             open_storage=open_storage,
             observers=self.observers,
             services=self.services,
+            clock=asyncio.get_running_loop().time,
         )
         await node.start()
         self.nodes[name] = node
