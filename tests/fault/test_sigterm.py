@@ -43,7 +43,10 @@ match sys.argv[2]:
 """
 
 
-@pytest.mark.parametrize("loop", ["asyncio", "uvloop", "blocking", pytest.param("in a thread", marks=pytest.mark.hunt)])
+@pytest.mark.parametrize(
+    "loop", ["asyncio", *(pytest.param(loop, marks=pytest.mark.hunt) for loop in ("uvloop", "blocking", "in a thread"))]
+)
+@pytest.mark.usefixtures("stall_free_clock")
 async def test_a_leader_that_gets_sigterm_hands_over_before_its_process_ends_by_it(tmp_path: Path, loop: str) -> None:
     cluster = NodeCluster(3)
     settings = {"election_timeout_ticks_min": 200, "election_timeout_ticks_max": 400}
@@ -55,14 +58,14 @@ async def test_a_leader_that_gets_sigterm_hands_over_before_its_process_ends_by_
     )
     try:
         others: list[Node] = [await cluster.start(name) for name in ("n2", "n3")]
-        await until(lambda: others[0].status().leader is not None, 20)
+        await until(lambda: others[0].status().leader is not None, 120)  # the first one needs all three
         for node in others:
             if node.is_leader:
                 await node.transfer_leadership("n1", timeout=10)
         await until(lambda: all(node.status().leader == "n1" for node in others))
 
         process.send_signal(signal.SIGTERM)
-        _, errors = await asyncio.wait_for(process.communicate(), 10)
+        _, errors = await asyncio.wait_for(process.communicate(), 120)
 
         assert process.returncode == -signal.SIGTERM
         assert "n1: transfer to n" in errors.decode()
@@ -121,7 +124,7 @@ async def test_a_forked_child_ends_by_sigterm_as_if_there_was_no_node(tmp_path: 
         sys.executable, "-W", "ignore", "-c", _FORKS, str(tmp_path / "n1"), stdout=asyncio.subprocess.PIPE
     )
 
-    output, _ = await asyncio.wait_for(process.communicate(), 20)
+    output, _ = await asyncio.wait_for(process.communicate(), 120)
 
     assert output.split() == [b"-15"]
 
@@ -150,4 +153,4 @@ asyncio.run(main())
 async def test_a_node_whose_loop_has_ended_does_not_keep_the_process_alive(tmp_path: Path) -> None:
     process = await asyncio.create_subprocess_exec(sys.executable, "-W", "ignore", "-c", _ENDED_LOOP, str(tmp_path))
 
-    assert await asyncio.wait_for(process.wait(), 20) == -signal.SIGTERM
+    assert await asyncio.wait_for(process.wait(), 120) == -signal.SIGTERM

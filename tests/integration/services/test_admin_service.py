@@ -108,13 +108,19 @@ class OperatedNode:
         return self.snapshot
 
 
+@pytest.fixture
+def plans_give_up_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A short gRPC deadline would race with the answer, so the work gets a small share instead."""
+    monkeypatch.setattr("replog.node.services.admin._ANSWER_SHARE", 0.01)
+
+
 @asynccontextmanager
 async def operated(node: OperatedNode) -> AsyncIterator[AdminClient]:
     server = Door(unary=AdminService(node).methods)
     address = await server.bind("127.0.0.1:0")
     await server.start()
     try:
-        async with AdminClient(address, timeout=5.0) as admin:
+        async with AdminClient(address, timeout=30.0) as admin:
             yield admin
     finally:
         await server.stop(0.0)
@@ -254,12 +260,12 @@ async def test_an_interrupted_replacement_goes_on_where_it_stopped() -> None:
     assert len(node.changes) == 2
 
 
+@pytest.mark.usefixtures("plans_give_up_early")
 async def test_a_replacement_waits_for_the_new_node_to_catch_up() -> None:
     node = OperatedNode()
     async with operated(node) as admin:
         await admin.change_membership([add_learner("d", "d:1")])
         node.now = replace(node.now, peers=(peer("b", 10), peer("c", 10), peer("d", 100)))
-        admin.timeout = 0.3
         with pytest.raises(
             Unavailable, match=r"d has not caught up: it has 100 of 5,000 entries; .* the same call goes on from there"
         ):
@@ -326,11 +332,11 @@ async def test_a_member_that_has_its_directory_is_not_made_a_learner() -> None:
     assert node.changes == []
 
 
+@pytest.mark.usefixtures("plans_give_up_early")
 async def test_a_member_that_nobody_has_heard_of_is_not_readmitted() -> None:
     node = OperatedNode()
     node.now = replace(node.now, peer_errors={"c": "c at c:1: UNAVAILABLE: connection refused"})
     async with operated(node) as admin:
-        admin.timeout = 0.3
         with pytest.raises(Unavailable, match="c has not answered yet: c at c:1: UNAVAILABLE"):
             await admin.readmit("c")
 

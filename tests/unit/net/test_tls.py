@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import os
 import shutil
 import socket
 import ssl
-import sys
-import time
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -322,51 +319,22 @@ async def test_a_crowd_that_gave_up_before_its_turn_costs_no_handshakes(
     assert len(begun) == 2
 
 
-@pytest.mark.slow
 async def test_clients_that_come_all_at_once_do_not_hold_the_loop(
-    authority: Authority, certificates: Certificates
+    authority: Authority, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The processor's time is measured, as others may be at work on the machine."""
-    count, longest = 300, 0.0
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", _CROWD, str(count), authority.path, stdin=-1, stdout=-1
-    )
-    assert process.stdin is not None
-    assert process.stdout is not None
+    monkeypatch.setattr(slices, "HANDSHAKES_SECONDS_MAX", 0.0)  # one step in each iteration
+    begun: list[object] = []
+    certificates.for_server().sni_callback = lambda connection, *_: begun.append(connection)
+    context, count, most = client_context(authority), 50, 0
     async with serving(certificates) as site:
-        site.places.count_max = 1_000
-        await process.stdout.readline()
-        gc.collect()
-        gc.freeze()  # what other tests have left is not looked through again
-        process.stdin.write(b"%d\n" % site.port)
-        done = asyncio.ensure_future(process.stdout.readline())
-        while not done.done():
-            before = time.thread_time()
-            await asyncio.sleep(0)
-            longest = max(longest, time.thread_time() - before)
-            await asyncio.sleep(0.001)
-        assert await done == b"%d\n" % count
-        gc.unfreeze()
-        process.stdin.close()
-        await process.wait()
+        with contextlib.ExitStack() as clients:
+            for _ in range(count):  # all before the server's next loop iteration
+                outgoing = ssl.MemoryBIO()
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost").do_handshake()
+                clients.enter_context(socket.create_connection(("127.0.0.1", site.port))).sendall(outgoing.read())
+            while (before := len(begun)) < count:
+                await asyncio.sleep(0)
+                most = max(most, len(begun) - before)
 
-    assert longest < 0.05, "3 to 15 ms on a quiet machine; 300 ms if nobody waited for his turn"
-
-
-_CROWD = """
-import asyncio, ssl, sys
-
-async def main():
-    context = ssl.create_default_context(cafile=sys.argv[2])
-    print(flush=True)
-    port = int(sys.stdin.readline())
-    async def connect():
-        reader, writer = await asyncio.open_connection("localhost", port, ssl=context)
-        writer.write(b"GET / HTTP/1.1\\r\\nHost: x\\r\\n\\r\\n")
-        await reader.readuntil(b"x" * 100)
-        return 1
-    print(sum(await asyncio.gather(*(connect() for _ in range(int(sys.argv[1]))))), flush=True)
-    sys.stdin.read()
-
-asyncio.run(main())
-"""
+    assert most <= 2, "handshakes in one iteration"
