@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
+
+import pytest
 
 SECONDS: Final = float(os.environ.get("REPLOG_HUNT_SECONDS", "60"))
 """The budget of each hunt."""
@@ -19,3 +21,10 @@ def fresh_seeds() -> Iterator[int]:
     while time.monotonic() < deadline:
         seed += 1
         yield seed
+
+
+def sweep(values: Iterable[object], *, always: Iterable[object]) -> list[object]:
+    """Parameters of an expensive test: `always` is in the default set, the rest in the long one."""
+    values, always = list(values), list(always)
+    assert all(value in values for value in always)
+    return [value if value in always else pytest.param(value, marks=pytest.mark.hunt) for value in values]

@@ -124,11 +124,10 @@ async def write_many(cluster: LocalCluster, count: int, batch: int = 1000) -> No
             await client.put_many(items, timeout=30)
 
 
-@pytest.mark.parametrize("entries", [10_000, pytest.param(100_000, marks=pytest.mark.hunt)])
+@pytest.mark.hunt
 @pytest.mark.parametrize("by", ["the log", "a snapshot"])
-async def test_a_follower_that_was_away_for_many_entries_catches_up(
-    make_cluster: MakeCluster, by: str, entries: int
-) -> None:
+async def test_a_follower_that_was_away_for_many_entries_catches_up(make_cluster: MakeCluster, by: str) -> None:
+    entries = 100_000
     limits = (
         {"snapshot_entries": entries // 5, "trailing_entries": entries // 100, "segment_bytes_max": 10 * entries}
         if by == "a snapshot"

@@ -126,6 +126,7 @@ def run_batches(seed: int) -> Counter[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_batches_meet_what_they_are_for() -> None:
     counts: Counter[str] = Counter()
     for seed in range(200, 212):

@@ -41,6 +41,7 @@ def test_no_schedule_breaks_a_rule_and_every_one_ends_in_progress(kind: str, see
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.hunt
 def test_the_schedules_of_a_kind_meet_what_they_are_for(kind: str) -> None:
     wanted = {"RoleChanged", "restart", "compaction", "read"}
     if KINDS[kind]["nodes"] > 1:

@@ -13,6 +13,7 @@ from replog.testing.simulator.simulator import Plan, Simulator
 from replog.testing.simulator.storm import Storm
 from replog.testing.simulator.world.clock import MILLISECOND, SECOND
 from replog.types import Index, NodeId
+from tests.hunting import sweep
 
 STORM_SECONDS = 4
 
@@ -59,7 +60,9 @@ class Ages(Watch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("profile", ["network", "membership", "snapshots", "crash", "stale-messages"])
+@pytest.mark.parametrize(
+    "profile", sweep(["network", "membership", "snapshots", "crash", "stale-messages"], always=["crash"])
+)
 def test_no_state_is_older_than_its_node_says(profile: str) -> None:
     for seed in range(1, 3):
         simulator = Started(Plan(seed=seed, profile=profile))

@@ -17,7 +17,7 @@ from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
 from replog.testing.simulator.world.coverage import Coverage
 from replog.testing.simulator.world.faults import ALL_PROFILES
-from tests.hunting import fresh_seeds
+from tests.hunting import fresh_seeds, sweep
 
 SEEDS = int(os.environ.get("REPLOG_SIM_SEEDS", "2"))
 SEEDS_MAX = max(SEEDS, 30)
@@ -74,7 +74,9 @@ MET: dict[str, tuple[str, ...]] = {
 
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 20 * SEEDS_MAX)
-@pytest.mark.parametrize("profile", ALL_PROFILES)
+@pytest.mark.parametrize(
+    "profile", sweep(ALL_PROFILES, always=["crash-loop", "lost-tails", "membership", "everything"])
+)
 def test_all_properties_hold_under_the_weather_of(profile: str) -> None:
     seeds = events = operations = 0
     first_seed = FIRST_SEED + LATER.get(profile, 0)
@@ -111,6 +113,7 @@ def test_hunt_for_a_seed_that_breaks_a_property() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_a_seed_is_the_same_run_under_any_hash_seed() -> None:
     digests: set[str] = set()
     for hash_seed in ("1", "2"):

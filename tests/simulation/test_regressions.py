@@ -11,6 +11,7 @@ from replog.testing.mutants import ALL, planted
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
 from replog.testing.simulator.world.faults import ALL_PROFILES
+from tests.hunting import sweep
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +36,9 @@ LINES = regressions((Path(__file__).parent / "regressions.txt").read_text(encodi
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("regression", LINES, ids=lambda one: f"{one.plan.profile}-{one.plan.seed}")
+@pytest.mark.parametrize(
+    "regression", sweep(LINES, always=LINES[:1]), ids=lambda one: f"{one.plan.profile}-{one.plan.seed}"
+)
 def test_the_seed_of_a_bug_is_clean(regression: Regression) -> None:
     report = run(regression.plan)
 

@@ -25,6 +25,7 @@ from replog.kv.moving.reading import changes, read_leases
 from replog.kv.moving.targets import Adopting, Putting
 from replog.kv.moving.users import copy_users
 from replog.rpc.etcd import api_pb2 as pb
+from tests.hunting import sweep
 from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import etcd_nodes
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
@@ -32,7 +33,7 @@ from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_stor
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=["replog", "etcd"])
+@pytest.fixture(params=sweep(["replog", "etcd"], always=["replog"]))
 async def source(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Store]:
     if request.param == "etcd" and shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")

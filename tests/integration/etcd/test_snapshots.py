@@ -18,6 +18,7 @@ from replog.kv.commands import TO_THE_END
 from replog.kv.etcd.services import maintenance
 from replog.kv.moving.reading import HistoryLost, read_all
 from replog.rpc.etcd import api_pb2 as pb
+from tests.hunting import sweep
 from tests.integration.etcd.etcd_caller import EtcdCaller
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
 
@@ -135,7 +136,7 @@ async def test_a_copy_that_nobody_reads_makes_room_for_the_next_client(
 
 
 @needs_etcd
-@pytest.mark.parametrize("writes", [0, 1, 500])
+@pytest.mark.parametrize("writes", sweep([0, 1, 500], always=[500]))
 async def test_a_real_etcd_goes_on_with_all_that_a_snapshot_has(writes: int, tmp_path: Path) -> None:
     file, directory = str(tmp_path / "file"), tmp_path / "restored"
     async with replog_store() as store:
