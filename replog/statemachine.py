@@ -207,6 +207,26 @@ class StateMachine(ABC):
 class BuiltInStateMachine(StateMachine):
     """One of replog's own, whose rules and formats follow `replog.cluster_version`. Internal."""
 
+    @property
+    def _can_pause(self) -> bool:
+        """Whether the node calls `_apply_some` in place of `apply_batch`."""
+        return False
+
+    def _apply_some(
+        self,
+        first_index: Index,
+        term: Term,
+        time: Time,
+        payloads: Sequence[bytes],
+        is_over: Callable[[], bool],  # noqa: ARG002 - for subclasses
+    ) -> list[bytes | CommandError]:
+        """As `apply_batch`, but it may stop once `is_over`, and return the first results or none.
+
+        The next call continues with the first command that has no result. That one has not changed
+        the state yet.
+        """
+        return self.apply_batch(first_index, term, time, payloads)
+
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """On the leader, from cluster version 3 on: what to log for these proposed commands.
 

@@ -172,7 +172,7 @@ class Applier:
         """Apply the commands at the positions `low` to `high` - 1, or the first ones of them."""
         application, sessions, payloads = self._application, self.sessions, frames.payloads
         # One leader wrote the whole stretch, so its commands are all of one format.
-        apply = application.apply if frames.kinds[low] == _COMMAND else application.apply_format_1
+        apply = application.apply_some if frames.kinds[low] == _COMMAND else application.apply_format_1
         while True:
             first = frames.first_index + low
             end = min(high, low + application.commands_at_once, low + self._digests.room(first))
@@ -182,6 +182,8 @@ class Applier:
             else:
                 end = new_upto - frames.first_index + 1
                 results, are_bytes = apply(first, stretch.term, self.sessions.time, payloads, low, end)
+                if not results:
+                    return  # a long command continues in the next turn
                 sessions.applied(stretch.origins, first, results, self._digests.add(results))
                 if not are_bytes:
                     self._note_failed(first, results)

@@ -76,8 +76,23 @@ class Application:
     def is_turn_over(self) -> bool:
         return self._seconds() > self._turn_ends
 
-    def apply(
+    def apply_some(
         self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], start: int, end: int
+    ) -> tuple[list[Result], bool]:
+        """As `apply`, but there may be no result yet: a long command may take several turns."""
+        may_pause = isinstance(self.state_machine, BuiltInStateMachine) and self.state_machine._can_pause
+        return self.apply(first, term, time, payloads, start, end, may_pause=may_pause)
+
+    def apply(
+        self,
+        first: Index,
+        term: Term,
+        time: Time,
+        payloads: Sequence[bytes],
+        start: int,
+        end: int,
+        *,
+        may_pause: bool = False,
     ) -> tuple[list[Result], bool]:
         """Apply the commands `payloads[start:end]`, of which the first has the index `first`.
 
@@ -93,7 +108,13 @@ class Application:
             count = len(results)
         else:
             try:
-                results = machine.apply_batch(first, term, time, given)
+                if may_pause:
+                    assert isinstance(machine, BuiltInStateMachine)
+                    results = machine._apply_some(first, term, time, given, lambda: self.is_turn_over)
+                    if not (count := len(results)):
+                        return [], True
+                else:
+                    results = machine.apply_batch(first, term, time, given)
             except ApplicationOutdated:
                 raise  # the one error that ends the node: see its docstring
             except BaseException as error:  # noqa: BLE001 - whatever a command raises is its result
