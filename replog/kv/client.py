@@ -11,7 +11,7 @@ from replog.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_numbe
 from replog.client.client import ReplogClient
 from replog.client.follow import LongPolls
 from replog.client.requests import Consistency
-from replog.errors import ClientClosed, CommandFailed, TryElsewhere, TryLater
+from replog.errors import ClientClosed, CommandFailed, QueryFailed, TryElsewhere, TryLater
 from replog.kv import commands
 from replog.kv.commands import (
     HISTORY_BYTES_MAX,
@@ -129,9 +129,18 @@ class KeyValueClient:
     ) -> Answer:
         """Do all of `success` if every comparison holds, otherwise all of `failure`.
 
-        The answer has a `Decided`, with a result for each operation that was done.
+        The answer has a `Decided`, with a result for each operation that was done. A transaction
+        that writes in no branch is a linearizable read: it needs only the reader role.
         """
-        return await self.ask(Transaction(list(compare), list(success), list(failure)), timeout=timeout)
+        transaction = Transaction(list(compare), list(success), list(failure))
+        payload = commands.encode_checked(transaction)
+        if commands.only_reads(transaction):
+            try:
+                return commands.decode_answer(await self.client.query(payload, timeout=timeout))
+            except QueryFailed as error:
+                if error.kind != commands.InvalidCommand.__name__:  # older nodes take it only as a command
+                    raise CommandFailed(error.kind, error.detail) from None
+        return commands.decode_answer(await self.client.propose(payload, timeout=timeout))
 
     async def ask(self, command: Command, *, timeout: float | None = None) -> Answer:
         """Have any command done; see `replog.kv.commands`."""

@@ -318,8 +318,10 @@ class KeyValueStore(BuiltInStateMachine):
             return found.revision.to_bytes(8, "little") + found.value if found is not None else _ABSENT
         return encode_answer(self.find(wanted))
 
-    def find(self, wanted: Range | Changes) -> Answer:
+    def find(self, wanted: Range | Changes | Transaction) -> Answer:
         """Raises `InvalidCommand` or a `StoreRefusal`."""
+        if isinstance(wanted, Transaction):
+            return self.look(wanted)
         check_key(wanted.key)
         if isinstance(wanted, Changes):
             return Answer(self.revision, self._changes(wanted))

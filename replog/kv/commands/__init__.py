@@ -9,7 +9,8 @@ have bytes of their own. Everything else is one of the classes below in msgpack,
     result     | revision u64 |                                of a put
                | msgpack of an `Answer` ...                    of any other
     query      | 1 u8 | key ...                                a get
-               | 2 u8 | msgpack of a `Range` or of `Changes` ...
+               | 2 u8 | msgpack ...                            `Range`, `Changes`, or a
+                                                               `Transaction` that only reads
     answer     | revision u64 | value ...                      to a get; revision 0: absent
                | msgpack of an `Answer` ...
 
@@ -72,6 +73,7 @@ from replog.kv.commands.asked import (
     end_of,
     is_too_deep,
     is_within,
+    only_reads,
 )
 from replog.kv.commands.encoding import (
     GET,
@@ -157,5 +159,6 @@ __all__ = [
     "for_admins",
     "is_too_deep",
     "is_within",
+    "only_reads",
     "value_at",
 ]

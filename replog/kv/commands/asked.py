@@ -237,6 +237,18 @@ def draw_lease() -> int:
     return secrets.randbelow(2**63 - 1) + 1
 
 
+def only_reads(transaction: Transaction) -> bool:
+    """Whether no branch writes, on any level."""
+    nested = [transaction]
+    for each in nested:
+        for operation in (*each.success, *each.failure):
+            if type(operation) is Transaction:
+                nested.append(operation)
+            elif type(operation) is not Range:
+                return False
+    return True
+
+
 def is_too_deep(transaction: Transaction, depth: int = 1) -> bool:
     return depth > _NESTED_MAX or any(
         is_too_deep(each, depth + 1)

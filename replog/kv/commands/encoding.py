@@ -17,7 +17,9 @@ from replog.kv.commands.asked import (
     InvalidCommand,
     Put,
     Range,
+    Transaction,
     check_key,
+    only_reads,
 )
 
 _T = TypeVar("_T")
@@ -31,7 +33,7 @@ _LONG_KEY_BYTES_MIN: Final = 256
 
 _encoder = msgspec.msgpack.Encoder()
 _commands = msgspec.msgpack.Decoder(Command)
-_queries = msgspec.msgpack.Decoder(Range | Changes)
+_queries = msgspec.msgpack.Decoder(Range | Changes | Transaction)
 _answers = msgspec.msgpack.Decoder(Answer)
 _OTHER: Final = bytes((OTHER,))
 
@@ -81,19 +83,22 @@ def encode_get(key: bytes) -> bytes:
     return bytes((GET,)) + check_key(key)
 
 
-def encode_query(wanted: Range | Changes) -> bytes:
+def encode_query(wanted: Range | Changes | Transaction) -> bytes:
     """Raises `InvalidCommand` for numbers that are too large."""
     return _encoded(wanted)
 
 
-def decode_query(request: bytes) -> bytes | Range | Changes:
+def decode_query(request: bytes) -> bytes | Range | Changes | Transaction:
     """The key of a get, or another query. Raises `InvalidCommand`."""
     kind = request[0] if request else 0
     if kind == GET:
         return check_key(request[1:])
     if kind != OTHER:
         raise InvalidCommand(f"this is no query of the key-value store, which this cluster runs (kind {kind})")
-    return _decoded(_queries, request)
+    wanted: Range | Changes | Transaction = _decoded(_queries, request)
+    if type(wanted) is Transaction and not only_reads(wanted):
+        raise InvalidCommand("a transaction that writes is not a query; propose it")
+    return wanted
 
 
 def encode_answer(answer: Answer) -> bytes:
