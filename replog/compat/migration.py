@@ -82,7 +82,7 @@ def migrate(fs: FileSystem, directory: str, cluster_id: str, node_id: str, optio
         return resume(fs, directory)
     stored = format_1.load_hard_state(fs, directory)
     check_identity(directory, stored, cluster_id, node_id)
-    logger.info("%s: migrating %s from data format 1", node_id, directory)
+    logger.info("%s: migrating from data format 1", directory)
     try:
         _discard_staged(fs, directory)
         _stage(fs, directory, stored, options)

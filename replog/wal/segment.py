@@ -37,9 +37,11 @@ PREPARED_NAME: Final = "prepared.tmp"
 ZEROS: Final = bytes(BLOCK_BYTES)
 
 _SEGMENT: Final = re.compile(r"([0-9]{20})\.wal")
-_RESET: Final = re.compile(r"reset-([0-9]{20})")
+# The last alternative of each is the name in data format 1, which a crash may have left.
+_RESET: Final = re.compile(r"reset-([0-9]{20})|([0-9]{20})\.wal\.reset")
 _TEMPORARY: Final = re.compile(
     r"new-[0-9]{20}\.tmp|prepared\.tmp|broken-[0-9]{20}(?:-[0-9]+)?\.tmp|[0-9]{20}\.wal\.new"
+    r"|(?:[0-9]{20}|prepared)\.wal(?:\.reset)?\.tmp"
 )
 
 
@@ -72,7 +74,7 @@ def free_broken_name(fs: FileSystem, directory: str, sequence: int) -> str:
 def parse_reset_name(name: str) -> int | None:
     """The sequence number at which the log was to begin anew; None for any other name."""
     match = _RESET.fullmatch(name)
-    return int(match[1]) if match and int(match[1]) < 2**64 else None
+    return first if match and (first := int(match[1] or match[2])) < 2**64 else None
 
 
 def is_temporary_name(name: str) -> bool:

@@ -239,14 +239,17 @@ def test_a_directory_that_cannot_be_migrated_is_refused_and_unchanged(files, err
         with_tail(N1, old_frames(LAST + 1, 1)[:-9]),
         with_tail(N1, bytes(5000)),
         {**N1, f"data/wal/{LAST + 1:020d}.wal": bytes(100)},
-        {**N1, "data/wal/prepared.tmp": bytes(100), SNAPSHOTS[-1] + ".tmp": b"half"},
+        {**N1, "data/wal/prepared.wal.tmp": bytes(100), SNAPSHOTS[-1] + ".tmp": b"half"},
         {**N1, f"data/wal/{LAST + 9:020d}.wal.migrated": b"of an attempt before the old release ran again"},
         with_hard_state(N1, installing=(LAST + 50, 3)),
     ],
     ids=["torn", "preallocated", "headerless segment", "temporary files", "earlier attempt", "installation not begun"],
 )
 def test_what_a_crash_of_the_old_release_left_is_cleared(files):
-    assert contents(MemoryFileSystem(files)) == contents(MemoryFileSystem(N1))
+    fs, clean = MemoryFileSystem(files), MemoryFileSystem(N1)
+
+    assert contents(fs) == contents(clean)
+    assert fs.files().keys() == clean.files().keys()
 
 
 @pytest.mark.parametrize("reset", [False, True], ids=["snapshot renamed", "log being reset"])
@@ -254,11 +257,22 @@ def test_an_interrupted_snapshot_installation_is_finished(reset):
     files = {**files_of("kv/n3"), SNAPSHOTS[-1]: N1[SNAPSHOTS[-1]]}
     files = with_hard_state(files, node_id="n1", installing=(SNAPSHOT_INDEX, 3))
     if reset:
-        files[f"data/wal/reset-{SNAPSHOT_INDEX + 1:020d}"] = encode_header(Header(*ENCODING, SNAPSHOT_INDEX + 1))
+        files = without(files, *names(files, "wal"))
+        files[f"data/wal/{SNAPSHOT_INDEX + 1:020d}.wal.reset"] = encode_header(Header(*ENCODING, SNAPSHOT_INDEX + 1))
 
     with closing(open_storage(MemoryFileSystem(files))) as storage:
         assert (storage.recovered.snapshot.index, storage.first_index) == (SNAPSHOT_INDEX, SNAPSHOT_INDEX + 1)
         assert storage.hard_state.installing is None
+
+
+def test_an_interrupted_reset_of_a_stand_alone_log_is_finished():
+    leftovers = {f"data/{77:020d}.wal.reset": encode_header(Header(*ENCODING, 77)), f"data/{40:020d}.wal.tmp": b""}
+    fs = MemoryFileSystem({**files_of("wal"), **leftovers})
+
+    with wal.open("data", wal.WalOptions(prepare_next=False), fs=fs) as log:
+        assert (log.first_sequence, log.next_sequence) == (77, 77)
+
+    assert fs.list("data") == [f"{77:020d}.wal"]
 
 
 def test_a_corrupt_snapshot_is_reported_and_the_one_before_it_is_used():
