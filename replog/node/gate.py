@@ -26,6 +26,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from replog.errors import NodeStopped, ReplogError
+from replog.types import Index
 
 if TYPE_CHECKING:
     from replog.node.turns.owner import Owner
@@ -47,6 +48,8 @@ class Gate:
         self._had_leader = False
         self._is_closed = False
         """At the last `poll` the node refused, and no grace period was running."""
+        self._asking: asyncio.Future[Index] | None = None
+        """The gate's own read, while one is in flight."""
         self._polled: asyncio.Event | None = None
         """Set by the next `poll`. There while a caller waits."""
         self._guarded: dict[asyncio.Timeout, ReplogError | None] = {}
@@ -141,11 +144,26 @@ class Gate:
         if self.refusal() is None:
             self._grace_ends, self._is_closed = None, False
             return
+        self._ask_leader()
         was_closed, self._is_closed = self._is_closed, not (self._is_behind() and self._is_in_grace())
         if self._is_closed and not was_closed:
             for block in [block for block, refusal in self._guarded.items() if refusal is None]:
                 self._guarded[block] = self.refusal()  # one each, as a raised error keeps its frames
                 block.reschedule(0)
+
+    def _ask_leader(self) -> None:
+        """A read index confirms the state in one round trip; heartbeats take three intervals."""
+        is_unconfirmed = self._replica.core.leader is not None and self._replica.fresh_tick is None
+        if self._asking is None and is_unconfirmed and self._is_behind():
+            self._asking = asyncio.get_running_loop().create_future()
+            self._asking.add_done_callback(self._answered)
+            self._owner.inbox.inputs.reads.append(self._asking)
+            self._owner.inbox.wake()
+
+    def _answered(self, asking: asyncio.Future[Index]) -> None:
+        self._asking = None
+        if asking.exception() is None and self.refusal() is None:
+            self.poll()
 
     def _is_in_grace(self) -> bool:
         """A grace period begins when the node falls behind, and again when it finds a leader."""

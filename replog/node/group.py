@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
 from functools import partial
 from threading import get_ident
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from replog.arguments import SECONDS_MAX, check_seconds
 from replog.client.client import ReplogClient
@@ -55,6 +55,7 @@ from replog.storage.interface import Storage, Write
 from replog.types import Index, Numbers
 
 _T = TypeVar("_T")
+_REPLAY_POLL_SECONDS: Final = 0.005
 OpenStorage = Callable[[ClusterConfig, NodeConfig], Storage]
 
 
@@ -172,6 +173,18 @@ class Group:
             self.owner.run(), name=f"replog-owner-{self.config.node_id}"
         )
         self._task.add_done_callback(lambda _: self.mark_ended())
+
+    async def until_replayed(self) -> None:
+        """Wait until what was known to be committed at the start is applied, or the node ends.
+
+        The application may look at its state machine directly, where no gate stands in between.
+        """
+        replica = self.started().replica
+        committed_index = replica.core.committed_index
+        while replica.applied_index < committed_index and self.is_running:
+            if replica.refusal() is not None:
+                return  # it may apply nothing more
+            await asyncio.sleep(_REPLAY_POLL_SECONDS)
 
     def mark_ended(self) -> None:
         """Wake those who wait for the end, or for a leader."""
@@ -340,12 +353,6 @@ class Group:
                         return await forwarder.propose_many(commands)
                     return await forwarder.propose_again(commands, numbers)
 
-    def readable(self) -> Owner:
-        """As `running`. See `Gate.check`."""
-        owner = self.running()
-        owner.gate.check()
-        return owner
-
     def staleness_seconds(self) -> float:
         """See `replog.node.node.Node.staleness_seconds`."""
         owner = self.running()
@@ -360,10 +367,6 @@ class Group:
             await self.until_leader_known()
         self.running().gate.admit(is_embedded=True)
         return await self.request(int, None, lambda inputs, waiter: inputs.reads.append(waiter))
-
-    async def _until_restored(self) -> None:
-        """See `Gate.wait`."""
-        await self.running().gate.wait()
 
     async def until_leader_known(self) -> None:
         """Wait for a leader, at most for two election timeouts: just after the start there is none.

@@ -109,6 +109,7 @@ class Node(WithChanges, ForOperators):
     async def start(self) -> None:
         """Recover, bind, serve. Returns when the node takes part; it need not have a leader yet.
 
+        The state machine then has the commands that the node knew to be committed when it stopped.
         From then on SIGTERM stops the node in order before it ends the process, unless the program
         has a handler of its own.
 
@@ -123,11 +124,12 @@ class Node(WithChanges, ForOperators):
         self._group.own_loop.begin()
         try:
             await self._start()
+            self._start_is_over.set()
+            await self._group.until_replayed()
         except BaseException:
             self._start_is_over.set()
             await self.stop()
             raise
-        self._start_is_over.set()
         await self._unless_stopped()
 
     async def _unless_stopped(self) -> None:
@@ -325,15 +327,12 @@ class Node(WithChanges, ForOperators):
         return self._group.staleness_seconds()
 
     def _check_readable(self) -> None:
-        """Raise `Unavailable` or `NodeStopped` where the local state must not be used now."""
-        self._group.readable()
+        """For the deprecated `check_readable`."""
+        self._group.running().gate.check()
 
     async def _until_restored(self) -> None:
-        """Wait while a snapshot replaces the state.
-
-        It is whole then, until the loop's next iteration.
-        """
-        await self._group._until_restored()
+        """For the deprecated `until_restored`."""
+        await self._group.running().gate.wait()
 
     async def query(
         self,

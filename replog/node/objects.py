@@ -192,7 +192,7 @@ class NodeObjects:
             self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies nobody
             if not self._waiting:
                 return
-            self._looks_at = began + _PAUSE_SECONDS
+            self._looks_at = began + self._group.cluster.tick_ms / 1000
             self._look_later()
             return
         if not self._left:
