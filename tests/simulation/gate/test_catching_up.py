@@ -116,16 +116,16 @@ def test_readiness_does_not_flap_under_write_load():
         async with VirtualCluster(KeyValueStore) as cluster:
             leader, nodes = cluster.nodes[await cluster.leader()], cluster.nodes.values()
             await until(lambda: not any(node.not_ready_reason() for node in nodes))
-            reasons, backlogs = set(), 0
-            for _ in range(3):  # more than one turn applies
-                writing = asyncio.ensure_future(leader.propose_many([encode_put(b"k", b"")] * 20_000))
-                while not writing.done():
-                    reasons.update(node.not_ready_reason() for node in nodes)
-                    backlogs += any(node._group.owner.replica.unapplied_entries for node in nodes)
-                    await asyncio.sleep(0 if leader._group.owner.replica.has_work else 0.0002)
-                await asyncio.sleep(1)
-            assert backlogs
-            assert reasons == {""}
+            seen = set()
+            for node in nodes:
+                owner = node._group.owner
+                owner.after_turn = lambda node=node, replica=owner.replica: seen.add(
+                    (node.not_ready_reason(), replica.unapplied_entries > 0)
+                )
+            for _ in range(2):
+                await leader.propose_many([encode_put(b"k", b"")] * 20_000)  # more than one turn applies
+                await asyncio.sleep(2)
+            assert seen == {("", False), ("", True)}
 
     run(main())
 

@@ -28,16 +28,15 @@ async def frozen(cluster, leader, seconds):
 
 
 async def without_quorum(cluster, leader, seconds):
-    """Shorter than an election timeout each time, so that the leader stays in office."""
-    for _ in range(int(seconds / 4)):
-        cluster.cut(leader)
-        await asyncio.sleep(4)
-        cluster.heal()
-        await asyncio.sleep(0.3)
+    cluster.cut(leader)
+    await asyncio.sleep(seconds)
+    cluster.heal()
 
 
 def patient_cluster(make):
-    return VirtualCluster(make, cluster_options={"election_timeout_ticks_min": 400, "election_timeout_ticks_max": 500})
+    """Its leader stays in office during the outage."""
+    timeouts = {"election_timeout_ticks_min": 200, "election_timeout_ticks_max": 220}
+    return VirtualCluster(make, cluster_options={"tick_ms": 100, "heartbeat_ticks": 1, **timeouts})
 
 
 @pytest.mark.parametrize("outage", [frozen, without_quorum])
