@@ -178,15 +178,16 @@ class Applier:
             end = min(high, low + application.commands_at_once, low + self._digests.room(first))
             new_upto = sessions.new_upto(stretch.origins, first, frames.first_index + end - 1)
             if new_upto < first:
-                results, are_bytes = [self._apply_once(first, stretch, payloads[low])], False
+                results, are_bytes = self._apply_once(first, stretch, payloads[low]), False
             else:
                 end = new_upto - frames.first_index + 1
                 results, are_bytes = apply(first, stretch.term, self.sessions.time, payloads, low, end)
-                if not results:
-                    return  # a long command continues in the next turn
-                sessions.applied(stretch.origins, first, results, self._digests.add(results))
+                if results:
+                    sessions.applied(stretch.origins, first, results, self._digests.add(results))
                 if not are_bytes:
                     self._note_failed(first, results)
+            if not results:
+                return  # a long command continues in the next turn
             self._advance(first + len(results) - 1)
             if self.pending:
                 yield from self.pending.applied(first, results, are_bytes=are_bytes)
@@ -194,19 +195,20 @@ class Applier:
             if low >= high or application.is_turn_over:
                 return
 
-    def _apply_once(self, index: Index, stretch: _Stretch, payload: bytes) -> Result:
-        """A command that may have been applied before."""
+    def _apply_once(self, index: Index, stretch: _Stretch, payload: bytes) -> list[Result]:
+        """The result of a command that may have been applied before, or none yet."""
         origin = next(each for each in reversed(stretch.origins) if each.first_index <= index)
         number = index - origin.shift
         known = self.sessions.first_result(origin.session, number)
         if known is not None:
             self.sessions.without_effect.add(index)
-            return known
-        (result,), _ = self._application.apply(index, stretch.term, self.sessions.time, [payload], 0, 1)
-        self._digests.add([result])
-        self.sessions.late(origin.session, number, result)
-        self._note_failed(index, [result])
-        return result
+            return [known]
+        results, _ = self._application.apply_some(index, stretch.term, self.sessions.time, [payload], 0, 1)
+        if results:
+            self._digests.add(results)
+            self.sessions.late(origin.session, number, results[0])
+            self._note_failed(index, results)
+        return results
 
     def _note_failed(self, first: Index, results: Sequence[Result]) -> None:
         for index, result in enumerate(results, first):
