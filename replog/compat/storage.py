@@ -33,8 +33,8 @@ def of_memory_storage(cls: _Class) -> _Class:
     return cls
 
 
-def _fail_next(storage: Any, fault: PersistFault) -> None:
-    """Make the next `persist` of `storage` fail after a partial write, and all later ones too."""
+def _fail_next(self: Any, fault: PersistFault) -> None:
+    """Make the next `persist` fail after a partial write, and all later ones too."""
 
     def refuse(_write: Write) -> None:
         raise fault.error
@@ -46,9 +46,9 @@ def _fail_next(storage: Any, fault: PersistFault) -> None:
                 frames.append(batch.slice(batch.first_index, batch.first_index + count - 1))
                 left -= count
         part = Write(hard_state=write.hard_state if fault.keeps_hard_state else None, frames=tuple(frames))
-        type(storage).persist(storage, part)
-        storage.persists -= 1
-        storage.persist = refuse
+        type(self).persist(self, part)
+        self.persists -= 1
+        self.persist = refuse
         refuse(write)
 
-    storage.persist = persist_part
+    self.persist = persist_part

@@ -1,0 +1,23 @@
+"""The released commits, whose programs must keep working."""
+
+import re
+import subprocess
+
+from tests import ROOT
+
+RELEASES = ("37cadf2", "62e0f62")
+"""Add each new release here."""
+
+
+def extract(commit, directory):
+    """Write the package, examples and documentation of `commit` into `directory`, and return it."""
+    directory.mkdir(parents=True, exist_ok=True)
+    command = ["git", "archive", commit, "replog", "examples", "docs", "README.md"]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    assert archive.returncode == 0, f"this test needs a clone with the full history: {archive.stderr.decode()}"
+    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
+    return directory
+
+
+def python_blocks(page):
+    return re.findall(r"```python\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)

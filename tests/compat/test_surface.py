@@ -1,0 +1,40 @@
+"""No command, flag, setting, variable, metric or route disappears."""
+
+from replog.cli import kv
+from replog.compat import settings
+from replog.kv.etcd import pages
+from replog.node import host
+from replog.node.metrics import collector
+from tests.compat import surface
+
+
+def test_the_list_and_the_code_have_the_same_names():
+    listed, found = surface.listed(), surface.collect()
+
+    assert sorted(listed - found) == [], "these were released: restore them, with a deprecated alias if renamed"
+    assert sorted(found - listed) == [], "these are new: run `python -m tests.compat.surface`"
+
+
+def test_a_removal_of_each_kind_is_noticed(monkeypatch):
+    def put(key: str, value: str):
+        """Without its options."""
+
+    monkeypatch.setattr(next(each for each in kv.app.registered_commands if each.callback is kv.put), "callback", put)
+    monkeypatch.setattr(
+        kv.app, "registered_commands", [c for c in kv.app.registered_commands if c.callback is not kv.cas]
+    )
+    monkeypatch.delitem(settings.KINDS, "direct_port")
+    monkeypatch.setattr(collector, "METRICS", [row for row in collector.METRICS if row.name != "replog_term"])
+    monkeypatch.setattr(pages, "_PREFIXES", ("/v3/",))
+    monkeypatch.setattr(host, "CHECK", "/renamed.Health/Check")
+
+    assert surface.listed() - surface.collect() >= {
+        "command replog kv cas",
+        "flag replog kv put --lease",
+        "variable REPLOG_ENDPOINTS of replog kv put",
+        "setting node.direct_port",
+        "variable REPLOG_DIRECT_PORT",
+        "metric replog_term gauge",
+        "http /v3beta/kv/put",
+        "grpc /grpc.health.v1.Health/Check",
+    }
