@@ -1,0 +1,85 @@
+"""The examples and README programs of each release run against the built wheel."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from replog.server.local import LocalCluster
+from tests import ROOT, test_example_servers
+from tests.compat.releases import RELEASES, extract, python_blocks
+
+pytestmark = [pytest.mark.hunt, pytest.mark.timeout(600), pytest.mark.xdist_group("old_programs")]
+
+PRINTS = {
+    "check_your_machine.py": "CarelessTickets breaks a rule",
+    "counter.py": "after a restart: 1003",
+    "grpc_only.py": "b'hello'",
+    "hello_log.py": "after a restart: one, two, three",
+    "three_nodes.py": "read: 'second'",
+    "wal_only.py": "of them still needed",
+}
+SERVERS = {
+    "flags_fastapi.py": test_example_servers.test_a_page_shows_each_flag_at_once_whichever_server_it_was_set_on,
+    "jobs_flask.py": test_example_servers.test_each_job_is_done_and_one_server_at_a_time_writes_the_report,
+    "scheduler.py": test_example_servers.test_one_machine_runs_the_jobs_and_another_one_goes_on_if_it_dies,
+}
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("wheel")
+    pip("wheel", "--wheel-dir", directory, ROOT)
+    (built,) = directory.glob("replog-*.whl")
+    return built
+
+
+def pip(command, *arguments):
+    subprocess.run([sys.executable, "-m", "pip", command, "--quiet", "--no-deps", *arguments], check=True)
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def tree(request, tmp_path_factory, wheel):
+    """The files of a release, with the wheel installed in place of its package."""
+    tree = extract(request.param, tmp_path_factory.mktemp(request.param))
+    shutil.rmtree(tree / "replog")
+    pip("install", "--target", tree, wheel)
+    assert run(tree, tree / "docs", "-c", "import replog; print(replog.__file__)").startswith(str(tree))
+    return tree
+
+
+def run(tree, directory, *arguments):
+    environment = {**os.environ, "PYTHONPATH": str(tree)}
+    done = subprocess.run([sys.executable, *arguments], cwd=directory, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_the_examples(tree, tmp_path_factory, monkeypatch):
+    monkeypatch.setattr(test_example_servers, "ROOT", tree)
+    examples = sorted(tree.glob("examples/*.py"))
+    assert examples
+    for example in examples:
+        directory = tmp_path_factory.mktemp(example.stem)
+        if example.name in SERVERS:
+            SERVERS[example.name](directory)
+        else:
+            assert PRINTS[example.name] in run(tree, directory, example), example.name
+
+
+async def test_the_readme_program(tree, tmp_path, monkeypatch):
+    (program,) = python_blocks(tree / "README.md")
+    if "KeyValueClient" not in program:
+        assert run(tree, tmp_path, "-c", program).splitlines() == ["b'3'", "[b'4', b'6']", "6"]
+        return
+    monkeypatch.setenv("PYTHONPATH", str(tree))
+    monkeypatch.chdir(tmp_path)
+    with LocalCluster.create("data", 3, secure=True) as cluster:
+        cluster.start_all()
+        await cluster.wait_serving()
+        # The only change: the README's fixed ports may be in use on this machine.
+        for port, address in enumerate(cluster.addresses, 7001):
+            program = program.replace(f"127.0.0.1:{port}", address)
+        assert "value=b'on'" in run(tree, tmp_path, "-c", program)
