@@ -311,7 +311,7 @@ def bench(
         typer.Option(
             "--scale",
             help="Measure how cost grows: cost, payload, nodes, sessions, certificates, memory, startup, failover,"
-            " watches, keys or all; may be given several times.",
+            " watches, keys, stalls or all; may be given several times.",
         ),
     ] = None,
     entries: Annotated[

@@ -1,7 +1,7 @@
 """How cost grows with the size of batches, of values and of the cluster.
 
 `cluster.bench.endurance` has what grows with the length of the log and with time,
-`cluster.bench.watches` and `large_store` the key-value store, and `certificates` the cost of TLS.
+`cluster.bench.watches`, `large_store` and `stalls` the key-value store, and `certificates` TLS.
 Each measure is a table of Markdown.
 On a busy machine read the CPU per entry first: it repeats where entries per second do not.
 """
@@ -23,6 +23,7 @@ from cluster.bench.compare import machine
 from cluster.bench.endurance import failover, memory, startup
 from cluster.bench.large_store import large_store
 from cluster.bench.run import BenchOptions, run_bench
+from cluster.bench.stalls import stalls
 from cluster.bench.watches import watches
 from replog import system_calls
 from replog.config import KIB, MIB, check_choice, check_range
@@ -219,6 +220,11 @@ async def _keys(options: ScaleOptions, where: str) -> Lines:
         yield line
 
 
+async def _stalls(options: ScaleOptions, where: str) -> Lines:
+    async for line in stalls(where, keys=min(options.entries, KEYS_MAX)):
+        yield line
+
+
 MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "cost": cost,
     "payload": payload,
@@ -230,4 +236,5 @@ MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "failover": _failover,
     "watches": _watches,
     "keys": _keys,
+    "stalls": _stalls,
 }
