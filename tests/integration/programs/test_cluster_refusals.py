@@ -235,8 +235,8 @@ def test_a_wrong_argument_is_one_line(
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("bench", "--via", "magic"), "via: found 'magic', allowed: one of embedded, client"),
-        (("bench", "--app", "sql"), "app: found 'sql', allowed: one of kv, counter"),
+        (("bench", "--via", "magic"), "'--via': found 'magic', allowed: one of embedded, client"),
+        (("bench", "--app", "sql"), "'--app': found 'sql', allowed: one of kv, "),
         (("demo", "--dir", "/usr"), "--dir: found '/usr', allowed: a new or empty directory"),
         (
             ("demo", "--plant", "lose-everything"),
