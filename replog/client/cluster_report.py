@@ -280,6 +280,11 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
     notes += _different_machines(found) + _different_releases(found)
+    notes += [
+        f"{node}: its revocation list cannot be read in full, so a revoked certificate may get in: {error}"
+        for node, status in sorted(found.by_node.items())
+        if (error := status.get("revocation_error"))
+    ]
     silent = {row.node for row in rows if not row.answers}
     shut_out = {row.node for row in rows if row.shut_out_by_epoch}
     for node, status in sorted(found.by_node.items()):

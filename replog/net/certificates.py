@@ -251,7 +251,7 @@ def read_pem(path: str) -> bytes:
 
 def _stamp(path: str) -> tuple[int, int, int] | None:
     try:
-        found = os.stat(path)
+        found = os.stat(path, follow_symlinks=os.path.exists(path))  # a broken link is a change, too
     except OSError:
         return None
     return found.st_mtime_ns, found.st_size, found.st_ino

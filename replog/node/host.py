@@ -43,7 +43,7 @@ from replog.security.callers import STRANGER
 from replog.statemachine import VersionedStateMachine
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport import Identity, PeerTransport, WireLimits
-from replog.types import NodeId
+from replog.types import Membership, NodeId
 
 logger = named_logger("replog")
 
@@ -59,14 +59,15 @@ _PEERS_PART: Final = 8
 _ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bound here
 
 
-def _advertised(cluster: ClusterConfig, config: NodeConfig) -> str:
+def _advertised(cluster: ClusterConfig, membership: Membership, config: NodeConfig) -> str:
     """Where others reach this node; empty: where it will be bound. Raises `ConfigError`."""
     if config.advertise_address:
         return config.advertise_address
     bind_address = config.peer_bind_address or config.bind_address
     if bind_address.rpartition(":")[0] not in _ALL_ADDRESSES:
         return ""
-    listed = cluster.initial_members.get(config.node_id)
+    member = membership.members.get(config.node_id)
+    listed = member.address if member is not None and member.address else cluster.initial_members.get(config.node_id)
     if listed is None:
         raise ConfigError("advertise_address", "", f"host:port, as others cannot reach this node at {bind_address}")
     return listed
@@ -101,7 +102,7 @@ class Host:
             members_fingerprint=cluster.members_fingerprint(),
             incarnation=replica.storage.recovered.incarnation,
             epoch=replica.core.membership.epoch,
-            address=_advertised(cluster, config),
+            address=_advertised(cluster, replica.core.membership, config),
             state_machine=machine_name(machine),
             commands=machine.known_commands() if isinstance(machine, VersionedStateMachine) else b"",
             on_application_seen=self._application_seen,
@@ -214,6 +215,11 @@ class Host:
     def peer_errors(self) -> dict[NodeId, str]:
         """Why there is no connection to a peer, by node; without those that are connected."""
         return {node: error for node in self._replica.core.peers if (error := self.transport.peer_error(node))}
+
+    @property
+    def revocation_error(self) -> str:
+        """As in `NodeStatus`."""
+        return self._certificates.revocation_error if self._certificates is not None else ""
 
     @property
     def certificate_seconds_left(self) -> int | None:

@@ -97,7 +97,9 @@ class ForOperators:
         owner, host = self._group.started(), self._host
         if host is None:
             return describe(owner, {}, {})
-        return describe(owner, host.peer_errors(), host.silent_seconds(), host.certificate_seconds_left)
+        return describe(
+            owner, host.peer_errors(), host.silent_seconds(), host.certificate_seconds_left, host.revocation_error
+        )
 
     def not_ready_reason(self) -> str:
         """Why the node should get no requests now; empty when it should."""

@@ -110,6 +110,8 @@ class NodeStatus:
     """Until this node's certificate ends, or its authority; less than 0: it has. None: the node
     speaks plain text.
     """
+    revocation_error: str = ""
+    """Why this node cannot read its revocation list in full; empty: it can, or has none."""
     failure: str | None = None
 
     def to_json(self) -> str:
@@ -129,6 +131,7 @@ def describe(
     peer_errors: Mapping[NodeId, str],
     silent_seconds: Mapping[NodeId, float],
     certificate_seconds_left: int | None = None,
+    revocation_error: str = "",
 ) -> NodeStatus:
     """The status now; also after the node has stopped or failed.
 
@@ -180,6 +183,7 @@ def describe(
             for hook, (count, last) in sorted(replica.application.failures.by_hook.items())
         ),
         certificate_seconds_left=certificate_seconds_left,
+        revocation_error=revocation_error,
         failure=str(owner.failure) if owner.failure is not None else None,
     )
 

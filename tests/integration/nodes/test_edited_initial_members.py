@@ -5,10 +5,12 @@ from dataclasses import replace
 
 import pytest
 
-from replog.config import ClusterConfig
+from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, PeerRefused
+from replog.node.host import _advertised
 from replog.replica.start import base_membership
 from replog.transport.handshake import Identity
+from replog.types import Member, Membership
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
 
 
@@ -90,3 +92,11 @@ async def test_a_member_takes_part_whatever_the_list_says_now(dropped):
         assert node.status().membership.voters == ("n1", "n2", "n3")
         base = base_membership(cluster.cluster, node._group.owner.replica.storage.recovered)
         assert {name: member.address for name, member in base.members.items()} == original
+
+
+def test_a_node_on_all_interfaces_advertises_its_address_in_the_log():
+    membership = Membership(voters=("a",), members={"a": Member(address="moved:1")})
+    config = NodeConfig(node_id="a", data_dir="unused", bind_address="0.0.0.0:1")
+
+    for listed in (OLD, {}):
+        assert _advertised(ClusterConfig(initial_members=listed), membership, config) == "moved:1"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -12,6 +13,7 @@ import grpc.aio
 import pytest
 
 from replog import ReplogClient
+from replog.client.cluster_report import report_of
 from replog.config import CertificateFiles
 from replog.errors import ReplogError
 from replog.net import certificates
@@ -116,3 +118,14 @@ async def test_a_stolen_node_is_shut_out_by_the_others(cluster: NodeCluster) -> 
         add_revoked(f"{node.config.certificates}/revoked.txt", {mark: mark})
 
     await until(lambda: all("revoked" in node.status().peer_errors.get(follower.config.node_id, "") for node in others))
+
+
+async def test_a_revocation_list_that_cannot_be_read_is_in_the_status(authority: Authority) -> None:
+    async with nodes(1, authority=authority) as cluster:
+        node = cluster.nodes["n1"]
+        Path(f"{node.config.certificates}/revoked.txt").write_text("eve's laptop\n")
+
+        await until(lambda: "line 1" in node.status().revocation_error)
+
+        (note,) = report_of({"n1:1": json.loads(node.status().to_json())}).notes
+        assert note.startswith("n1: its revocation list cannot be read in full")
