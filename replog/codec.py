@@ -31,6 +31,7 @@ ORIGIN: Final = struct.Struct("<QQq")
 """Its last three fields."""
 ENTRY_HEAD_BYTES: Final = ENTRY_HEAD.size
 _CLUSTER_VERSION: Final = struct.Struct("<BH")
+_RECOVERY: Final = struct.Struct("<BQ")
 
 
 class SystemEntry(IntEnum):
@@ -44,6 +45,7 @@ class SystemEntry(IntEnum):
     CLUSTER_VERSION = 4
     """A u16 follows: the `replog.cluster_version` of the entries after this one."""
     RECOVERY = 0x10
+    """A u64 follows: the floor for `StateMachine.after_recovery`. From cluster version 3 on."""
 
 
 _SYSTEM_ENTRIES: Final = frozenset(SystemEntry)
@@ -60,6 +62,18 @@ class UnknownEntryKind(MalformedMessage):
         """For an entry on disk, which may be that of a newer release. Raises `FormatUnknown`."""
         if self.kind > max(EntryKind):
             raise FormatUnknown(path, self.kind, int(max(EntryKind)), "entry kind") from None
+
+
+def encode_recovery(floor: int) -> bytes:
+    """The payload of the SYSTEM entry that follows a loss of committed entries."""
+    return _RECOVERY.pack(SystemEntry.RECOVERY, floor)
+
+
+def decode_recovery(payload: bytes) -> int | None:
+    """The floor that a SYSTEM entry names; None if it is about something else."""
+    if len(payload) != _RECOVERY.size or payload[0] != SystemEntry.RECOVERY:
+        return None
+    return int(_RECOVERY.unpack(payload)[1])
 
 
 def encode_cluster_version(version: int) -> bytes:

@@ -16,7 +16,7 @@ from replog.errors import QueryFailed
 from replog.interrupts import pass_on_ctrl_c
 from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time, readable
 
-__all__ = ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine"]
+__all__ = ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine", "beyond_loss"]
 
 
 class BytesSnapshot:
@@ -29,6 +29,16 @@ class BytesSnapshot:
 
     def write(self, sink: BinaryIO) -> None:
         sink.write(self._body)
+
+
+def beyond_loss(counter: int, floor: int) -> int:
+    """A value for `counter` above all that it has reached in the history that a recovery lost.
+
+    `floor` is the time of the recovery in microseconds since 1970. No counter grows by a million a
+    second, so the lost values are lower, even those after an earlier recovery from the same backup.
+    A counter that is ahead of the floor, as after a recovery with a wrong clock, makes a long jump.
+    """
+    return floor if floor > counter else counter + (1 << 40)
 
 
 def apply_each(
@@ -137,6 +147,14 @@ class StateMachine(ABC):
         Called at the same log index on every node, and before `restore` with the version of the
         snapshot, which may be lower. Until the first call the version is 2. A state machine that
         wraps another one must forward this call. Default: nothing.
+        """
+
+    def after_recovery(self, floor: int) -> None:  # noqa: B027 - optional on purpose
+        """The cluster was recovered from an older state, so commands may have been lost.
+
+        Numbers that these commands gave out must not be given out again. Move each counter that
+        clients rely on (revisions, fencing tokens) to ``replog.statemachine.beyond_loss(counter,
+        floor)``. Called at the same log index on every node. Default: nothing.
         """
 
     def wakes_at(self) -> Time | None:

@@ -90,6 +90,19 @@ class Page(NamedTuple):
     """The next page begins behind this index. Up to there nothing else was applied."""
 
 
+class PageOfEpoch(Page):
+    """A page that says which history it is of. After a recovery an index may be used again."""
+
+    epoch: int = 0
+    """That of the membership."""
+
+    @classmethod
+    def of(cls, page: Page, epoch: int) -> PageOfEpoch:
+        made = cls(*page)
+        made.epoch = epoch
+        return made
+
+
 class Numbers(NamedTuple):
     """Which commands of which client session these are, so that none is applied twice.
 

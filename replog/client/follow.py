@@ -14,7 +14,7 @@ from replog.errors import ClientClosed, QueryFailed, TryLater, Unavailable
 from replog.objects.access import exception_of
 from replog.objects.calls import Method
 from replog.rpc import client_pb2 as pb
-from replog.types import Applied, Index, Page
+from replog.types import Applied, Index, Page, PageOfEpoch
 
 WAIT_SECONDS: Final = 5.0
 """A node that has no change for so long answers with an empty page."""
@@ -56,7 +56,8 @@ class FollowCall(Call):
         if page.upto < self._since or not len(commands) == len(page.indexes) == len(page.commands):
             raise ValueError("a page of changes that is not whole")
         if not self.future.done():
-            self.future.set_result(Page(commands, page.upto))
+            found = Page(commands, page.upto)
+            self.future.set_result(PageOfEpoch.of(found, page.epoch) if page.HasField("epoch") else found)
         return True
 
     def reject(self, error: BaseException) -> None:

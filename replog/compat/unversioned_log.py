@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from replog.cluster_version import VERSION_2
+from replog.codec import decode_cluster_version, decode_recovery
 from replog.errors import StorageError
 from replog.statemachine import BuiltInStateMachine
 from replog.types import EntryKind
@@ -30,12 +31,16 @@ class AmbiguousLog(StorageError):
 def check_unversioned_log(storage: Storage, application: Application, directory: str) -> None:
     """Raise `AmbiguousLog` if a command that is to be replayed is ambiguous."""
     found, machine = storage.recovered, application.state_machine
-    if found.cluster_version > VERSION_2 or not isinstance(machine, BuiltInStateMachine):
-        return  # a directory has passed this check before its version rises
+    if not isinstance(machine, BuiltInStateMachine):
+        return
+    if found.cluster_version > VERSION_2 and not _was_just_recovered(storage):
+        return  # a directory has passed this check before a leader raises its version
     index = found.snapshot.index + 1 if found.snapshot is not None else 1
     while index <= found.last_index:
         frames = storage.read_frames(index, found.last_index, _READ_BYTES)
         for at, (kind, payload) in enumerate(zip(frames.kinds, frames.payloads, strict=True), index):
+            if kind == EntryKind.SYSTEM and decode_cluster_version(payload, directory) is not None:
+                return
             if kind == EntryKind.COMMAND and (reason := machine.ambiguity(payload)):
                 raise AmbiguousLog(
                     f"{directory}: log entry {at} is ambiguous: {reason}. Release 62e0f62 refused such a command, "
@@ -44,3 +49,12 @@ def check_unversioned_log(storage: Storage, application: Application, directory:
                     "that wrote it, run `replog snapshot take` on each node, and upgrade again"
                 )
         index = frames.last_index + 1
+
+
+def _was_just_recovered(storage: Storage) -> bool:
+    """`replog recover` raises the version without a state machine, so it cannot check the log."""
+    found = storage.recovered
+    if found.last_index < found.first_index or (found.snapshot and found.snapshot.cluster_version > VERSION_2):
+        return False
+    last = storage.read_frames(found.last_index, found.last_index, 1)
+    return last.kinds[0] == EntryKind.SYSTEM and decode_recovery(last.payloads[0]) is not None

@@ -94,16 +94,18 @@ class HistoryCompacted(ReplogError):
 class IndexUnknown(ReplogError):
     """The log does not go as far as index `since`: it ends at `newest`. So it is not the same log.
 
-    The cluster was made anew, or this is another one. Read the state with `read_with_index`, and go
-    on from the index that comes with it.
+    The cluster was made anew or recovered, or this is another one. Read the state with
+    `read_with_index`, and go on from the index that comes with it.
     """
 
-    def __init__(self, since: int, newest: int) -> None:
+    def __init__(self, since: int, newest: int, *, is_recovered: bool = False) -> None:
         self.since, self.newest = since, newest
-        super().__init__(
-            f"this log has no index {since}, it ends at {newest}: the cluster was made anew, or it is another one; read"
-            " the state with `read_with_index`, and go on from the index that comes with it"
+        cause = (
+            f"the cluster was recovered, so changes up to index {since} may have been lost"
+            if is_recovered
+            else f"this log has no index {since}, it ends at {newest}: the cluster was made anew, or it is another one"
         )
+        super().__init__(f"{cause}; read the state with `read_with_index`, and go on from the index that comes with it")
 
 
 class SessionExpired(ReplogError):

@@ -64,7 +64,7 @@ from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, read_s
 from replog.kv.transactions import Transactions, check_operation, check_rules
 from replog.kv.versions import MARK_MASK, VERSION_BYTES, History, Place, Version, Versions, written_to
 from replog.kv.watch import WatchHub
-from replog.statemachine import BuiltInStateMachine, CommandError
+from replog.statemachine import BuiltInStateMachine, CommandError, beyond_loss
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
@@ -281,6 +281,11 @@ class KeyValueStore(BuiltInStateMachine):
     def begin_term(self, term: Term) -> None:  # noqa: ARG002 - which one does not matter
         """Give all leases their full time again: nobody could be found to renew them."""
         self.leases.renew_all(self.time)
+
+    def after_recovery(self, floor: int) -> None:
+        """Skip the revisions that were lost, and compact, so that every older watch ends."""
+        self.revision = self.versions.compacted = self.versions.kept = beyond_loss(self.revision, floor)
+        self.on_written()
 
     def set_cluster_version(self, version: int) -> None:
         self.cluster_version = version

@@ -11,11 +11,12 @@ from typing import Any, Final, Self
 import msgspec
 
 from replog.arguments import WrongArgument, check_number
+from replog.errors import IndexUnknown
 from replog.objects.binding import name_in_cluster
 from replog.objects.calls import Method, decoder, methods_of
 from replog.objects.replicated import Replicated
 from replog.objects.versions import name_of, object_of
-from replog.types import INDEX_MAX, Applied, Index, Page, Time
+from replog.types import INDEX_MAX, Applied, Index, Page, PageOfEpoch, Time
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +73,14 @@ class Changes:
         self._page: Iterator[Applied] = iter(())
         self._upto = self.index or 0
         self._is_waiting = False
+        self._epoch: int | None = None
+
+    def _check_epoch(self, page: Page) -> None:
+        """After a recovery the indexes that were followed may belong to other commands."""
+        if isinstance(page, PageOfEpoch):
+            if self._epoch not in (None, page.epoch):
+                raise IndexUnknown(self._upto, page.upto, is_recovered=True)
+            self._epoch = page.epoch
 
     def __aiter__(self) -> Self:
         return self
@@ -92,6 +101,7 @@ class Changes:
                         return change
                 self.index = self._upto
                 page = await self._follow(self._upto, self._names)
+                self._check_epoch(page)
                 self._page, self._upto = iter(page.commands), page.upto
         finally:
             self._is_waiting = False

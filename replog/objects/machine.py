@@ -23,10 +23,11 @@ from replog.objects.calls import Method, decoder, encode, is_of_result
 from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
+from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
 from replog.objects.snapshot import FORMAT, Snapshot, Writer, check_format
 from replog.objects.versions import Announcement, Commands, Versions, describe_objects, name_of, object_of
-from replog.statemachine import CommandError, SnapshotWriter, VersionedStateMachine
+from replog.statemachine import CommandError, SnapshotWriter, VersionedStateMachine, beyond_loss
 from replog.types import Declined, Entry, Index, NodeId, Term, Time
 
 NOT_ANNOUNCED: Final = "NotAnnounced"
@@ -317,6 +318,16 @@ class ObjectMachine(VersionedStateMachine):
         self._applied(_STEP_BYTES)
         if failure is not None:
             raise failure
+
+    def after_recovery(self, floor: int) -> None:
+        """Fencing tokens and job numbers that were lost are not given out again."""
+        for each in self.hosted.values():
+            each.catch_up()
+            for instance in (each.instance, each.twin and each.twin.instance):
+                if isinstance(instance, Locks):
+                    instance.last_token = beyond_loss(instance.last_token, floor)
+                elif isinstance(instance, Queue):
+                    instance.last_number = beyond_loss(instance.last_number, floor)
 
     def wakes_at(self) -> Time | None:
         times = [time for each in self.hosted.values() if each.advances and (time := each.wakes_at()) is not None]

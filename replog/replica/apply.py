@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from replog.codec import decode_cluster_version, decode_membership
+from replog.codec import decode_cluster_version, decode_membership, decode_recovery
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
 from replog.replica.guards.state_digest import StateDigests
@@ -224,6 +224,8 @@ class Applier:
             if version is not None:
                 if version > self._application.cluster_version:
                     self._application.set_cluster_version(version, index)
+            elif (floor := decode_recovery(payload)) is not None:
+                self._application.after_recovery(floor, index)
             elif payload.startswith(VERSIONS):
                 self._application.announce(payload[len(VERSIONS) :])
             else:

@@ -163,16 +163,18 @@ class Results(_message.Message):
     def __init__(self, results: _Optional[_Iterable[bytes]] = ..., errors: _Optional[_Iterable[_Union[ItemError, _Mapping]]] = ..., more: bool = ..., index: _Optional[int] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("indexes", "times", "commands", "upto")
+    __slots__ = ("indexes", "times", "commands", "upto", "epoch")
     INDEXES_FIELD_NUMBER: _ClassVar[int]
     TIMES_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     UPTO_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     indexes: _containers.RepeatedScalarFieldContainer[int]
     times: _containers.RepeatedScalarFieldContainer[int]
     commands: _containers.RepeatedScalarFieldContainer[bytes]
     upto: int
-    def __init__(self, indexes: _Optional[_Iterable[int]] = ..., times: _Optional[_Iterable[int]] = ..., commands: _Optional[_Iterable[bytes]] = ..., upto: _Optional[int] = ...) -> None: ...
+    epoch: int
+    def __init__(self, indexes: _Optional[_Iterable[int]] = ..., times: _Optional[_Iterable[int]] = ..., commands: _Optional[_Iterable[bytes]] = ..., upto: _Optional[int] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class ItemError(_message.Message):
     __slots__ = ("position", "failure")

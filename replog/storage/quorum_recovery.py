@@ -14,6 +14,10 @@ Of several surviving directories take the one whose plan reaches furthest (`last
 `execute` appends a membership of this node alone, in a new term and with a higher cluster epoch.
 The node then elects itself, and everybody else joins as a new learner. Old members that come back
 still have the former epoch, so the handshake refuses them, whatever their term.
+
+Two more entries follow in the same write. A RECOVERY entry has the state machine move its counters
+beyond those of the lost history (`StateMachine.after_recovery`). It needs cluster version 3, so the
+entry before it raises the version: the only member is this node, which supports it.
 """
 
 from __future__ import annotations
@@ -21,10 +25,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
-from typing import Any
+from time import time_ns
+from typing import Any, Final
 
 from replog import wal
-from replog.codec import decode_entry, decode_membership, encode_membership
+from replog.cluster_version import VERSION_3
+from replog.codec import decode_entry, decode_membership, encode_cluster_version, encode_membership, encode_recovery
 from replog.compat import format_1, migration
 from replog.config import ClusterConfig, NodeConfig, check_address
 from replog.errors import (
@@ -44,6 +50,9 @@ from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import newest_usable
 from replog.text import escape, quote
 from replog.types import EntryKind, HardState, Index, Member, Membership, NodeId, SnapshotMeta, Term
+
+_FLOOR_MIN: Final = 1_700_000_000_000_000
+"""In place of the time in microseconds, on a machine whose clock has not been set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +115,7 @@ class LostQuorumPlan:
                 f"shut out for good: {', '.join(self.lost_nodes) or '(nobody)'}, once they meet this node; "
                 "they rejoin as new learners with empty directories"
             ),
+            "revisions and fencing tokens jump ahead, older watches end, and the cluster version becomes at least 3",
         ]
         if self.snapshot_alone:
             lines.append(
@@ -181,7 +191,10 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
         has_entries = storage.last_index >= storage.first_index
         time = storage.read_frames(index - 1, index - 1, 1).origins[-1].time if has_entries else 0
         frames = codec.encode(index, plan.term, EntryKind.MEMBERSHIP, [encode_membership(membership)], time)
-        storage.persist(Write(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames,)))
+        floor = max(_FLOOR_MIN, time_ns() // 1_000)
+        marks = [encode_cluster_version(VERSION_3), encode_recovery(floor)]
+        after = codec.encode(index + 1, plan.term, EntryKind.SYSTEM, marks, time)
+        storage.persist(Write(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after)))
     finally:
         storage.close()
     return LostQuorumRecovery(index=index, term=plan.term, membership=membership)

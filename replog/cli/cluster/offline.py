@@ -218,7 +218,8 @@ def import_(
 ) -> None:
     """Make an exported snapshot a directory's state.
 
-    It is as if the leader had sent it. A new node then needs only the entries after it.
+    It is as if the leader had sent it. A new node then needs only the entries after it. The only
+    voter of a cluster has no leader to send them, so its directory is also recovered.
     """
     if not Path(file).is_file():
         raise ConfigError("FILE", file, "a file that can be read")
@@ -229,17 +230,19 @@ def import_(
         storage = DiskStorage.open(directory, cluster, node, _FS, prepare_segments=False)
         try:
             meta = storage.import_snapshot(os.path.realpath(file))
+            is_restore = meta.membership.all_voters == {node.node_id} and storage.last_index == meta.index
         except MalformedMessage as error:
             raise ConfigError("FILE", file, f"a snapshot that is newer than what is in {directory} ({error})") from None
         finally:
             storage.close()
+        if is_restore:  # no leader will send what followed the snapshot
+            execute_lost_quorum_recovery(plan_lost_quorum_recovery(directory))
     if is_new and os.geteuid() == 0 and "SUDO_UID" in os.environ:
         say(f"! the new directory belongs to root; for another user: chown -R USER {quote(directory)}", stderr=True)
-    _print_done(
-        as_json,
-        meta,
-        f"{directory}: the state is now the snapshot of index {meta.index}, {format_size(meta.size_bytes)}",
-    )
+    message = f"{directory}: the state is now the snapshot of index {meta.index}, {format_size(meta.size_bytes)}"
+    if is_restore:
+        message += f"; {node.node_id} is its only voter, so it was recovered as by `replog recover`"
+    _print_done(as_json, meta, message)
 
 
 def _identity(directory: str, node_id: str, cluster_id: str) -> tuple[ClusterConfig, NodeConfig]:

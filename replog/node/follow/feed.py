@@ -22,7 +22,7 @@ from replog.node.turns.loop_share import LoopShare
 from replog.node.turns.owner import Owner
 from replog.objects.replicated import Replicated
 from replog.replica.application import answers_of
-from replog.types import Index, Page
+from replog.types import Index, Page, PageOfEpoch
 
 _PAGES_KEPT: Final = 16
 _READER_SECONDS: Final = 0.0002
@@ -194,7 +194,8 @@ class WithChanges(WithObjects):
 
     async def _applied_page(self, since: Index, seconds: float) -> Page:
         """See `Feed.page`."""
-        return await self._feed.page(since, seconds)
+        page = await self._feed.page(since, seconds)
+        return PageOfEpoch.of(page, self._group.started().replica.core.membership.epoch)
 
     def _newest_index(self) -> Index:
         return self.applied_index

@@ -13,7 +13,7 @@ from replog.config import MIB
 from replog.errors import CommandFailed, QueryFailed, ReplogError
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import failure_of
-from replog.types import CommandError, Index, Page, Refusal, readable
+from replog.types import CommandError, Index, Page, PageOfEpoch, Refusal, readable
 
 REPLIES_BYTES_TARGET: Final = 2 * MIB
 """A message is sent, and a reply is cut, when it has so many bytes."""
@@ -122,6 +122,8 @@ def size_of(page: Page) -> int:
 def fill_page(page: Page, reply: pb.Reply) -> int:
     applied = reply.applied
     applied.upto = page.upto
+    if isinstance(page, PageOfEpoch):
+        applied.epoch = page.epoch
     if page.commands:
         indexes, times, payloads = zip(*page.commands, strict=True)
         applied.indexes.extend(indexes)

@@ -224,6 +224,11 @@ class Application:
             with suppress(StateMachineFailed):  # as in `advance`
                 self._call("begin_term", index, lambda: machine.begin_term(term))
 
+    def after_recovery(self, floor: int, index: Index) -> None:
+        """Committed entries may have been lost in front of the entry at `index`."""
+        with suppress(StateMachineFailed):  # as in `advance`
+            self._call("after_recovery", index, lambda: self.state_machine.after_recovery(floor))
+
     def wakes_at(self) -> Time | None:
         """When the state machine next has something to do without a command."""
         machine = self.state_machine

@@ -73,7 +73,7 @@ def test_the_node_becomes_a_cluster_of_its_own_in_a_new_epoch() -> None:
     assert (done.index, done.term) == (151, 5)
     assert found.hard_state == HardState(term=5, vote="n1")
     assert found.memberships == ((1, VOTERS), (151, alone))
-    assert found.last_index == 151
+    assert found.last_index == 153, "the cluster version and the recovery follow the membership"
     assert read_all(storage)[1:150] == expected(2, 150)
     assert storage.hard_state.epoch == 1
     storage.close()
@@ -166,7 +166,7 @@ def test_a_log_that_has_lost_its_end_is_recovered_and_the_plan_says_what_was_the
     assert plan.last_index < plan.maybe_promised == 150
     assert "(up to 150 may have been acknowledged here)" in plan.describe()
     storage = open_storage(files)
-    assert (storage.last_index, storage.recovered.memberships[-1][1].voters) == (done.index, ("n1",))
+    assert (storage.last_index, storage.recovered.memberships[-1][1].voters) == (done.index + 2, ("n1",))
 
 
 def test_another_encoding_is_kept() -> None:
