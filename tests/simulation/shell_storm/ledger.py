@@ -77,7 +77,8 @@ class Witness(logging.Handler):
             return
         error = record.exc_info[1] if record.exc_info else None
         is_strange = error is not None and not isinstance(error, (Mischief, SystemExit))
-        if is_strange or record.levelno >= logging.ERROR:
+        has_failed_in_order = error is None and "this node has failed, and takes no part" in record.getMessage()
+        if is_strange or (record.levelno >= logging.ERROR and not has_failed_in_order):
             self.broken.append(f"logged by {record.name}: {record.getMessage()} {error!r}")
 
 
