@@ -20,6 +20,7 @@ from typing import Any, Final, TypeVar
 
 from replog.arguments import SECONDS_MAX, check_seconds
 from replog.client.client import ReplogClient
+from replog.compat import storage as old_storage
 from replog.compat.unversioned_log import check_unversioned_log
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
@@ -240,7 +241,7 @@ class Group:
             for storage in opened:
                 storage.close()  # it would keep the directory locked
             raise
-        return opened[0]
+        return old_storage.completed(opened[0])
 
     async def _in_thread(self, work: Callable[..., None], *arguments: Any) -> None:
         """Do `work` off the loop.

@@ -160,3 +160,27 @@ def test_fail_next_keeps_a_part_of_the_write():
         with pytest.raises(replog.errors.StorageFailed, match="planted"):
             storage.persist(Write(frames=(batch_of(b"a", b"b"),)))
     assert (disk.last_index, storage.persists) == (1, 0)
+
+
+class StorageOfAnEarlierRelease:
+    def __init__(self, cluster, config):
+        self._inner = replog.testing.MemoryStorage.open(replog.testing.MemoryDisk(), cluster, config)
+
+    def __getattr__(self, name):
+        if name in ("repairs", "trailing_index"):
+            raise AttributeError(name)
+        return getattr(self._inner, name)
+
+
+async def test_an_own_storage_without_the_newer_members_still_compacts_its_log():
+    cluster = replog.ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
+    config = replog.NodeConfig(node_id="n1", data_dir="unused", trailing_entries=2)
+    node = replog.Node(cluster, config, KeyValueStore(), open_storage=StorageOfAnEarlierRelease)
+    with deprecated("without repairs and trailing_index"):
+        await node.start()
+    try:
+        await node.propose_many([replog.kv.commands.encode_put(b"k", b"v")] * 10)
+        await node.take_snapshot()
+        assert node.status().first_index > 1
+    finally:
+        await node.stop()
