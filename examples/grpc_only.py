@@ -14,8 +14,7 @@ from queue import SimpleQueue
 import grpc
 
 from replog import ClusterConfig, Node, NodeConfig
-from replog.kv import commands
-from replog.kv.store import KeyValueStore
+from replog.kv import KeyValueStore, commands
 from replog.rpc import client_pb2 as pb
 
 
