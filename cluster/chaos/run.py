@@ -52,8 +52,11 @@ never serves shows nothing.
 """
 _FINAL_OPERATIONS: Final = 10
 _NEWS_SECONDS: Final = 5.0
-_ALARMS: Final = re.compile(r"Traceback \(most recent call last\)| CRITICAL | ERROR |AssertionError|[Dd]iverge")
-"""What no node should ever log, whatever happens around it."""
+_ALARMS: Final = re.compile(
+    r"Traceback \(most recent call last\)| CRITICAL |AssertionError|[Dd]iverge"
+    r"| ERROR (?!\S+: this node has failed, and )"
+)
+"""What no node should ever log, whatever happens around it. A failing disk may stop a node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
