@@ -9,9 +9,9 @@ import struct
 
 import pytest
 
-from cluster.bench.counter import CommandCounter
 from replog import wal
 from replog.compat import format_1
+from replog.compat.counter import CommandCounter
 from replog.errors import HistoryCompacted, SnapshotDamaged
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Changes, encode_put
@@ -174,6 +174,19 @@ async def test_an_application_gets_its_own_entries_and_snapshot_back():
         assert (await caught_up(cluster))[0].entries == journal.entries
         (journal,) = await caught_up(cluster)
     assert len(journal.entries) == len(EXPECTED["custom"]) + 2
+    await cluster.stop()
+
+
+@virtual_time
+async def test_a_durable_application_gets_only_the_entries_that_it_lacks():
+    class Durable(Journal):
+        def durable_index(self):
+            return EXPECTED["custom"][-3][0]
+
+    cluster = old_cluster(Durable, ["custom"], ENCODINGS["custom"])
+    await cluster.start()
+
+    assert (await caught_up(cluster))[0].entries == EXPECTED["custom"][-2:]
     await cluster.stop()
 
 
