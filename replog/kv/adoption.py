@@ -63,17 +63,17 @@ def adopt(versions: Versions, leases: Leases, known: Adoption, command: Adopt, r
     if command.revision > revision and not command.is_complete:
         versions.compacted = command.revision
     if command.has_all_leases:
-        _match_leases(leases, dict(command.leases), now)
+        _match_leases(versions, leases, dict(command.leases), now)
     if not command.source:
         leases.renew_all(now)
     return Adoption(source, command.revision, is_finished=not command.source)
 
 
-def _match_leases(leases: Leases, at_source: dict[int, int], now: Time) -> None:
+def _match_leases(versions: Versions, leases: Leases, at_source: dict[int, int], now: Time) -> None:
     """No watch tells that a lease has ended, or that its number was granted anew."""
     for number, lease in list(leases.by_id.items()):
         if number not in at_source:
-            if not lease.keys:
+            if not any(map(versions.live, lease.keys)):
                 leases.end(number)
         elif at_source[number] != lease.ttl:
             keys = leases.end(number)

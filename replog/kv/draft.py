@@ -39,6 +39,10 @@ class Draft:
             return found
         return (version for version in found if bisect_right(self._borders, version.key) % 2 == 0)
 
+    def affects(self, key: bytes, end: bytes) -> bool:
+        """Whether the range may differ from what the store has."""
+        return bool(self.put_between(key, end) or self._borders)
+
     def put_between(self, key: bytes, end: bytes) -> list[bytes]:
         """The keys of a range that were put."""
         for write in self.writes:

@@ -14,8 +14,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from replog.kv.commands import TO_THE_END, TTL_SECONDS_MAX, InvalidCommand
+from replog.kv.commands import TTL_SECONDS_MAX, InvalidCommand
 from replog.kv.errors import LeaseExists, LeaseUnknown
+from replog.kv.versions import Version
 from replog.kv.versions.uncollected import uncollected
 from replog.types import Time
 from replog.wal.format.checksum import crc32
@@ -36,7 +37,10 @@ class Lease(Struct, array_like=True, gc=False):
 
 
 class Leases:
-    """Invariant: a key is in the `keys` of the lease that its newest version names."""
+    """Invariant: a key is in the `keys` of the lease that its entry in `Versions.newest` names.
+
+    So `keys` may include deleted ones while `Versions.is_removing_range`.
+    """
 
     def __init__(self, leases: Iterable[Lease] = ()) -> None:
         self.by_id: dict[int, Lease] = uncollected({})
@@ -103,17 +107,11 @@ class Leases:
             self._heap = self._new_heap()
         return found.keys
 
-    def detach(self, key: bytes, end: bytes) -> None:
-        """All keys of a range are deleted."""
-        last = end if end != TO_THE_END else None
-        for lease in self.by_id.values():
-            if not lease.keys:
-                continue
-            taken = [each for each in lease.keys if key <= each and (last is None or each < last)]
-            if len(taken) == len(lease.keys):
-                lease.keys = uncollected(set())  # to take out a million one after another takes a quarter of a second
-            else:
-                lease.keys.difference_update(taken)
+    def detach(self, versions: Iterable[Version]) -> None:
+        """These are no longer the newest versions of their keys."""
+        for version in versions:
+            if version.lease and (lease := self.by_id.get(version.lease)) is not None:
+                lease.keys.discard(version.key)
 
     def next_end(self) -> Time | None:
         """When the next lease ends if nobody renews it."""

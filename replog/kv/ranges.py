@@ -14,6 +14,7 @@ from typing import Final
 
 from replog.kv.commands import Field, Found, Item, Order, Range
 from replog.kv.sorting import STEP_ITEMS, merge_sort
+from replog.kv.steps import finished
 from replog.kv.versions import Version, Versions, count_at, scan
 
 ITEM_BYTES: Final = 32
@@ -39,21 +40,13 @@ _Steps = Iterator[list[Version]]
 def find_range(versions: Versions, wanted: Range) -> Found:
     """The answer to `wanted`, whose revision was checked, all at once."""
     if wanted.end or wanted.revision or wanted.count_only or _is_filtered(wanted):
-        return joined(read_range(versions, wanted, wanted.revision or NEWEST))
+        return finished(gathered(read_range(versions, wanted, wanted.revision or NEWEST)))
     found = versions.live(wanted.key)
     return Found([_item_of(found, wanted)], 1) if found is not None else Found([], 0)
 
 
-def joined(parts: Iterable[Found]) -> Found:
-    """The answer that consists of the `parts` from `read_range`."""
-    items: list[Item] = []
-    for part in parts:
-        items += part.items
-    return Found(items, part.count, part.more)
-
-
 def gathered(parts: Iterable[Found]) -> Generator[None, None, Found]:
-    """As `joined`, with a step for each part."""
+    """The answer that consists of the `parts` from `read_range`, with a step for each."""
     items: list[Item] = []
     for part in parts:
         items += part.items
@@ -66,12 +59,10 @@ def read_range(versions: Versions, wanted: Range, revision: int) -> Iterator[Fou
 
     The items of all parts belong together. Only the last part has the `count`, and `more`.
     """
-    if revision < 0:
-        yield Found([], 0)
-        return
-    more = False
+    items_max = max(1, wanted.bytes_max // ITEM_BYTES)
+    needed, more = 1 + min(limit_of(wanted) or items_max, items_max), False
     if not wanted.count_only:
-        for items, more in _fitting(_ordered(versions, wanted, revision), wanted):  # noqa: B007 - the last one counts
+        for items, more in fitting(select(versions, wanted, revision, needed), wanted):  # noqa: B007 - the last one counts
             yield Found(items, 0)
     counting = count_at(versions, wanted.key, wanted.end, revision)
     try:
@@ -82,17 +73,7 @@ def read_range(versions: Versions, wanted: Range, revision: int) -> Iterator[Fou
         yield Found([], done.value, more)
 
 
-def chosen_by(wanted: Range, found: Iterable[Version]) -> Iterator[Version]:
-    """Which of the versions in its range `wanted` asks for, however many bytes they have."""
-    limit, versions = _limit_of(wanted), iter(found)
-    size = min(limit or STEP_ITEMS, STEP_ITEMS)
-    steps = _filtered(iter(lambda: [*islice(versions, size)], []), wanted)
-    if wanted.field != Field.KEY or wanted.order == Order.DESCENDING:
-        steps = _sorted(steps, wanted, limit)
-    return islice((version for step in steps for version in step), limit)
-
-
-def _limit_of(wanted: Range) -> int | None:
+def limit_of(wanted: Range) -> int | None:
     """None: all. `islice` does not take every number that a caller may send."""
     return wanted.limit if 0 < wanted.limit < sys.maxsize else None
 
@@ -101,14 +82,21 @@ def _is_filtered(wanted: Range) -> bool:
     return bool(wanted.revision_min or wanted.revision_max or wanted.created_min or wanted.created_max)
 
 
-def _ordered(versions: Versions, wanted: Range, revision: int) -> _Steps:
-    """What `wanted` selects, in its order: all that can fit into the answer, and one more."""
-    fitting = max(1, wanted.bytes_max // ITEM_BYTES)
-    needed = 1 + min(_limit_of(wanted) or fitting, fitting)
+def select_from(found: Iterable[Version], wanted: Range, needed: int | None) -> _Steps:
+    """As `select`, from `found`: the versions of the range in key order."""
+    is_sorted = wanted.field != Field.KEY or wanted.order == Order.DESCENDING
+    size = STEP_ITEMS if is_sorted or _is_filtered(wanted) else min(needed or STEP_ITEMS, STEP_ITEMS)
+    versions = iter(found)
+    steps = _filtered(iter(lambda: [*islice(versions, size)], []), wanted)
+    return _sorted(steps, wanted, needed) if is_sorted else steps
+
+
+def select(versions: Versions, wanted: Range, revision: int, needed: int | None) -> _Steps:
+    """What passes the filters of `wanted`, in its order. At least the first `needed`; None: all."""
     if wanted.field != Field.KEY:
         return _sorted(_filtered(scan(versions, wanted.key, wanted.end, revision), wanted), wanted, needed)
     reverse = wanted.order == Order.DESCENDING
-    return _filtered(scan(versions, wanted.key, wanted.end, revision, reverse=reverse, expected=needed), wanted)
+    return _filtered(scan(versions, wanted.key, wanted.end, revision, reverse=reverse, expected=needed or 0), wanted)
 
 
 def _filtered(steps: _Steps, wanted: Range) -> _Steps:
@@ -132,11 +120,11 @@ def _sorted(steps: _Steps, wanted: Range, needed: int | None) -> _Steps:
     As in etcd, equal ones stay in key order, in both directions.
     """
     key, reverse = _SORT_KEYS[wanted.field], wanted.order == Order.DESCENDING
-    if wanted.order == Order.NONE and _limit_of(wanted) and not _is_filtered(wanted):
+    if wanted.order == Order.NONE and limit_of(wanted) and not _is_filtered(wanted):
         steps = _first(steps, wanted.limit + 1)  # as in etcd, a sort without an order is within the page
     if wanted.field == Field.VALUE:
         steps = _cut_by_bytes(steps)
-    step_items = _STEP_VALUES if wanted.field == Field.VALUE else STEP_ITEMS
+    step_items = _STEP_VALUES if wanted.field == Field.VALUE else 0
     return merge_sort(steps, key, reverse=reverse, needed=needed, step_items=step_items)
 
 
@@ -164,9 +152,9 @@ def _item_of(version: Version, wanted: Range) -> Item:
     return Item(version.key, version.revision, value, version.created, version.version, version.lease)
 
 
-def _fitting(steps: _Steps, wanted: Range) -> Iterator[tuple[list[Item], bool]]:
+def fitting(steps: Iterable[list[Version]], wanted: Range) -> Iterator[tuple[list[Item], bool]]:
     """As many items as the limits allow, and whether a further one was left out."""
-    taken, limit, room_bytes = 0, _limit_of(wanted), wanted.bytes_max
+    taken, limit, room_bytes = 0, limit_of(wanted), wanted.bytes_max
     for step in steps:
         items: list[Item] = []
         pauses_at = room_bytes - _STEP_BYTES

@@ -19,7 +19,7 @@ def merge_sort(
     *,
     reverse: bool = False,
     needed: int | None = None,
-    step_items: int = STEP_ITEMS,
+    step_items: int = 0,
 ) -> Iterator[list[_T]]:
     """A stable sort of the items of `steps`. Each step yields a list, which may be empty.
 
@@ -27,6 +27,7 @@ def merge_sort(
     a container that refers to them.
     """
     order: Any = key
+    step_items = step_items or STEP_ITEMS
     runs: list[list[_T]] = []
     for step in steps:
         if step:

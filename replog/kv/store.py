@@ -15,6 +15,7 @@ digest is wrong from then on, so that the other nodes notice.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from itertools import islice
 from struct import Struct
 from threading import Lock
 from typing import BinaryIO, Final, TypeVar
@@ -59,8 +60,9 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
-from replog.kv.ranges import find_range, joined, read_range
+from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, read_state
+from replog.kv.steps import finished
 from replog.kv.transactions import Transactions, check_operation, check_rules
 from replog.kv.versions import MARK_MASK, VERSION_BYTES, History, Place, Version, Versions, written_to
 from replog.kv.watch import WatchHub
@@ -78,6 +80,9 @@ _AHEAD_MAX: Final = 256
 _pack_revision = Struct("<Q").pack
 _GET: Final = bytes((GET,))
 _KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
+_EXPIRED_MAX: Final = 512
+_EXPIRED_KEYS_MAX: Final = 2048
+"""Leases, and their keys, after which the rest expires later. Rules of cluster version 3."""
 ALARMS_MAX: Final = 1000
 
 
@@ -108,6 +113,8 @@ class KeyValueStore(BuiltInStateMachine):
         self._damage = Damage()
         self._copied_bytes = 0
         """Of the current batch; see `Transactions.copied_bytes`."""
+        self._paused: tuple[Index, Generator[None, None, bytes]] | None = None
+        """A long command that has begun, and has changed nothing yet."""
         self._is_idle = True
         """No command was applied since the last `advance`."""
 
@@ -121,7 +128,7 @@ class KeyValueStore(BuiltInStateMachine):
 
         Raises `InvalidCommand` or a `StoreRefusal`, and has changed nothing then.
         """
-        (result,), _ = self._apply_batch(entry.index, entry.time, [entry.payload])
+        (result,), _ = self._apply_batch(entry.index, entry.time, [entry.payload], _never)
         if isinstance(result, Exception):
             raise result
         return result
@@ -129,44 +136,69 @@ class KeyValueStore(BuiltInStateMachine):
     def apply_batch(
         self,
         first_index: Index,
-        term: Term,  # noqa: ARG002 - commands do the same in every term
+        term: Term,
         time: Time,
         payloads: Sequence[bytes],
     ) -> list[bytes | CommandError]:
         """As `apply` one after another."""
-        results, are_bytes = self._apply_batch(first_index, time, payloads)
+        return self._apply_some(first_index, term, time, payloads, _never)
+
+    @property
+    def _can_pause(self) -> bool:
+        return getattr(self.apply_batch, "__func__", None) is _OWN_APPLY
+
+    def _apply_some(
+        self,
+        first_index: Index,
+        term: Term,  # noqa: ARG002 - commands do the same in every term
+        time: Time,
+        payloads: Sequence[bytes],
+        is_over: Callable[[], bool],
+    ) -> list[bytes | CommandError]:
+        results, are_bytes = self._apply_batch(first_index, time, payloads, is_over)
         if not are_bytes:
             return [result if isinstance(result, bytes) else _refused(result) for result in results]
         return results  # type: ignore[return-value]  # all are bytes
 
     def _apply_batch(
-        self, first_index: Index, time: Time, payloads: Sequence[bytes]
+        self, first_index: Index, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
     ) -> tuple[list[bytes | Exception], bool]:
         """The results, and whether all are bytes."""
         versions = self.versions
         self.time, self._is_idle = time, False
-        versions.clean(len(payloads))
+        steps = self._paused[1] if self._paused is not None and self._paused[0] == first_index else None
+        self._paused = None
+        if steps is None:
+            versions.clean(len(payloads))
         log = versions.log
         before, size_bytes, first_revision = len(log), versions.size_bytes, self.revision
         self._copied_bytes = 0
         results: list[bytes | Exception] = []
         are_bytes = True
         rest: Sequence[bytes]
-        rest = () if versions.removals else payloads  # `newest` does not tell all while there are any
+        rest = () if versions.removals or steps else payloads  # `newest` does not tell all during a removal
         while len(results) < len(payloads):
-            results += self._put_plainly(rest)
+            if rest:
+                results += self._put_plainly(rest)
             if len(results) < len(payloads):
                 try:
-                    results.append(self._apply(payloads[len(results)]))
+                    steps = steps or self._apply(payloads[len(results)])
+                    result = _until(steps, is_over)
+                    if result is None:
+                        self._paused = first_index + len(results), steps
+                        break
+                    results.append(result)
                 except (InvalidCommand, StoreRefusal) as error:
                     results.append(error)
                     are_bytes = False
-                rest = () if versions.removals else payloads[len(results) : len(results) + _AHEAD_MAX]
-        self.applied_index = first_index + len(payloads) - 1
+                if is_over():
+                    break
+                steps, rest = None, () if versions.removals else payloads[len(results) : len(results) + _AHEAD_MAX]
+        self.applied_index = first_index + len(results) - 1
         if self.cluster_version >= VERSION_3:  # a command that stores nothing takes nothing of the history
             self.history.written_bytes += versions.size_bytes - size_bytes
         else:
-            grown_bytes = sum(map(len, payloads)) + VERSION_BYTES * (len(log) - before)
+            grown_bytes = sum(map(len, islice(payloads, len(results)))) + VERSION_BYTES * (len(log) - before)
             self.history.written_bytes += grown_bytes + self._copied_bytes
         if self.revision != first_revision:
             self.on_written()
@@ -189,7 +221,7 @@ class KeyValueStore(BuiltInStateMachine):
             found = newest.get(key)
             if found is not None and found.version != 0:
                 if found.lease != 0:
-                    self._transactions.detach(found)
+                    self.leases.detach((found,))
                 key = found.key  # the dict knows this one without a comparison
                 made = Version(key, payload, revision, found.created, found.version + 1, found)
             else:
@@ -200,11 +232,12 @@ class KeyValueStore(BuiltInStateMachine):
             revisions.append(revision)
         self.revision = revision
         count = len(revisions)
-        versions.size_bytes += VERSION_BYTES * count + sum(map(len, payloads[:count]))
+        versions.size_bytes += VERSION_BYTES * count + sum(map(len, islice(payloads, count)))
         versions.mark(map(crc32, payloads, revisions if revision <= MARK_MASK else map(MARK_MASK.__and__, revisions)))
         return map(_pack_revision, revisions)
 
-    def _apply(self, payload: bytes) -> bytes:
+    def _apply(self, payload: bytes) -> Generator[None, None, bytes]:
+        """Only the last step changes the state."""
         try:
             command = decode_command(payload)
         except InvalidCommand as error:
@@ -217,7 +250,7 @@ class KeyValueStore(BuiltInStateMachine):
                 if self.cluster_version < VERSION_3 and type(command) is Transaction:
                     version_2_kv.check_limits(command)
                 check_rules(command)
-                result, self.revision = self._transactions.run(command, self.revision)
+                result, self.revision = yield from self._transactions.run(command, self.revision)
                 self._copied_bytes += self._transactions.copied_bytes
                 if payload[0] != OTHER:
                     return self.revision.to_bytes(8, "little")
@@ -227,7 +260,7 @@ class KeyValueStore(BuiltInStateMachine):
             case Renew(lease):
                 result = Leased(lease, self.leases.renew(lease, self.time))
             case Revoke(lease):
-                self.revision = self._transactions.revoke(lease, self.revision)
+                self.revision = yield from self._transactions.revoke(lease, self.revision)
             case Compact(revision):
                 self._transactions.check_compaction(revision, self.revision)
                 self.versions.compacted = revision
@@ -265,8 +298,8 @@ class KeyValueStore(BuiltInStateMachine):
             if not self.adoption.is_finished:
                 self.leases.renew_all(time)
             self.adoption = Adoption()
-        for lease in self.leases.ended(time) if not self.adoption.holds_leases(revision) else ():
-            self.revision = self._transactions.revoke(lease, self.revision)
+        if not self.adoption.holds_leases(revision):
+            self._expire_leases()
         forgotten = self.history.forgets(self.revision)
         versions = self.versions
         versions.compacted, versions.kept = max(versions.compacted, forgotten), max(versions.kept, forgotten)
@@ -277,6 +310,14 @@ class KeyValueStore(BuiltInStateMachine):
         self._is_idle = True
         if self.revision != revision:
             self.on_written()
+
+    def _expire_leases(self) -> None:
+        """From version 3 on, leases that end together are spread over consecutive entries."""
+        log, before = self.versions.log, len(self.versions.log)
+        for count, lease in enumerate(self.leases.ended(self.time)):
+            if self.cluster_version >= VERSION_3 and (count == _EXPIRED_MAX or len(log) - before > _EXPIRED_KEYS_MAX):
+                return
+            self.revision = finished(self._transactions.revoke(lease, self.revision))
 
     def begin_term(self, term: Term) -> None:  # noqa: ARG002 - which one does not matter
         """Give all leases their full time again: nobody could be found to renew them."""
@@ -301,6 +342,8 @@ class KeyValueStore(BuiltInStateMachine):
 
     def wakes_at(self) -> Time | None:
         lease = None if self.adoption.holds_leases(self.revision) else self.leases.next_end()
+        if lease is not None:
+            lease = max(lease, self.time + 1)  # `_expire_leases` may have left some
         memory = self.versions.goes_on_at(self.time)
         return min((time for time in (lease, memory) if time is not None), default=None)
 
@@ -366,10 +409,20 @@ class KeyValueStore(BuiltInStateMachine):
 
     def look(self, transaction: Transaction) -> Answer:
         """The answer to a transaction that writes nothing. Errors as in `find`."""
+        return finished(self.look_in_steps(transaction))
+
+    def look_in_steps(self, transaction: Transaction) -> Generator[None, None, Answer]:
+        """As `look`, at the revision of the first step. See `_in_steps`."""
         check_operation(transaction)
-        result, revision = self._transactions.run(transaction, self.revision)
-        assert revision == self.revision
-        return Answer(revision, result)
+        newest, answers = self.revision, []
+
+        def look() -> Iterator[None]:
+            result, revision = yield from self._transactions.run(transaction, newest)
+            assert revision == newest
+            answers.append(Answer(revision, result))
+
+        yield from self._in_steps(look(), self.versions.compacted, None)
+        return answers[0]
 
     def _changes(self, wanted: Changes) -> Changed:
         """As many as fit into an answer. This node may not know the revision yet: nothing then."""
@@ -485,7 +538,7 @@ class KeyValueStore(BuiltInStateMachine):
             self.revision, self.applied_index, self.time = head.revision, head.applied_index, head.time
             self.history, self.alarms = head.history, frozenset(head.alarms)
             self.auth, self.adoption = head.auth, head.adoption
-            self._damage = Damage()
+            self._damage, self._paused = Damage(), None
         former.let_go()
 
 
@@ -493,16 +546,31 @@ _OWN_QUERIES: Final = KeyValueStore.query, KeyValueStore.query_batch, KeyValueSt
 """A subclass that overrides one of these gets every query through it."""
 
 
+_OWN_APPLY: Final = KeyValueStore.apply_batch
+
+
+def _never() -> bool:
+    return False
+
+
+def _until(steps: Generator[None, None, bytes], is_over: Callable[[], bool]) -> bytes | None:
+    """The result of `steps`. None: the time is over, after one step at least."""
+    try:
+        while True:
+            next(steps)
+            if is_over():
+                return None
+    except StopIteration as done:
+        result: bytes = done.value
+        return result
+
+
 def _one_page(wanted: Range) -> Range:
     return replace(wanted, bytes_max=PAGE_BYTES_MAX) if wanted.bytes_max > PAGE_BYTES_MAX else wanted
 
 
 def _answer_in_steps(revision: int, steps: Iterator[Found]) -> Generator[None, None, bytes]:
-    parts = []
-    for part in steps:
-        parts.append(part)
-        yield
-    return encode_answer(Answer(revision, joined(parts)))
+    return encode_answer(Answer(revision, (yield from gathered(steps))))
 
 
 def _nobody() -> None:

@@ -1,17 +1,20 @@
 """What a command does to the versions and leases, all of it or nothing.
 
-A transaction is looked at before anything is written: which branch is taken, on each level, and
-whether all of it can be done. So nothing has ever to be undone. All comparisons see the state
-before the transaction. Ranges see what the transaction has written in front of them.
+A transaction is planned before anything is written: which branch is taken on each level, whether
+all of it can be done, and what its ranges return. So nothing ever has to be undone, and the long
+part changes nothing and can be done in steps. All comparisons see the state before the transaction.
+Ranges see what the transaction has written in front of them.
 """
 
 from __future__ import annotations
 
 import operator
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Sequence
 from heapq import heappop, heappush
-from typing import Any, Final
+from itertools import repeat
+from typing import Any, Final, TypeVar
 
 from replog.kv.commands import (
     ANSWER_BYTES_MAX,
@@ -24,7 +27,9 @@ from replog.kv.commands import (
     Delete,
     Deleted,
     Field,
+    Found,
     InvalidCommand,
+    Item,
     Operation,
     Put,
     Range,
@@ -47,9 +52,12 @@ from replog.kv.errors import (
     TooManyOperations,
 )
 from replog.kv.leases import Leases
-from replog.kv.ranges import ITEM_BYTES, chosen_by, find_range
-from replog.kv.versions import LARGE_MIN, Version, Versions
+from replog.kv.ranges import ITEM_BYTES, fitting, limit_of, select, select_from
+from replog.kv.sorting import draining
+from replog.kv.versions import LARGE_MIN, MARK_MASK, Version, Versions, count_at, count_past, scan
+from replog.wal.format.checksum import crc32
 
+_T = TypeVar("_T")
 PAST_RANGES_MAX: Final = 16
 """Each may pass keys that are compacted and not yet freed, which no node may count: they differ."""
 _Interval = tuple[bytes, bytes]
@@ -184,58 +192,41 @@ def copied_bytes_max(versions: Versions, command: Command) -> int:
     return found.size_bytes if found is not None else 0
 
 
-class Transactions:
-    """Carries operations out on the state of a store."""
+_Steps = Generator[None, None, _T]
 
-    def __init__(self, versions: Versions, leases: Leases) -> None:
+
+class _Plan:
+    """What an operation will do and return. Its generators change nothing but the plan."""
+
+    def __init__(self, versions: Versions, leases: Leases, newest: int) -> None:
+        """`newest`: the store's revision before the operation."""
+        self.branches: deque[bool] = deque()
+        self.found: deque[tuple[list[Item], int | None, bool]] = deque()
+        """For each range, the fields of `Found`. A count that earlier writes affect is None."""
+        self.deleted: deque[tuple[list[Item], int]] = deque()
+        """For each deletion that returns its items: these, and the sum of the deletions' marks."""
         self._versions = versions
         self._leases = leases
-        self._room_bytes = 0
-        """In the answer to the command that is looked at."""
-        self._looked_at = 0
-        """Keys of the ranges that it has so far."""
-        self.copied_bytes = 0
-        """Of the values that the last command has written again, though it does not have them."""
-
-    def check_revision(self, revision: int, newest: int) -> None:
-        """Raise `RevisionInFuture` or `RevisionCompacted` unless it can be read."""
-        if revision > newest:
-            raise RevisionInFuture(revision, newest)
-        if 0 < revision < self._versions.compacted:
-            raise RevisionCompacted(revision, self._versions.compacted)
-
-    def check_compaction(self, revision: int, newest: int) -> None:
-        """Raise `RevisionInFuture` or `RevisionCompacted` unless that can be done."""
-        if revision > newest:
-            raise RevisionInFuture(revision, newest)
-        if revision <= self._versions.compacted:
-            raise RevisionCompacted(revision, self._versions.compacted)
-
-    def run(self, operation: Operation, newest: int) -> tuple[Result, int]:
-        """Returns the result, and the store's new revision. Raises a `StoreRefusal`.
-
-        `newest`: the store's revision now.
-        """
-        branches: list[bool] = []
+        self._newest = newest
+        self._draft = Draft(versions, newest + 1)
         self._room_bytes = ANSWER_BYTES_MAX
-        self._looked_at = self.copied_bytes = 0
-        self._prepare(operation, newest, branches, Draft(self._versions, newest + 1))
-        branches.reverse()
-        before = len(self._versions.log)
-        result = self._carry_out(operation, newest + 1, branches)
-        return result, newest + (len(self._versions.log) > before)
+        self._looked_at = 0
+        """Keys of the ranges so far."""
+        self._uncounted: _Steps[int] | None = None
+        """Those of the first range. They only matter if there is a second one."""
 
-    def _prepare(self, operation: Operation, newest: int, branches: list[bool], draft: Draft) -> None:
-        """See that all of it can be done, and note which branches are taken, in their order."""
+    def add(self, operation: Operation) -> _Steps[None]:
+        """Raises a `StoreRefusal` unless all of it can be done."""
         match operation:
             case Range():
-                self.check_revision(operation.revision, newest)
-                self._prepare_range(operation, draft)
+                _check_revision(self._versions, operation.revision, self._newest)
+                yield from self._look_at(operation.key, operation.end, operation.revision, with_draft=True)
+                yield from self._add_range(operation)
             case Delete():
-                self._look_at(operation.key, operation.end, draft)
+                yield from self._look_at(operation.key, operation.end, with_draft=True)
                 if operation.previous:
-                    self._measure(draft.between(operation.key, operation.end))
-                draft.writes.append(operation)
+                    yield from self._add_deleted(operation)
+                self._draft.writes.append(operation)
             case Put():
                 if operation.lease:
                     self._leases.find(operation.lease)
@@ -244,30 +235,72 @@ class Transactions:
                     raise KeyUnknown(operation.key)
                 if operation.previous:
                     self._measure(self._versions.between(operation.key, b"", None))
-                draft.writes.append(operation)
+                self._draft.writes.append(operation)
             case Transaction():
-                holds = all(self._holds(compare) for compare in operation.compare)
-                branches.append(holds)
+                holds = True
+                for compare in operation.compare:
+                    if not (holds := (yield from self._holds(compare))):
+                        break
+                self.branches.append(holds)
                 for each in operation.success if holds else operation.failure:
-                    self._prepare(each, newest, branches, draft)
+                    yield from self.add(each)
+                    yield
 
-    def _prepare_range(self, wanted: Range, draft: Draft) -> None:
-        key, end, revision = wanted.key, wanted.end, wanted.revision
-        self._look_at(key, end, draft, revision)
+    def _add_range(self, wanted: Range) -> _Steps[None]:
+        versions, key, end, limit = self._versions, wanted.key, wanted.end, limit_of(wanted)
+        revision = wanted.revision or self._newest
+        is_affected = not wanted.revision and self._draft.affects(key, end)
+        items, more = list[Item](), False
         if not wanted.count_only:
-            found = self._versions.between(key, end, revision) if revision else draft.between(key, end)
-            self._measure(chosen_by(wanted, found), keys_only=wanted.keys_only)
+            needed = limit and limit + 1
+            if is_affected:
+                steps = select_from(self._draft.between(key, end), wanted, needed)
+            else:
+                steps = select(versions, wanted, revision, needed)
+            chosen, missing = [], limit or sys.maxsize
+            for step in steps:  # all up to the limit count for the size, whatever `bytes_max` says
+                self._measure(step[:missing], keys_only=wanted.keys_only)
+                chosen.append(step)
+                if (missing := missing - len(step)) < 0:
+                    break
+                yield
+            for some, more in fitting(filter(None, chosen), wanted):  # noqa: B007 - the last one counts
+                items += some
+                yield
+        count = None if is_affected else (yield from count_at(versions, key, end, revision))
+        self.found.append((items, count, more))
 
-    def _look_at(self, key: bytes, end: bytes, draft: Draft | None = None, revision: int = 0) -> None:
-        """Count the keys of a range, and those that `draft` puts into it. Raises `TooManyKeys`.
+    def _add_deleted(self, delete: Delete) -> _Steps[None]:
+        items, marks_sum, seed = list[Item](), 0, (self._newest + 1) & MARK_MASK
+        wanted = Range(key=delete.key, end=delete.end, bytes_max=sys.maxsize)
+        steps = []
+        for step in select_from(self._draft.between(delete.key, delete.end), wanted, None):
+            self._measure(step)
+            steps.append(step)
+            yield
+        for some, _ in fitting(steps, wanted):
+            items += some
+            marks_sum += sum([crc32(item.key, seed) for item in some])
+            yield
+        self.deleted.append((items, marks_sum))
+
+    def _look_at(self, key: bytes, end: bytes, revision: int = 0, *, with_draft: bool = False) -> _Steps[None]:
+        """Count the keys of a range, and those that the draft puts into it. Raises `TooManyKeys`.
 
         A short transaction can have many long ranges. All nodes would do nothing else for minutes.
         """
         if not end and not revision:
             return
-        count = self._versions.count_past(key, end, revision) if revision else self._versions.count(key, end)
-        if end and draft is not None:
-            count += len(draft.put_between(key, end))
+        if self._uncounted is not None:
+            self._looked_at += yield from self._uncounted
+            self._uncounted = None
+        count = len(self._draft.put_between(key, end)) if end and with_draft else 0
+        if not revision:
+            count += self._versions.count(key, end)
+        elif self._looked_at:
+            count += yield from count_past(self._versions, key, end, revision)
+        else:
+            self._uncounted = count_past(self._versions, key, end, revision)
         if (end or count) and self._looked_at and self._looked_at + count > KEYS_LOOKED_AT_MAX:
             raise TooManyKeys(KEYS_LOOKED_AT_MAX)
         self._looked_at += count
@@ -279,30 +312,79 @@ class Transactions:
             if self._room_bytes < 0:
                 raise AnswerTooLarge(ANSWER_BYTES_MAX)
 
-    def _holds(self, compare: Compare) -> bool:
-        self._look_at(compare.key, compare.end)
-        found = list(self._versions.between(compare.key, compare.end, None))
-        holds = _HOLDS[compare.relation]
-        if isinstance(compare.expected, bytes):
-            size = len(compare.expected) + 1  # no later byte matters, and a value may have millions
-            return bool(found) and all(holds(version.value_begins(size), compare.expected) for version in found)
-        number = _NUMBERS[compare.field]
-        if not found:
-            return holds(0, compare.expected)
-        return all(holds(number(version), compare.expected) for version in found)
+    def _holds(self, compare: Compare) -> _Steps[bool]:
+        if compare.end:
+            yield from self._look_at(compare.key, compare.end)
+        holds, expected, is_empty = _HOLDS[compare.relation], compare.expected, True
+        if isinstance(expected, bytes):  # no later byte matters, and a value may have millions
+            field: Callable[[Version], Any] = operator.methodcaller("value_begins", len(expected) + 1)
+        else:
+            field = _NUMBERS[compare.field]
+        for found in scan(self._versions, compare.key, compare.end, self._newest):
+            if not all(map(holds, map(field, found), repeat(expected))):
+                return False
+            is_empty = is_empty and not found
+            yield
+        return not is_empty or (not isinstance(expected, bytes) and holds(0, expected))
 
-    def _carry_out(self, operation: Operation, revision: int, branches: list[bool]) -> Result:
+
+def _check_revision(versions: Versions, revision: int, newest: int) -> None:
+    if revision > newest:
+        raise RevisionInFuture(revision, newest)
+    if 0 < revision < versions.compacted:
+        raise RevisionCompacted(revision, versions.compacted)
+
+
+class Transactions:
+    """Carries operations out on the state of a store."""
+
+    def __init__(self, versions: Versions, leases: Leases) -> None:
+        self._versions = versions
+        self._leases = leases
+        self.copied_bytes = 0
+        """Of the values that the last command has written again, though it does not have them."""
+        versions.on_deleted = leases.detach
+
+    def check_revision(self, revision: int, newest: int) -> None:
+        """Raise `RevisionInFuture` or `RevisionCompacted` unless it can be read."""
+        _check_revision(self._versions, revision, newest)
+
+    def check_compaction(self, revision: int, newest: int) -> None:
+        """Raise `RevisionInFuture` or `RevisionCompacted` unless that can be done."""
+        if revision > newest:
+            raise RevisionInFuture(revision, newest)
+        if revision <= self._versions.compacted:
+            raise RevisionCompacted(revision, self._versions.compacted)
+
+    def run(self, operation: Operation, newest: int) -> _Steps[tuple[Result, int]]:
+        """Returns the result, and the store's new revision. Raises a `StoreRefusal`.
+
+        `newest`: the store's revision now. Only the last step writes. Nobody else may write between
+        the steps, unless `operation` only reads and its revisions are pinned.
+        """
+        plan = _Plan(self._versions, self._leases, newest)
+        yield from plan.add(operation)
+        before, self.copied_bytes = len(self._versions.log), 0
+        result = self._carry_out(operation, newest + 1, plan)
+        return result, newest + (len(self._versions.log) > before)
+
+    def _carry_out(self, operation: Operation, revision: int, plan: _Plan) -> Result:
         match operation:
             case Range():
-                return find_range(self._versions, operation)
+                items, count, more = plan.found.popleft()
+                return Found(
+                    items, self._versions.count(operation.key, operation.end) if count is None else count, more
+                )
             case Put():
                 return self._put(operation, revision)
             case Delete():
-                return self._delete(operation, revision)
+                return self._delete(
+                    operation, revision, *(plan.deleted.popleft() if operation.previous else ([], None))
+                )
             case Transaction():
-                holds = branches.pop()
+                holds = plan.branches.popleft()
                 chosen = operation.success if holds else operation.failure
-                results = [self._carry_out(each, revision, branches) for each in chosen]
+                results = [self._carry_out(each, revision, plan) for each in chosen]
                 return Decided(holds, results)  # type: ignore[arg-type]  # they have no other results
 
     def _put(self, put: Put, revision: int) -> Written:
@@ -310,7 +392,7 @@ class Transactions:
         value = put.value if put.value is not None else found.value if found else b""
         lease = put.lease if put.lease is not None else found.lease if found else 0
         if found is not None and found.lease and found.lease != lease:
-            self.detach(found)
+            self._leases.detach((found,))
         if put.value is None:
             self.copied_bytes += len(value)
         self._versions.put(revision, put.key, value, lease)
@@ -318,30 +400,27 @@ class Transactions:
             self._leases.by_id[lease].keys.add(put.key)
         return Written(found.item if put.previous and found is not None else None)
 
-    def _delete(self, delete: Delete, revision: int) -> Deleted:
+    def _delete(self, delete: Delete, revision: int, previous: list[Item], marks_sum: int | None) -> Deleted:
         versions, key, end = self._versions, delete.key, delete.end
-        if end and not delete.previous and (count := versions.count(key, end)) >= LARGE_MIN:
-            versions.remove_range(revision, key, end)
-            self._leases.detach(key, end)
-            return Deleted(count, [])
+        if end and (count := versions.count(key, end)) >= LARGE_MIN:
+            versions.remove_range(revision, key, end, marks_sum)
+            return Deleted(count, previous)
         found = list(versions.between(key, end, None))
         versions.remove(revision, found)
-        for version in found:
-            if version.lease:
-                self.detach(version)
-        return Deleted(len(found), [version.item for version in found] if delete.previous else [])
+        return Deleted(len(found), previous)
 
-    def detach(self, version: Version) -> None:
-        """`version` is not the newest one of its key any more."""
-        lease = self._leases.by_id.get(version.lease)
-        if lease is not None:
-            lease.keys.discard(version.key)
+    def revoke(self, lease: int, newest: int) -> _Steps[int]:
+        """End a lease and its keys. Returns the store's new revision. Raises `LeaseUnknown`.
 
-    def revoke(self, lease: int, newest: int) -> int:
-        """End a lease and its keys. Returns the store's new revision. Raises `LeaseUnknown`."""
-        keys = self._leases.end(lease)
+        Only the last step changes the state, and nobody else may write between the steps.
+        """
+        versions, keys = self._versions, self._leases.find(lease).keys
+        for some in draining([*keys]) if versions.is_removing_range else ():
+            keys.difference_update([key for key in some if versions.live(key) is None])
+            yield
         if len(keys) >= LARGE_MIN:
-            self._versions.remove_leased(newest + 1, lease, keys)
+            split = yield from versions.split_off(keys)
+            versions.remove_leased(newest + 1, lease, self._leases.end(lease), split)
         else:
-            self._versions.remove(newest + 1, [self._versions.newest[key] for key in sorted(keys)])
+            versions.remove(newest + 1, [versions.newest[key] for key in sorted(self._leases.end(lease))])
         return newest + bool(keys)

@@ -28,7 +28,7 @@ from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.history import History
 from replog.kv.versions.past import Place, all_at, written_to
 from replog.kv.versions.removal import LARGE_MIN, Removal
-from replog.kv.versions.scans import count_at, scan
+from replog.kv.versions.scans import count_at, count_past, scan
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
 from replog.kv.versions.versions import KEPT_MS, Versions
 
@@ -45,6 +45,7 @@ __all__ = [
     "Versions",
     "all_at",
     "count_at",
+    "count_past",
     "mark_of",
     "scan",
     "written_to",

@@ -12,13 +12,14 @@ To take a range cuts two blocks, and those between them go as they are. This is 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from itertools import chain, compress
 from operator import not_
 from typing import Final
 
 from replog.kv.commands import TO_THE_END
+from replog.kv.steps import finished
 from replog.kv.versions.uncollected import uncollected
 
 _BLOCK_KEYS: Final = 1_000
@@ -27,6 +28,12 @@ _MANY: Final = 16
 """One in so many keys of a block: then it is made anew, and not changed key by key."""
 _FEW: Final = 32
 """One in so many keys of all: to order them takes less time than to look at all others."""
+
+
+_SORTED_MAX: Final = 16_384
+"""This many keys can be sorted and taken out in one step."""
+Split = tuple[list[list[bytes]], list[list[bytes]]]
+"""The blocks of some keys, and those of all others."""
 
 
 class KeyOrder:
@@ -43,6 +50,10 @@ class KeyOrder:
 
     def __len__(self) -> int:
         return sum(self._sizes)
+
+    def __contains__(self, key: bytes) -> bool:
+        place, spot = self._find(key)
+        return place < len(self.blocks) and self.blocks[place][spot] == key
 
     def add(self, keys: Iterable[bytes]) -> None:
         """Those that are there already stay."""
@@ -96,19 +107,30 @@ class KeyOrder:
             rest = [self.blocks[first][:low], *(block[high:] for block in behind)]
         if any(taken):
             self._replace(first, last + 1, rest)
-        return KeyOrder(_even(taken))
+        return KeyOrder(finished(_joining(taken)))
 
-    def take_these(self, keys: AbstractSet[bytes]) -> KeyOrder:
+    def take_these(self, keys: AbstractSet[bytes], split: Split | None = None) -> KeyOrder:
         """Take out very many keys, wherever they are. All of them must be there.
 
-        To look at a million keys takes a quarter of a second, so this avoids it where it can.
+        `split`: what `split` has found for them, if nothing was changed since.
         """
         if len(keys) == len(self):
             return self.take(b"", TO_THE_END)
-        if len(keys) * _FEW < len(self):
+        if split is None and len(keys) * _FEW < len(self):
             ordered = sorted(keys)
             self.discard(ordered)
             return KeyOrder(_cut(ordered))
+        taken, rest = split or finished(self._split(keys))
+        self._replace(0, len(self.blocks), rest)
+        return KeyOrder(taken)
+
+    def split(self, keys: AbstractSet[bytes]) -> Generator[None, None, Split | None]:
+        """The slow part of `take_these` in steps, which change nothing. None: there is none."""
+        if len(keys) == len(self) or (len(keys) <= _SORTED_MAX and len(keys) * _FEW < len(self)):
+            return None
+        return (yield from self._split(keys))
+
+    def _split(self, keys: AbstractSet[bytes]) -> Generator[None, None, Split]:
         taken, rest = [], []
         for block in self.blocks:
             is_taken = [*map(keys.__contains__, block)]
@@ -117,10 +139,10 @@ class KeyOrder:
             elif True not in is_taken:
                 rest.append(block)
             else:
-                taken.append([*compress(block, is_taken)])
-                rest.append([*compress(block, map(not_, is_taken))])
-        self._replace(0, len(self.blocks), _even(rest))
-        return KeyOrder(_even(taken))
+                taken.append(uncollected([*compress(block, is_taken)]))
+                rest.append(uncollected([*compress(block, map(not_, is_taken))]))
+            yield
+        return (yield from _joining(taken)), (yield from _joining(rest))
 
     def between(self, key: bytes, end: bytes) -> Iterator[bytes]:
         """The keys of a range, in order."""
@@ -192,8 +214,13 @@ def _cut(keys: list[bytes]) -> list[list[bytes]]:
     return [keys[at : at + _BLOCK_KEYS] for at in range(0, len(keys), _BLOCK_KEYS)]
 
 
-def _even(blocks: list[list[bytes]]) -> list[list[bytes]]:
-    """The same keys without empty blocks, and with new ones if most have become small."""
-    blocks = [block for block in blocks if block]
-    is_even = len(blocks) < 3 + 2 * sum(map(len, blocks)) // _BLOCK_KEYS
-    return blocks if is_even else _cut([*chain.from_iterable(blocks)])
+def _joining(blocks: list[list[bytes]]) -> Generator[None, None, list[list[bytes]]]:
+    """The same keys without empty blocks. Neighbours that have become small are joined."""
+    joined: list[list[bytes]] = []
+    for block in filter(None, blocks):
+        if joined and len(joined[-1]) + len(block) <= _BLOCK_KEYS:
+            joined[-1] = uncollected(joined[-1] + block)
+            yield
+        else:
+            joined.append(block)
+    return joined

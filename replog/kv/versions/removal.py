@@ -25,7 +25,7 @@ LARGE_MIN: Final = 8_192
 class Removal:
     """All keys of a range or of a lease, as they are deleted by one command."""
 
-    __slots__ = ("ahead", "blocks_done", "end", "keys", "place", "revision", "whose")
+    __slots__ = ("ahead", "blocks_done", "end", "keys", "leftover", "place", "revision", "whose")
 
     def __init__(self, revision: int, whose: tuple[bytes, bytes] | int, keys: KeyOrder, place: int) -> None:
         """`whose`: the range or the lease."""
@@ -38,6 +38,8 @@ class Removal:
         """In the log, of the next deletion, and behind the last one."""
         self.blocks_done = 0
         """Of `keys`."""
+        self.leftover: set[bytes] = set()
+        """The key set of the lease. It is freed with the blocks: all at once takes too long."""
         self.ahead: dict[bytes, Version] = {}
         """Deletions that were made before it was their turn, as somebody has written to the key."""
 

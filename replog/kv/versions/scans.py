@@ -73,6 +73,8 @@ def count_at(versions: Versions, key: bytes, end: bytes, revision: int) -> Gener
     """
     if versions.last_written <= revision:
         return versions.count(key, end)
+    if revision < 0:
+        return 0
     if not end:
         return (yield from _count_scanned(versions, key, end, revision))
     keys, writes = versions.count_known(key, end), versions.writes_after(revision)
@@ -90,6 +92,29 @@ def count_at(versions: Versions, key: bytes, end: bytes, revision: int) -> Gener
     if len(key) + len(end) <= _REMEMBERED_BYTES_MAX:
         versions.counted.append(Counted(revision, key, end, total))
     return total
+
+
+def count_past(versions: Versions, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
+    """What a read at `revision` visits: each key, or all of its puts since then.
+
+    What was compacted does not count, so this is the same on every node.
+    """
+    count, revision, hops_left = 0, max(revision, versions.compacted), _HOPS_PER_KEY * _STEP
+    while keys := versions.known_keys(key, end, _STEP, reverse=False) if end else [key]:
+        for each in keys:
+            found, puts = versions.newest.get(each), 0
+            is_known = bool(end) and found is not None and versions.outlives_compaction(found)
+            while found is not None and found.revision > revision:
+                puts, found, hops_left = puts + bool(found.version), found.previous, hops_left - 1
+                if not hops_left:
+                    hops_left = _HOPS_PER_KEY * _STEP
+                    yield
+            count += puts or is_known
+        if not end:
+            break
+        key = keys[-1] + b"\0"
+        yield
+    return count
 
 
 def _enclosing(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
 from heapq import merge
@@ -17,7 +17,7 @@ from weakref import ref
 from replog.kv.commands import Item, encode_put
 from replog.kv.versions.freeing import copy_kept, drop_chains, steps, supersede
 from replog.kv.versions.frozen import Frozen
-from replog.kv.versions.order import KeyOrder
+from replog.kv.versions.order import KeyOrder, Split
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.uncollected import uncollected
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, size_of, written_by
@@ -35,6 +35,10 @@ _KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
 _COUNTED_MAX: Final = 256
 """This many clients can page through old revisions without evicting each other's counts."""
 _revision_of = attrgetter("revision")
+
+
+def _ignore(_: Iterable[Version]) -> None:
+    return
 
 
 class Counted(NamedTuple):
@@ -71,6 +75,8 @@ class Versions:
         """Of the marks of all that was ever written."""
         self.size_bytes = 0
         """Invariant: `size_of` the log. Whoever appends to the log from outside adds to it."""
+        self.on_deleted: Callable[[Iterable[Version]], None] = _ignore
+        """Gets the last versions of deleted keys. For a removal that is later, step by step."""
         self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
         """A cache for `replog.kv.versions.scans.count_at`."""
         self._pins = Counter[int]()
@@ -113,15 +119,25 @@ class Versions:
         self.size_bytes += VERSION_BYTES * len(deletions)
         self.mark(map(crc32, keys, repeat(revision & MARK_MASK)))
 
-    def remove_range(self, revision: int, key: bytes, end: bytes) -> None:
-        """Delete all keys of a range, which has some. However many there are, this is quick."""
-        self._remove_later(revision, (key, end), self._ordered().take(key, end))
+    def remove_range(self, revision: int, key: bytes, end: bytes, marks_sum: int | None = None) -> None:
+        """Delete all keys of a range, which has some. However many there are, this is quick.
 
-    def remove_leased(self, revision: int, lease: int, keys: AbstractSet[bytes]) -> None:
-        """Delete `keys`, which are all that have this lease. There are some."""
-        self._remove_later(revision, lease, self._ordered().take_these(keys))
+        With the sum of the deletions' marks, the digest is the one that `remove` would leave.
+        """
+        self._remove_later(revision, (key, end), self._ordered().take(key, end), marks_sum)
 
-    def _remove_later(self, revision: int, whose: tuple[bytes, bytes] | int, keys: KeyOrder) -> None:
+    def split_off(self, keys: AbstractSet[bytes]) -> Generator[None, None, Split | None]:
+        """Prepare `remove_leased`; see `KeyOrder.split`."""
+        return self._ordered().split(keys)
+
+    def remove_leased(self, revision: int, lease: int, keys: set[bytes], split: Split | None = None) -> None:
+        """Delete `keys`, which are all that have this lease. There are some. Takes the set over."""
+        self._remove_later(revision, lease, self._ordered().take_these(keys, split), None)
+        self.removals[-1].leftover = keys
+
+    def _remove_later(
+        self, revision: int, whose: tuple[bytes, bytes] | int, keys: KeyOrder, marks_sum: int | None
+    ) -> None:
         count, first, last = len(keys), keys.blocks[0][0], keys.blocks[-1][-1]
         self.removals.append(Removal(revision, whose, keys, len(self.log)))
         stands_in = Version(first, b"", revision, 0, 0, None)
@@ -129,11 +145,13 @@ class Versions:
             self.log += [stands_in] * len(block)
             self._marks.frombytes(bytes(len(block) * self._marks.itemsize))
         self.size_bytes += VERSION_BYTES * count
-        self.sum += crc32(b"%b %b %d" % (first, last, count), revision & MARK_MASK)
+        self.sum += crc32(b"%b %b %d" % (first, last, count), revision & MARK_MASK) if marks_sum is None else marks_sum
 
     def _delete(self, revision: int, keys: Sequence[bytes]) -> list[Version]:
-        deletions = [version.deletion(revision) for version in map(self.newest.__getitem__, keys)]
+        found = [*map(self.newest.__getitem__, keys)]
+        deletions = [version.deletion(revision) for version in found]
         self.newest.update(zip(keys, deletions, strict=True))
+        self.on_deleted(found)
         return deletions
 
     def _settle(self, key: bytes) -> None:
@@ -156,6 +174,7 @@ class Versions:
             made = {deletion.key: deletion for deletion in deletions}
             deletions = [made.get(key) or ahead.pop(key) for key in keys]
         self._former.add(keys)
+        removal.leftover.difference_update(keys)
         start, end = removal.place, removal.place + len(keys)
         self.log[start:end] = deletions
         self._marks[start:end] = array("I", map(crc32, keys, repeat(revision & MARK_MASK)))
@@ -255,20 +274,7 @@ class Versions:
         ranges = [order.between(key, end) for order in self.orders() if order.count(key, end)]
         return map(itemgetter(0), groupby(merge(*ranges))) if len(ranges) > 1 else chain(*ranges)
 
-    def count_past(self, key: bytes, end: bytes, revision: int) -> int:
-        """What a read at `revision` looks at: each key, or all of its puts since then.
-
-        What was compacted does not count, so this is the same on every node.
-        """
-        count, revision = 0, max(revision, self.compacted)
-        for each in self._known(key, end) if end else (key,):
-            found, puts = self.newest.get(each), 0
-            while found is not None and found.revision > revision:
-                puts, found = puts + bool(found.version), found.previous
-            count += puts or bool(end and each in self.newest and self._outlives_compaction(self.newest[each]))
-        return count
-
-    def _outlives_compaction(self, newest: Version) -> bool:
+    def outlives_compaction(self, newest: Version) -> bool:
         """Whether its key is live, or was deleted after the last compaction."""
         deletion = self._removal_of(newest) if newest.version else newest
         return deletion is None or deletion.revision > self.compacted
@@ -280,6 +286,11 @@ class Versions:
     def count(self, key: bytes, end: bytes) -> int:
         """Of the keys of a range that are live."""
         return self._ordered().count(key, end) if end else int(self.live(key) is not None)
+
+    @property
+    def is_removing_range(self) -> bool:
+        """Whether `on_deleted` is still to be told of some deleted keys whose lease lives on."""
+        return any(isinstance(removal.whose, tuple) for removal in self.removals)
 
     def since(self, revision: int, limit: int, skipped: int = 0) -> list[Version]:
         """At most `limit` versions from `revision` on, without the first `skipped` ones.

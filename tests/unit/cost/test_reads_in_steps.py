@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from replog.errors import Unavailable
 from replog.kv.commands import TO_THE_END, Compact, Delete, Field, Grant, Order, Put, Range, Revoke, encode_command
-from replog.kv.ranges import joined
+from replog.kv.ranges import gathered
+from replog.kv.steps import finished
 from replog.kv.store import KeyValueStore
 from tests.unit.kv.model import Model, Refused
 from tests.unit.kv.steps import tiny_steps
@@ -72,7 +73,7 @@ def test_writes_and_compactions_between_the_steps_do_not_change_the_answer(compa
                 for part in steps:
                     parts.append(part)
                     pair.write(compacts=compacts)
-                assert joined(parts) == expected, (seed, wanted)
+                assert finished(gathered(parts)) == expected, (seed, wanted)
 
 
 @pytest.mark.parametrize("order", [Order.ASCENDING, Order.DESCENDING])

@@ -136,8 +136,12 @@ class LeaseService:
     def _with_keys(
         self, response: pb.LeaseTimeToLiveResponse, keys: list[bytes], call: Call
     ) -> Generator[pb.LeaseTimeToLiveResponse, None, None]:
+        # A large deletion may not have left the lease's set yet.
+        removals = [(each.keys, {*each.ahead}) for each in self._api.store.versions.removals]
         yield response
         for some in merge_sort(draining(keys), None):
+            for removed, rewritten in removals:
+                some[:] = [key for key in some if key in rewritten or key not in removed]
             self._api.guard.check_keys(call, some)
             yield pb.LeaseTimeToLiveResponse(keys=some)
         self._api.guard.check_keys(call, ())  # a lease without keys needs a valid user too
