@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from types import TracebackType
 from typing import Final, Self, TypeVar
 
@@ -238,7 +238,7 @@ class KeyValueClient:
             if consistency != "stale":  # another node may not have the revision yet
                 revision = revision or answer.revision
 
-    async def watch(self, key: bytes, end: bytes = b"", *, since: int = 0) -> AsyncIterator[Item]:
+    async def watch(self, key: bytes, end: bytes = b"", *, since: int = 0) -> AsyncGenerator[Item, None]:
         """Every write to a range, in order, until you stop; a deletion has the version 0.
 
         `end`: as `replog.kv.commands` has it; `end_of` makes it for a prefix. `since`: the first
