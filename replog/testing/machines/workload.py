@@ -23,6 +23,7 @@ from random import Random
 from typing import Any, BinaryIO
 from zlib import crc32
 
+from replog.cluster_version import VERSION_2
 from replog.statemachine import CommandError, SnapshotWriter, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model
@@ -64,6 +65,7 @@ class NumberedMachine(StateMachine):
         """The last step of the cluster's clock."""
         self.term: Term = 0
         """The last one that has begun."""
+        self.cluster_version = VERSION_2
         self.restored_index: Index = 0
         self.applied: list[Index] = []
         """Indexes of the commands applied since `restored_index`."""
@@ -86,6 +88,7 @@ class NumberedMachine(StateMachine):
         for index, command in enumerate(commands, first_index):
             if self._workload.log.setdefault(index, (term, time, command)) != (term, time, command):
                 raise self._workload.wronged(f"two state machines have to apply different commands at index {index}")
+            self._workload.cluster_versions[index] = self.cluster_version
             self.applied.append(index)
         self.applied_index = first_index + len(payloads) - 1
         with self._workload.noting_faults():
@@ -108,7 +111,9 @@ class NumberedMachine(StateMachine):
             self.inner.begin_term(term)
 
     def set_cluster_version(self, version: int) -> None:
-        self.inner.set_cluster_version(version)
+        self.cluster_version = version
+        with self._workload.noting_faults():
+            self.inner.set_cluster_version(version)
 
     def wakes_at(self) -> Time | None:
         return self.inner.wakes_at()
@@ -178,6 +183,8 @@ class CommandsWorkload:
         """
         self.states: dict[tuple[Index, Time, Term], set[int]] = {}
         """Digests of the states at each index and time. Deterministic machines have only one."""
+        self.cluster_versions: dict[Index, int] = {}
+        """Under which one each command was applied."""
         self.steps: dict[Index, set[tuple[Time, Term]]] = {}
         """What has happened between the command at each index and the next one: steps of the
         cluster's clock, with the term 0, and the beginnings of terms.
@@ -288,6 +295,8 @@ class CommandsWorkload:
         for index in [0, *sorted(self.log)]:
             if index:
                 term, time, command = self.log[index]
+                if self.cluster_versions[index] != machine.cluster_version:
+                    machine.set_cluster_version(self.cluster_versions[index])
                 (result,) = machine.apply_batch(index, term, time, [_NUMBER.pack(0) + command])
                 write = writes.get(index)
                 if write is not None and _key(write.result) not in self.results[index]:
