@@ -295,6 +295,7 @@ def _decoded(shown: pb.Promises) -> Promises:
 def describe(refused: pb.Refused) -> str:
     """One line for people, both values named."""
     advice = {
+        "version": "; one of the two speaks only newer versions of the protocol: upgrade replog on the other",
         "incarnation": "; the node's data directory was made anew or restored: it must rejoin as a learner",
         **dict.fromkeys(
             _OF_PROMISES, "; the node's data directory is an older copy of its own: it must rejoin as a learner"

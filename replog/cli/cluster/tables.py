@@ -43,8 +43,6 @@ def print_status(console: Console, report: ClusterReport) -> None:
         numbers = (row.committed_index, row.applied_index, row.last_index, row.snapshot_index, row.lag)
         table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
     print_table(console, table)
-    if report.cluster_version is not None:
-        console.print(styled(f"cluster version {report.cluster_version}"))
     _print_notes(console, report)
 
 
@@ -77,10 +75,11 @@ def _headline(report: ClusterReport) -> Text:
         voters = f"joint: voters {' '.join(report.voters)} and {' '.join(report.voters_outgoing)}"
     learners = f", {len(report.learners)} learner{'s' if len(report.learners) != 1 else ''}" if report.learners else ""
     epoch = f", epoch {report.epoch}" if report.epoch else ""
+    version = "" if report.joint else f"version {report.cluster_version}, "  # both do not fit the line
     return Text.assemble(
         styled(f"cluster {report.cluster_id}: "),
         leads,
-        styled(f", term {report.term}, "),
+        styled(f", term {report.term}, {version}"),
         styled(voters, "yellow" if report.joint else ""),
         styled(f"{learners}{epoch}"),
     )

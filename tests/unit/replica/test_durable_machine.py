@@ -93,7 +93,7 @@ def test_a_state_machine_that_holds_more_than_the_log_is_refused_by_name() -> No
     cluster = LocalCluster(1, machine=durable_machine(disk))
     cluster.elect()
     cluster.propose("n1", b"a", b"b")
-    cluster["n1"].disk.cut(3)
+    cluster["n1"].disk.cut(4)
 
-    with pytest.raises(CommittedEntriesLost, match="holds everything up to index 3, but the log ends at 2"):
+    with pytest.raises(CommittedEntriesLost, match="holds everything up to index 4, but the log ends at 3"):
         cluster["n1"].start()

@@ -179,7 +179,7 @@ def test_a_session_that_has_ended_is_not_opened_by_a_request_that_comes_late() -
     assert isinstance(once_more, SessionExpired), "now the leader knows it without the log"
     assert once_more.time == node.replica.cluster_time
     assert node.machine.commands == [b"a"]
-    assert propose(cluster, "n1", Numbers(CLIENT + 1, 1, opens=True, drawn=once_more.time), b"b") == [b"7:b"]
+    assert propose(cluster, "n1", Numbers(CLIENT + 1, 1, opens=True, drawn=once_more.time), b"b") == [b"8:b"]
 
 
 def test_a_client_that_names_a_time_to_come_has_to_wait_for_it() -> None:
