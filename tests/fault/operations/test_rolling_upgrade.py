@@ -1,4 +1,4 @@
-"""A cluster is upgraded node by node, under load, and no write fails or is lost."""
+"""Real earlier releases, from the history: a rolling upgrade under load, rollbacks, old clients."""
 
 from __future__ import annotations
 
@@ -6,75 +6,221 @@ import asyncio
 import subprocess
 import sys
 import tarfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import pytest
 
 from cluster.writers import Writers, judge, read_everything
+from replog import AddLearner, ClusterConfig, Node, NodeConfig, ReplogError
 from replog.client.admin import AdminClient
+from replog.kv.commands import encode_put
+from replog.kv.store import KeyValueStore
+from replog.server.local import LocalCluster, NodeNotStarted
+from replog.server.local_files import plan_nodes
 from tests import ROOT
+from tests.compat.format_1 import files_in
 from tests.fault.conftest import MakeCluster
 
-OLD: Final = "df1c4bf953ce"
-"""The oldest commit from which one can upgrade. Whoever has to change it breaks this promise.
+FORMAT_1: Final = "37cadf2"
+FORMAT_2: Final = "62e0f62"
+OLDEST: Final = "df1c4bf953ce"
+"""The oldest commit from which one can upgrade node by node.
 
 It holds for the key-value store and for state machines of one's own. Replicated objects were
 announced by commands then, which clients could forge, and later versions do not read them.
 """
 
-RUN_OLD: Final = """
+IN_OLD_TREE: Final = """
 import sys
 tree = sys.argv.pop(1)
 sys.path.insert(0, tree)
 import replog
 assert replog.__file__.startswith(tree), replog.__file__
-from replog.cli.main import main
-sys.exit(main())
 """
 """``PYTHONPATH`` would not do: the current directory, with the new code, comes before it."""
+CLI: Final = """
+from importlib import import_module
+cli = import_module("replog.cli.main")
+sys.exit(cli.main() if hasattr(cli, "main") else cli.run(sys.argv[1:]))
+"""
 
 pytestmark = pytest.mark.hunt
 
 
-@pytest.fixture
-def old_tree(tmp_path: Path) -> Path:
-    """The code as it was."""
-    archive = tmp_path / "old.tar"
+def old_program(commit: str, tmp_path: Path, program: str = CLI) -> tuple[str, ...]:
+    """The command that runs `program` with the code as it was."""
+    archive, tree = tmp_path / f"{commit}.tar", tmp_path / commit
     made = subprocess.run(
-        ["git", "archive", "--output", str(archive), OLD, "replog"], cwd=ROOT, capture_output=True, check=False
+        ["git", "archive", "--output", str(archive), commit, "replog", "cluster"],
+        cwd=ROOT,
+        capture_output=True,
+        check=False,
     )
-    if made.returncode:
+    if made.returncode:  # in CI a skip is a failure
         pytest.skip(f"the repository's history is not here: {made.stderr.decode(errors='replace').strip()}")
     with tarfile.open(archive) as files:
-        files.extractall(tmp_path / "old", filter="data")
-    return tmp_path / "old"
+        files.extractall(tree, filter="data")
+    return sys.executable, "-c", IN_OLD_TREE + program, str(tree)
 
 
-async def test_an_upgrade_node_by_node_costs_no_write(make_cluster: MakeCluster, old_tree: Path) -> None:
-    cluster = make_cluster()
-    new_command, cluster.command = cluster.command, (sys.executable, "-c", RUN_OLD, str(old_tree), "serve")
+async def output_of(*command: str) -> str:
+    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+async def restart(cluster: LocalCluster, name: str, command: tuple[str, ...]) -> None:
+    async with AdminClient(cluster.nodes[name].address, timeout=60) as admin:
+        await admin.take_snapshot()  # one release begins with a snapshot of the other
+    await asyncio.to_thread(cluster.stop, name)
+    cluster.command = command
+    cluster.start(name)
+    await cluster.wait_serving(name)
+
+
+async def versions(cluster: LocalCluster) -> set[int]:
+    found = set()
+    for local in cluster.nodes.values():
+        async with AdminClient(local.address, timeout=60) as admin:
+            found.add((await admin.status())["cluster_version"])
+    return found
+
+
+@pytest.mark.parametrize("commit", [FORMAT_2, OLDEST])
+async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster, old_cli = make_cluster(), old_program(commit, tmp_path)
+    new, old = cluster.command, (*old_cli, "serve")
+    cluster.command = old
     cluster.start_all()
-    cluster.command = new_command
     await cluster.wait_serving()
     leader = await cluster.wait_leader()
+    first, second, _ = sorted(cluster.nodes, key=lambda name: name == leader)
+    # In the first round a new node leads old ones, and is then rolled back.
+    trial = [(first, new), (first, old)] if commit == FORMAT_2 else []
 
     async with Writers(cluster.client, clients=2) as writers:
         await writers.wait_acknowledged(100)
-        for name in sorted(cluster.nodes, key=lambda name: name == leader):  # the leader comes last
-            async with AdminClient(cluster.nodes[name].address) as admin:
-                await admin.take_snapshot()  # the new version begins with one of the old
-            await asyncio.to_thread(cluster.stop, name)
-            cluster.start(name)
-            await cluster.wait_serving(name)
+        for step, (name, command) in enumerate([*trial, (first, new), (second, new), (leader, new)]):
+            assert await versions(cluster) == {2}
+            await restart(cluster, name, command)
             await writers.wait_acknowledged(200)
+            if trial and step == 0:
+                await lead(cluster, first)
+                await writers.wait_acknowledged(200)
+                for cli in (old_cli, new[:-1]):
+                    assert " leads" in await output_of(*cli, "status", "--endpoints", ",".join(cluster.addresses))
+        async with asyncio.timeout(60):
+            while await versions(cluster) != {3}:
+                await asyncio.sleep(0.05)
+        await writers.wait_acknowledged(200)
 
     record = writers.record
     assert not record.unknown
+    assert not record.refused
     for name in cluster.nodes:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             while judge(record, items := await read_everything(cluster.client_of(name))).lost:
                 await asyncio.sleep(0.05)  # the node is still catching up
         verdict = judge(record, items)
         assert not verdict.changed + verdict.invented, (name, verdict)
     await cluster.disconnect()
+
+    await asyncio.to_thread(cluster.stop, first)
+    before = files_in(Path(cluster.nodes[first].data_dir))
+    cluster.command = old
+    cluster.start(first)
+    with pytest.raises(NodeNotStarted, match="written in format 4, this replog reads 3; nothing is damaged"):
+        await cluster.wait_serving(first)
+    assert files_in(Path(cluster.nodes[first].data_dir)) == before
+
+
+async def lead(cluster: LocalCluster, name: str) -> None:
+    while (leader := await cluster.wait_leader()) != name:
+        async with AdminClient(cluster.nodes[leader].address, timeout=60) as admin:
+            with suppress(ReplogError):  # an election on a busy machine may come in between
+                await admin.transfer_leadership(name)
+
+
+def new_node(tmp_path: Path) -> Node:
+    (address,) = [local.address for local in plan_nodes(str(tmp_path), 1, 0)]
+    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address)
+    return Node(ClusterConfig(initial_members={"n1": address}), config, KeyValueStore())
+
+
+OLD_LEARNER: Final = """
+import asyncio
+from replog import ClusterConfig, Node, NodeConfig
+from replog.kv.store import KeyValueStore
+
+async def main():
+    async with Node(ClusterConfig(), NodeConfig(node_id="n2", data_dir=sys.argv[1]), KeyValueStore()) as node:
+        print(node.bound_address, flush=True)
+        await asyncio.to_thread(sys.stdin.read)
+        print(node.status().last_index)
+
+asyncio.run(main())
+"""
+
+
+async def test_a_node_of_format_2_that_joins_after_the_rise_gets_nothing(tmp_path: Path) -> None:
+    command = *old_program(FORMAT_2, tmp_path, OLD_LEARNER), str(tmp_path / "n2")
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as old:
+        async with new_node(tmp_path) as node:
+            await node.propose(encode_put(b"key", b"value"))
+            address = (await asyncio.to_thread(old.stdout.readline)).strip()
+            await node.change_membership([AddLearner(node="n2", address=address)])
+            async with asyncio.timeout(60):
+                while "3 or newer: upgrade replog" not in node.status().peer_errors.get("n2", ""):
+                    await asyncio.sleep(0.05)
+        assert old.communicate()[0] == "0\n"
+
+
+OLD_CLIENT: Final = """
+import asyncio
+from cluster.commands import CompareAndSet, Expectation, Scan
+from cluster.kv_client import KeyValueClient
+from replog import ReplogClient, ReplogError
+
+async def main():
+    async with KeyValueClient(ReplogClient([sys.argv[1]], timeout=60)) as store:
+        print((await store.get(b"key")).value)
+        for key in (b"key", b"k" * 300):
+            cas = CompareAndSet(key, b"new", Expectation.VALUE, expected=b"value")
+            for request in (store.put(key, b"new"), store.delete(key), store.compare_and_set(cas), store.scan_page(Scan(key))):
+                try:
+                    print(await request)
+                except ReplogError as error:
+                    print(error)
+
+asyncio.run(main())
+"""
+OLD_PEER: Final = """
+import asyncio
+from cluster.kv import KeyValueStore
+from replog import ClusterConfig, Node, NodeConfig
+
+async def main():
+    cluster = ClusterConfig(initial_members={"n1": sys.argv[1], "n2": "127.0.0.1:7000"})
+    async with Node(cluster, NodeConfig(node_id="n2", data_dir=sys.argv[2]), KeyValueStore()) as node:
+        while "upgrade replog" not in node.status().peer_errors.get("n1", ""):
+            await asyncio.sleep(0.05)
+
+asyncio.run(asyncio.wait_for(main(), 60))
+"""
+
+
+async def test_clients_and_peers_of_format_1_are_understood_or_told_to_upgrade(tmp_path: Path) -> None:
+    async with new_node(tmp_path) as node:
+        await node.propose(encode_put(b"key", b"value"))
+
+        output = await output_of(*old_program(FORMAT_1, tmp_path, OLD_CLIENT), node.bound_address)
+        await output_of(*old_program(FORMAT_1, tmp_path, OLD_PEER), node.bound_address, str(tmp_path / "n2"))
+        status = await output_of(*old_program(FORMAT_1, tmp_path), "status", "--endpoints", node.bound_address)
+
+        found, *refusals = output.splitlines()
+        assert found == "b'value'"
+        assert ["upgrade replog on the client" in each for each in refusals] == [True] * 8, refusals
+        assert node.state_machine.revision == 2
+        assert "n1 leads" in status
