@@ -68,7 +68,7 @@ class InboundConnections:
         self._on_called = on_called
         self._on_gone = on_gone
         self._newest: dict[NodeId, _Inbound] = {}
-        self._open: set[_Inbound] = set()
+        self._open: dict[_Inbound, None] = {}  # ordered, so that a simulated run is the same each time
         self._refusals: dict[NodeId, str] = {}
         """Why each node was refused last, as people were told."""
 
@@ -92,7 +92,7 @@ class InboundConnections:
         if request.place is not None:
             request.place.carries_raft = True
         inbound = _Inbound(self, request)
-        self._open.add(inbound)
+        self._open[inbound] = None
         return inbound.frames
 
     # -- for its connections ----------------------------------------------------------------------
@@ -106,7 +106,7 @@ class InboundConnections:
         self._on_called(source, address)
 
     def ended(self, source: NodeId | None, inbound: _Inbound) -> None:
-        self._open.discard(inbound)
+        self._open.pop(inbound, None)
         if source is not None and self._newest.get(source) is inbound:
             del self._newest[source]
             self._on_gone(source)
