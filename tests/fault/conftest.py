@@ -9,10 +9,11 @@ import pytest
 
 from replog.server.local import LocalCluster
 
-FAST = {"tick_ms": 10, "heartbeat_ticks": 5, "election_timeout_ticks_min": 40, "election_timeout_ticks_max": 80}
-"""Elections within 0.4 to 0.8 s: a test does not wait for the defaults' 1 to 2 s, and a busy
-machine still keeps its leader.
-"""
+FAST = {"tick_ms": 20, "heartbeat_ticks": 5, "election_timeout_ticks_min": 50, "election_timeout_ticks_max": 70}
+"""Elections within 1 to 1.4 s. With less, a busy machine deposes healthy leaders."""
+
+STEADY = {**FAST, "election_timeout_ticks_min": 200, "election_timeout_ticks_max": 250}
+"""For a test that loads the machine and needs the same leader from start to end."""
 
 SMALL = {"segment_bytes_max": 4 * 1024 * 1024}
 """A node that starts reads all that was preallocated."""

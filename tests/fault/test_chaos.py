@@ -17,7 +17,8 @@ import pytest
 from cluster.chaos import network
 from tests import ROOT
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow, pytest.mark.xdist_group("namespaces")]
+"""One at a time: each chaos run removes the namespaces that killed runs have left."""
 
 
 def start_chaos(*arguments: str, fault: str = "", temporary: Path | None = None) -> subprocess.Popen[str]:

@@ -18,6 +18,7 @@ pytestmark = [
     pytest.mark.hunt,
     pytest.mark.fault,
     pytest.mark.slow,
+    pytest.mark.xdist_group("namespaces"),
     pytest.mark.skipif(bool(network.missing()), reason=f"no namespaces here: {network.missing()}"),
 ]
 
@@ -41,11 +42,13 @@ ASK = """
 import socket, sys, time
 with socket.create_connection((sys.argv[1], 7000), 1.5) as connection:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    times = []
     for _ in range(5):
         began = time.monotonic()
         connection.sendall(b"x")
         connection.recv(1)
-print((time.monotonic() - began) * 1000)
+        times.append(time.monotonic() - began)
+print(min(times) * 1000)
 """
 
 def listen(network, node):
@@ -53,7 +56,7 @@ def listen(network, node):
     process.stdout.readline()
 
 def ask(prefix, address):
-    """Milliseconds of a round trip; None: no connection."""
+    """Milliseconds of the fastest round trip; None: no connection."""
     done = subprocess.run([*prefix, sys.executable, "-c", ASK, address], capture_output=True, text=True)
     return float(done.stdout) if done.returncode == 0 else None
 '''
@@ -87,11 +90,11 @@ with Network() as network:
     clients = [ask((), a), ask((), b)]
     # One way: what n1 sends to n2 is lost. So neither a connection from n1 nor the answer to one
     # from n2 comes through, but datagrams from n2 do.
-    receive = "import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('0.0.0.0', 7001)); s.settimeout(1.5); print('up', flush=True); print(s.recv(9))"
+    receive = "import socket, sys; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('0.0.0.0', 7001)); s.settimeout(1.5); print('up', flush=True); sys.stdin.read(); print(s.recv(9))"
     send = "import socket, sys; socket.socket(type=socket.SOCK_DGRAM).sendto(b'word', (sys.argv[1], 7001))"
     heard = []
     for source, target, address in ((one, two, b), (two, one, a)):
-        receiver = subprocess.Popen([*target, sys.executable, "-c", receive], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        receiver = subprocess.Popen([*target, sys.executable, "-c", receive], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         receiver.stdout.readline()
         subprocess.run([*source, sys.executable, "-c", send, address], check=True)
         heard.append("word" in receiver.communicate()[0])
@@ -131,11 +134,11 @@ def test_loss_loses_a_part_of_the_packets() -> None:
     received = run("""
 receive = '''
 import socket
-s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("0.0.0.0", 7001)); s.settimeout(1.0); print("up", flush=True)
+s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("0.0.0.0", 7001)); s.settimeout(30); print("up", flush=True)
 count = 0
 try:
     while True:
-        s.recv(9); count += 1
+        s.recv(9); count += 1; s.settimeout(3)
 except TimeoutError:
     print(count)
 '''

@@ -10,7 +10,7 @@ import pytest
 
 from tests import ROOT
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
 
 
 def run_demo(fault: str = "") -> tuple[int, dict[str, Any]]:

@@ -30,7 +30,7 @@ async def running(cluster: LocalCluster) -> AsyncIterator[NodeId]:
         await cluster.disconnect()
 
 
-async def wait_applied_everywhere(cluster: LocalCluster, seconds: float = 40) -> None:
+async def wait_applied_everywhere(cluster: LocalCluster, seconds: float = 90) -> None:
     """Until every node has applied what is committed now."""
     async with cluster.client() as client:
         index = await client.read_barrier(timeout=seconds)

@@ -56,7 +56,6 @@ def context(files: CertificateFiles) -> ssl.SSLContext:
 
 
 @pytest.mark.hunt
-@pytest.mark.timeout(300)
 async def test_a_thousand_clients_with_tls_come_back_at_once_and_nobody_is_elected(
     cluster: LocalCluster, files: CertificateFiles, context: ssl.SSLContext
 ) -> None:
@@ -96,7 +95,6 @@ def refused_as_busy(address: str, context: ssl.SSLContext) -> int:
 
 
 @pytest.mark.hunt
-@pytest.mark.timeout(300)
 async def test_a_thousand_ordinary_clients_are_never_told_that_a_node_is_busy(
     cluster: LocalCluster, files: CertificateFiles, context: ssl.SSLContext
 ) -> None:

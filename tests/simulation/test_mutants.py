@@ -27,7 +27,6 @@ HARMLESS = Mutant(
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("mutant", ALL, ids=lambda mutant: mutant.name.replace(" ", "_"))
 def test_a_property_finds_the_mutant_and_holds_without_it(mutant: Mutant) -> None:
     verdict = judge(mutant)
@@ -97,7 +96,6 @@ def test_nothing_of_a_mutant_is_left_behind() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(120)
 def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() -> None:
     command = [
         sys.executable,

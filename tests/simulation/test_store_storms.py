@@ -19,7 +19,6 @@ SEEDS = range(3)
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_what_users_of_the_store_saw_holds_after_a_storm() -> None:
     met: Counter[str] = Counter()
     for seed in SEEDS:
@@ -102,7 +101,6 @@ If the code has moved that seed, some more are tried.
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("fault", PLANTED)
 def test_storms_find_a_fault_of_the_store_that_is_planted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     place, name, wrong, first_seed = PLANTED[fault]

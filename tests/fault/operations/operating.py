@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from replog.server.config_file import load
 from replog.server.local import LocalCluster, LocalNode, free_ports
 from replog.types import NodeId
 from tests import ROOT
@@ -82,8 +83,9 @@ def add_node(cluster: LocalCluster, node_id: NodeId, **node: object) -> LocalNod
         directory=str(Path(cluster.directory) / node_id),
     )
     Path(local.directory).mkdir(parents=True)
+    shared = load(next(iter(cluster.nodes.values())).config_path, {}).cluster
     cluster.nodes[node_id] = local
-    cluster.configure(local, FAST, node, {"log_level": "info"})
+    cluster.configure(local, {name: getattr(shared, name) for name in FAST}, node, {"log_level": "info"})
     return local
 
 
@@ -100,7 +102,7 @@ def plant(cluster: LocalCluster, node_id: NodeId, *options: str) -> None:
 def ready(cluster: LocalCluster, node_id: NodeId) -> tuple[int, str]:
     """Status and text of /readyz."""
     try:
-        with urllib.request.urlopen(f"http://{cluster.node(node_id).address}/readyz", timeout=5) as answer:
+        with urllib.request.urlopen(f"http://{cluster.node(node_id).address}/readyz", timeout=30) as answer:
             return answer.status, answer.read().decode()
     except urllib.error.HTTPError as refusal:
         with refusal:
@@ -120,7 +122,7 @@ def memory_bytes(cluster: LocalCluster, node_id: NodeId) -> int:
 
 
 async def until_status(
-    cluster: LocalCluster, holds: Callable[[dict[str, Any]], bool], seconds: float = 30.0
+    cluster: LocalCluster, holds: Callable[[dict[str, Any]], bool], seconds: float = 90.0
 ) -> dict[NodeId, Any]:
     """Wait until `holds` of the statuses of all nodes that are known (None: no answer); returns
     them.

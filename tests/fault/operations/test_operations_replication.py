@@ -14,11 +14,11 @@ from replog.kv import commands
 from replog.kv.client import KeyValueClient
 from replog.server.local import LocalCluster
 from replog.types import NodeId
-from tests.fault.conftest import FAST, MakeCluster
+from tests.fault.conftest import FAST, STEADY, MakeCluster
 from tests.fault.operations.operating import log_of, memory_bytes, until_status
 from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied_everywhere
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
 
 MIB = 1024 * 1024
 VALUE_BYTES = 64 * 1024
@@ -48,7 +48,7 @@ async def write(cluster: LocalCluster, megabytes: int) -> None:
 async def test_a_follower_that_stands_still_does_not_grow_the_leaders_memory_and_catches_up_from_the_segments(
     make_cluster: MakeCluster,
 ) -> None:
-    cluster = make_cluster(node=IN_MEMORY)
+    cluster = make_cluster(cluster=STEADY, node=IN_MEMORY)
     async with running(cluster) as leader:
         slow = next(node_id for node_id in cluster.nodes if node_id != leader)
         await write(cluster, 32)
@@ -71,7 +71,7 @@ async def test_a_follower_that_stands_still_does_not_grow_the_leaders_memory_and
 
 
 async def test_a_leader_that_is_terminated_hands_over_first(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(cluster=STEADY)
     async with running(cluster) as leader:
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(300)
@@ -93,7 +93,7 @@ async def test_a_leader_that_is_terminated_hands_over_first(make_cluster: MakeCl
 
 
 async def test_the_measured_figures_of_the_followers_stand_in_the_leaders_status(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(cluster=STEADY)
     async with running(cluster) as leader:
         await write(cluster, 16)
 

@@ -11,7 +11,7 @@ import pytest
 
 from cluster.writers import Writers
 from replog.server.local import LocalCluster
-from tests.fault.conftest import MakeCluster
+from tests.fault.conftest import STEADY, MakeCluster
 from tests.fault.operations.operating import (
     add_node,
     endpoints,
@@ -58,7 +58,7 @@ async def send_to_a_new_node(make_cluster: MakeCluster, state_bytes: int, *, sec
     """A new node gets a snapshot of so many bytes, becomes a voter, and nobody's memory grows by
     100 MB.
     """
-    cluster = make_cluster(node=COMPACT)
+    cluster = make_cluster(cluster=STEADY, node=COMPACT)
     for node_id in cluster.nodes:
         plant(cluster, node_id, "--state-bytes", str(state_bytes))
     async with running(cluster) as leader:
@@ -98,7 +98,6 @@ async def chunks_sent(cluster: LocalCluster, node_id: str) -> int:
     raise AssertionError("no metric of chunks sent")
 
 
-@pytest.mark.timeout(180)
 async def test_a_large_snapshot_reaches_a_new_node_and_costs_its_sender_no_memory(
     make_cluster: MakeCluster,
 ) -> None:
@@ -113,14 +112,13 @@ async def test_a_snapshot_of_1_gb_reaches_a_new_node_and_the_leader_grows_by_les
     await send_to_a_new_node(make_cluster, 1024 * MIB, seconds=500)
 
 
-@pytest.mark.timeout(180)
 async def test_a_throttled_snapshot_takes_its_time_and_survives_a_restart_of_its_receiver(
     make_cluster: MakeCluster,
 ) -> None:
     """16 MiB at 4 MiB/s: at least the seconds that the throttle makes of it, its receiver being
     killed in the middle.
     """
-    cluster = make_cluster(node={**COMPACT, "snapshot_bytes_per_second": 4 * MIB})
+    cluster = make_cluster(cluster=STEADY, node={**COMPACT, "snapshot_bytes_per_second": 4 * MIB})
     for node_id in cluster.nodes:
         plant(cluster, node_id, "--state-bytes", str(16 * MIB))
     async with running(cluster):

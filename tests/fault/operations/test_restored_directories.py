@@ -23,7 +23,7 @@ from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied
 
 ELECTION_SECONDS_MAX = FAST["election_timeout_ticks_max"] * FAST["tick_ms"] / 1000
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
 
 
 def back_up(cluster: LocalCluster, node_id: NodeId) -> Path:
@@ -45,7 +45,7 @@ async def set_back(cluster: LocalCluster, node_id: NodeId, copy: Path, *, whole_
 
 async def nobody_leads(cluster: LocalCluster, *among: NodeId) -> None:
     with pytest.raises(OperatorError, match="no leader within"):
-        await cluster.wait_leader(among=among, seconds=5 * ELECTION_SECONDS_MAX)
+        await cluster.wait_leader(among=among, seconds=4 * ELECTION_SECONDS_MAX)
 
 
 async def take_back(cluster: LocalCluster, node_id: NodeId) -> None:

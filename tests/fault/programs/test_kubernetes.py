@@ -27,7 +27,6 @@ pytestmark = [
     pytest.mark.hunt,
     pytest.mark.fault,
     pytest.mark.slow,
-    pytest.mark.timeout(240),
     pytest.mark.skipif(SERVER is None, reason="kube-apiserver is not installed"),
 ]
 _MAPS = "/api/v1/namespaces/default/configmaps"

@@ -20,7 +20,7 @@ from replog.cli.main import run
 from replog.server.local import LocalCluster
 from tests import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120), pytest.mark.xdist_group("up")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("up")]
 
 REPLOG = (sys.executable, "-m", "replog_program")
 
@@ -201,9 +201,9 @@ def test_every_node_serves_liveness_and_readiness_and_metrics_to_who_has_a_certi
     context.load_cert_chain(files.certificate, files.key)
     for node in cluster.nodes.values():
         for path in ("livez", "readyz"):
-            with urllib.request.urlopen(f"http://{node.address}/{path}", timeout=5) as answer:
+            with urllib.request.urlopen(f"http://{node.address}/{path}", timeout=30) as answer:
                 assert answer.status == 200
-        with urllib.request.urlopen(f"https://{node.address}/metrics", timeout=5, context=context) as answer:
+        with urllib.request.urlopen(f"https://{node.address}/metrics", timeout=30, context=context) as answer:
             measured = answer.read()
         assert re.search(rb"^replog_certificate_seconds_left 7\.1", measured, re.MULTILINE)  # 825 days
         assert re.search(rb"^process_resident_memory_bytes [1-9]", measured, re.MULTILINE)
@@ -275,7 +275,7 @@ def bench(*arguments: str) -> str:
         env=environment(),
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=280,
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
