@@ -23,8 +23,16 @@ def fresh_seeds() -> Iterator[int]:
         yield seed
 
 
-def sweep(values: Iterable[object], *, always: Iterable[object]) -> list[object]:
-    """Parameters of an expensive test: `always` is in the default set, the rest in the long one."""
-    values, always = list(values), list(always)
+def sweep(values: Iterable[object], *, always: Iterable[object] | None = None) -> list[object]:
+    """Parameters of an expensive test. `always` (default: the first) is in the default set of
+    tests, and the rest is in the long one.
+    """
+    values = list(values)
+    always = values[:1] if always is None else list(always)
     assert all(value in values for value in always)
-    return [value if value in always else pytest.param(value, marks=pytest.mark.hunt) for value in values]
+    return [
+        value
+        if value in always
+        else pytest.param(*(value if type(value) is tuple else [value]), marks=pytest.mark.hunt)
+        for value in values
+    ]

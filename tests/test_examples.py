@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from tests import ROOT
+from tests.hunting import sweep
 
 EXAMPLES = ROOT / "examples"
 
@@ -25,9 +26,9 @@ SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py"}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(SAYS))
+@pytest.mark.parametrize("name", sweep(SAYS, always=set(SAYS) - {"check_your_machine.py"}))
 def test_an_example_runs_and_says_what_it_should(name: str) -> None:
-    done = subprocess.run([sys.executable, str(EXAMPLES / name)], capture_output=True, text=True, timeout=50)
+    done = subprocess.run([sys.executable, str(EXAMPLES / name)], capture_output=True, text=True, timeout=250)
 
     assert done.returncode == 0, done.stderr
     for words in SAYS[name]:

@@ -16,6 +16,7 @@ from replog.node.node import Node
 from replog.statemachine import BytesSnapshot, StateMachine
 from replog.testing.shell import Connection, VirtualCluster, network, run
 from replog.types import NO_NUMBERS, CommandError, Entry, SnapshotWriter
+from tests.hunting import sweep
 
 PUT = commands.encode_put(b"key", b"value")
 Strike = Callable[[VirtualCluster, str], None]
@@ -65,7 +66,7 @@ FAULTS_OF_THE_LEADER: dict[str, Strike] = {
 }
 
 
-@pytest.mark.parametrize("fault", FAULTS_OF_THE_LEADER)
+@pytest.mark.parametrize("fault", sweep(FAULTS_OF_THE_LEADER))
 def test_clients_write_again_soon_when_of_the_leader(fault: str) -> None:
     async def main() -> float:
         async with VirtualCluster(KeyValueStore) as cluster, cluster.client() as client:
@@ -131,7 +132,7 @@ class Log(StateMachine):
         self.commands = source.read().split(b",")
 
 
-@pytest.mark.parametrize("through", ["a client", "its own node", "a client without a session"])
+@pytest.mark.parametrize("through", sweep(["a client", "its own node", "a client without a session"]))
 @pytest.mark.parametrize("fault", FAULTS_OF_THE_LEADER)
 def test_every_command_is_applied_once_and_answered_when_of_the_leader(fault: str, through: str) -> None:
     """... 40 commands are under way, by way of a client or of the leader's own process.

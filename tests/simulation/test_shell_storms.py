@@ -12,7 +12,7 @@ from replog.client.sessions import NumberedBatch
 from replog.net.frames import Frames
 from replog.node.turns.read_batches import Queries, QueryBatch
 from replog.replica.sessions.ranges import Ranges
-from tests.hunting import fresh_seeds
+from tests.hunting import fresh_seeds, sweep
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.storm import storm
 
@@ -81,7 +81,7 @@ If the code has moved that seed, some more are tried.
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", PLANTED)
+@pytest.mark.parametrize("fault", sweep(PLANTED, always=["reads are answered without asking the others"]))
 def test_storms_find_a_fault_that_is_planted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     place, name, wrong, verdict, first_seed = PLANTED[fault]
     monkeypatch.setattr(place, name, wrong)

@@ -11,7 +11,7 @@ from replog.kv.leases import Leases
 from replog.kv.versions import Version
 from replog.kv.watch import Watch, WatchQueue
 from replog.testing.shell.cluster import VirtualNode
-from tests.hunting import fresh_seeds
+from tests.hunting import fresh_seeds, sweep
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.store_storm import store_storm
 
@@ -101,7 +101,7 @@ If the code has moved that seed, some more are tried.
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", PLANTED)
+@pytest.mark.parametrize("fault", sweep(PLANTED, always=["a watch loses events"]))
 def test_storms_find_a_fault_of_the_store_that_is_planted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     place, name, wrong, first_seed = PLANTED[fault]
     monkeypatch.setattr(place, name, wrong)

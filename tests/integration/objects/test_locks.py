@@ -14,7 +14,7 @@ from replog.errors import LeaseLost
 from replog.objects import Queue
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.running import virtual_loop
-from tests.hunting import fresh_seeds
+from tests.hunting import fresh_seeds, sweep
 from tests.unit.objects.samples import Flags
 
 TTL = 3.0
@@ -366,7 +366,7 @@ async def storm(seed: int, faults: int) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", sweep([1, 2]))
 def test_no_two_hold_a_lock_at_once_whatever_fails(seed: int) -> None:
     assert run(storm(seed, faults=15), seed=seed, may_leave=True) > 5
 

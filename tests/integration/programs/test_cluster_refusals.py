@@ -129,6 +129,7 @@ def test_a_directory_that_is_in_use_is_refused_with_the_process_that_has_it(
     assert f"locked by process {one_node.process('n1').pid}" in line
 
 
+@pytest.mark.hunt
 def test_a_directory_of_another_node_is_refused_with_both_names_and_left_as_it_is(
     one_node: LocalCluster, tmp_path: Path
 ) -> None:
@@ -154,6 +155,7 @@ def test_a_directory_of_another_node_is_refused_with_both_names_and_left_as_it_i
     assert {path: path.read_bytes() for path in before} == before
 
 
+@pytest.mark.hunt
 def test_a_directory_of_another_cluster_is_refused_with_both_names(one_node: LocalCluster, tmp_path: Path) -> None:
     one_node.stop("n1")
 
@@ -189,6 +191,7 @@ def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
     assert (tmp_path / "file").read_text() == "in the way"
 
 
+@pytest.mark.hunt
 def test_an_oversized_value_is_refused_with_both_sizes_and_the_node_goes_on(one_node: LocalCluster) -> None:
     too_large = b"x" * (9 * 1024 * 1024)
 
@@ -276,7 +279,7 @@ def test_a_cluster_that_does_not_answer_is_exit_code_1_and_one_line() -> None:
         ("etcd export --endpoints 127.0.0.1:1 --to http://[::1", "--to"),
     ],
 )
-def test_a_typo_is_blamed_on_the_option_that_has_it(command: str, said: str) -> None:
-    done = replog(*command.split())
+def test_a_typo_is_blamed_on_the_option_that_has_it(command: str, said: str, capsys) -> None:
+    code, errors = run(command.split()), capsys.readouterr().err
 
-    assert (done.returncode, said in done.stderr.decode()) == (2, True), done.stderr
+    assert (code, said in errors) == (2, True), errors

@@ -17,6 +17,7 @@ from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import frames_of, payload_of, read_all
 from replog.testing.disks.storage_script import INCARNATION, SCRIPTS, observe, open_storage, states
 from replog.types import HardState
+from tests.hunting import sweep
 
 
 def check(image: Image, marks: Sequence[object]) -> bool:
@@ -42,7 +43,7 @@ def check(image: Image, marks: Sequence[object]) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("run", SCRIPTS, ids=[run.__name__ for run in SCRIPTS])
+@pytest.mark.parametrize("run", sweep(SCRIPTS, always=SCRIPTS[:2]), ids=[run.__name__ for run in SCRIPTS])
 def test_every_crash_leaves_the_old_state_or_the_new_one(run: Callable[[FileSystem, Mark], None]) -> None:
     coverage = enumerate_crashes(run, check, base=MemoryFileSystem(directories=["data"]), random_per_prefix=6, seed=5)
 

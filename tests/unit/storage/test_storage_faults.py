@@ -31,6 +31,7 @@ from replog.testing.disks.storage_samples import (
 )
 from replog.testing.disks.storage_script import SCRIPTS, observe, open_storage, states
 from replog.types import HardState, SnapshotMeta
+from tests.hunting import sweep
 from tests.unit.storage.support import nothing
 
 
@@ -56,7 +57,7 @@ def faults(kind: str, number: int) -> list[Fault]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("run", SCRIPTS, ids=[run.__name__ for run in SCRIPTS])
+@pytest.mark.parametrize("run", sweep(SCRIPTS, always=SCRIPTS[:2]), ids=[run.__name__ for run in SCRIPTS])
 def test_every_call_that_fails_is_named_and_loses_nothing_acknowledged(run: Callable[[FileSystem, Mark], None]) -> None:
     counted = FaultyFileSystem(MemoryFileSystem(directories=["data"]))
     run(counted, nothing)

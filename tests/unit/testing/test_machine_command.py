@@ -52,6 +52,7 @@ def test_the_command_line_names_the_rule_that_is_broken(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "code"), [("Teams", 0), ("Hashes", 1)])
+@pytest.mark.hunt
 def test_the_command_line_compares_processes_alone_with_drawn_commands(name: str, code: int) -> None:
     out = StringIO()
 
@@ -117,6 +118,7 @@ def test_a_file_without_commands_is_refused_for_programs_too(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_a_program_may_check_a_class_of_its_own(tmp_path: Path) -> None:
     program = tmp_path / "mine.py"
     program.write_text(

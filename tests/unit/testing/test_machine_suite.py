@@ -17,6 +17,7 @@ from replog.testing.machines.determinism import NotAStateMachine, compare_proces
 from replog.testing.machines.workload import CommandsWorkload, FaultOfReplog
 from replog.testing.mutants import ALL, planted
 from replog.testing.simulator.world.kv_workload import KvMachine
+from tests.hunting import sweep
 from tests.unit.testing import machines
 from tests.unit.testing.machines import COMMANDS, QUERIES, Reminds, Teams
 
@@ -56,6 +57,7 @@ def test_a_sound_state_machine_passes_and_the_report_says_what_was_tried() -> No
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_commands_may_be_drawn_by_a_function_and_the_state_machine_be_named() -> None:
     report = check_state_machine(f"{HERE}:Teams", machines.draw, queries=QUERIES, seeds=1)
 
@@ -65,14 +67,16 @@ def test_commands_may_be_drawn_by_a_function_and_the_state_machine_be_named() ->
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "words"),
-    [
-        (machines.OrderOfASet, "result"),
-        (machines.OrderOfASetInItsSnapshot, "commands the snapshots of process"),
-        (machines.Hashes, "command 1, b'join red ann', has another result in process 1 and process 2: b'"),
-        (machines.RandomDigest, "has another state_digest in process"),
-        (machines.RandomAnswers, "query b'red' has another answer in process 1 and process 2"),
-        (machines.ReadsTheDate, "has another result"),
-    ],
+    sweep(
+        [
+            (machines.OrderOfASet, "result"),
+            (machines.OrderOfASetInItsSnapshot, "commands the snapshots of process"),
+            (machines.Hashes, "command 1, b'join red ann', has another result in process 1 and process 2: b'"),
+            (machines.RandomDigest, "has another state_digest in process"),
+            (machines.RandomAnswers, "query b'red' has another answer in process 1 and process 2"),
+            (machines.ReadsTheDate, "has another result"),
+        ]
+    ),
 )
 def test_what_differs_between_processes_is_found(machine: type[StateMachine], words: str) -> None:
     difference = compare_processes(name_of(machine), COMMANDS, QUERIES)
@@ -82,6 +86,7 @@ def test_what_differs_between_processes_is_found(machine: type[StateMachine], wo
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_a_clock_in_whole_days_is_found_because_the_clocks_are_days_apart() -> None:
     fault = fault_of(machines.ReadsTheClockInDays, processes=True)
 
@@ -95,6 +100,7 @@ def test_a_sound_state_machine_shows_the_same_in_all_processes() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_snapshots_whose_bytes_may_differ_are_not_compared_if_asked() -> None:
     report = check_state_machine(
         machines.OrderOfASetInItsSnapshot, COMMANDS, queries=QUERIES, seeds=1, compare_snapshots=False

@@ -17,6 +17,7 @@ from replog.errors import WalDamaged, WalEntryDamaged, WalFormatUnknown, WalHead
 from replog.testing.disks.log_workloads import payload, read_all, small_options
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
+from tests.hunting import sweep
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 PAIRS = list(zip(LengthEncoding, cycle(ChecksumType), strict=False))
@@ -90,7 +91,7 @@ class Written:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("preallocate", [0, 4096])
-@pytest.mark.parametrize(("encoding", "checksum"), PAIRS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(PAIRS))
 def test_a_file_that_ends_at_any_byte_of_the_last_batch_recovers_to_the_entries_before_it(
     encoding: LengthEncoding, checksum: ChecksumType, preallocate: int
 ) -> None:
@@ -102,7 +103,7 @@ def test_a_file_that_ends_at_any_byte_of_the_last_batch_recovers_to_the_entries_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("encoding", "checksum"), PAIRS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(PAIRS))
 def test_zeros_from_any_byte_of_the_last_batch_on_recover_to_the_entries_before_it(
     encoding: LengthEncoding, checksum: ChecksumType
 ) -> None:
@@ -124,7 +125,7 @@ def test_zeros_from_any_byte_of_the_last_batch_on_recover_to_the_entries_before_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("encoding", "checksum"), PAIRS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(PAIRS))
 def test_any_sectors_of_the_last_batch_may_be_missing(encoding: LengthEncoding, checksum: ChecksumType) -> None:
     written = Written(encoding, checksum, 4096)
     first, last = written.batch_start // 512, (written.end - 1) // 512
@@ -143,7 +144,7 @@ def test_any_sectors_of_the_last_batch_may_be_missing(encoding: LengthEncoding, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("preallocate", [0, 4096])
-@pytest.mark.parametrize(("encoding", "checksum"), PAIRS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(PAIRS))
 def test_one_flipped_byte_anywhere_is_refused_with_its_entry_and_nothing_is_changed(
     encoding: LengthEncoding, checksum: ChecksumType, preallocate: int
 ) -> None:
@@ -165,7 +166,7 @@ def test_one_flipped_byte_anywhere_is_refused_with_its_entry_and_nothing_is_chan
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("encoding", "checksum"), PAIRS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(PAIRS))
 def test_a_flip_in_an_empty_entry_over_a_sectors_end_is_no_lost_sector(
     encoding: LengthEncoding, checksum: ChecksumType
 ) -> None:
@@ -214,7 +215,7 @@ def test_a_header_that_names_another_known_encoding_or_checksum_does_not_open_as
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("encoding", "checksum"), PAIRS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(PAIRS))
 def test_a_flip_or_a_cut_in_a_sealed_segment_is_damage(encoding: LengthEncoding, checksum: ChecksumType) -> None:
     options = small_options(encoding, checksum)
     files = MemoryFileSystem()

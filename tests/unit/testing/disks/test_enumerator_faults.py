@@ -19,6 +19,7 @@ from replog.testing.disks.faulty_files import CALL_KINDS, Fault, FaultyFileSyste
 from replog.testing.disks.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
 from replog.testing.disks.recording import Marked, RecordingFileSystem
 from replog.wal import ChecksumType, LengthEncoding
+from tests.hunting import sweep
 
 OPTIONS = small_options(LengthEncoding.UINT32, ChecksumType.CRC32)
 CHANGES = tuple(kind for kind in CALL_KINDS if kind != "make_dirs")
@@ -87,7 +88,7 @@ def check_after(recording: RecordingFileSystem, case: LogWorkload) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", CHANGES)
-@pytest.mark.parametrize("name", WORKS)
+@pytest.mark.parametrize("name", sweep(WORKS))
 def test_a_call_that_fails_is_named_and_takes_nothing_that_was_acknowledged(name: str, kind: str) -> None:
     case = LogWorkload(name, WORKS[name], OPTIONS, wal.ImmediateSync)
     calls = count_calls(case)[kind]

@@ -26,6 +26,7 @@ from replog.testing.disks.log_workloads import (
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.recording import Marked
 from replog.wal import ChecksumType, LengthEncoding
+from tests.hunting import sweep
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 PAIRS = list(zip(LengthEncoding, cycle(ChecksumType), strict=False))
@@ -55,7 +56,7 @@ def assert_met(coverage: Coverage, *kinds: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "encoding", "checksum"), CASES)
+@pytest.mark.parametrize(("name", "encoding", "checksum"), sweep(CASES))
 def test_no_crash_takes_what_was_synced_or_brings_what_was_not_written(
     name: str, encoding: LengthEncoding, checksum: ChecksumType
 ) -> None:
@@ -80,7 +81,7 @@ def test_no_crash_takes_what_an_append_that_waits_for_its_sync_acknowledged(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", WORKS)
+@pytest.mark.parametrize("name", sweep(WORKS))
 def test_a_log_without_preallocation_survives_every_crash(name: str) -> None:
     case = workload(name, preallocate=False)
 
@@ -146,7 +147,7 @@ def crash_twice(case: LogWorkload, chance: Random, count: int, images_max: int |
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", WORKS)
+@pytest.mark.parametrize("name", sweep(WORKS))
 def test_a_crash_during_the_recovery_from_a_crash_loses_nothing(name: str) -> None:
     coverage = crash_twice(workload(name), Random(name), 25, 60)
 
