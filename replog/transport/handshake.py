@@ -256,9 +256,12 @@ class Identity:
 
     def _judge_run(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> pb.Refused | None:
         expected = self.expected_incarnation(node)
-        if expected is None:
-            return self._refused("source", node, _A_MEMBER)
         incarnation, epoch, joining = shown.incarnation, shown.epoch, shown.joining
+        if expected is None:
+            # A member from before a recovery is a stranger by now. Only the epoch fences it.
+            if epoch < self.epoch and not joining:
+                return self._refused("epoch", epoch, self.epoch)
+            return self._refused("source", node, _A_MEMBER)
         self.on_incarnation_seen(node, incarnation)
         if not joining:
             self.on_log_seen(node)

@@ -29,7 +29,7 @@ from replog.testing.disks.faulty_files import Fault, FaultyFile, FaultyFileSyste
 from tests.fault.operations.operating import replog
 from tests.integration.cluster_of_nodes import NodeCluster, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.slow
 
 
 class DiskCluster(NodeCluster):

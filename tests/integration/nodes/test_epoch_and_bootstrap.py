@@ -141,6 +141,21 @@ async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_mor
         assert {name: cluster.disks[name].epoch for name in ("n1", "n2")} == {"n1": EPOCH, "n2": EPOCH}
 
 
+async def test_old_members_are_fenced_by_a_survivor_that_has_forgotten_them(monkeypatch) -> None:
+    monkeypatch.setattr("replog.raft.rules.reconfiguration.REMOVED_TIMEOUTS", 1)
+    async with three() as cluster:
+        await all_recorded(cluster)
+        await stop_all(cluster)
+        recover(cluster, "n3")
+        survivor = await cluster.start("n3")
+        await survivor.propose(b"after")
+        await until(lambda: not survivor.status().peers)
+
+        old = [await cluster.start(name) for name in ("n1", "n2")]
+
+        await until(lambda: all(node.status().shut_out_by_epoch == EPOCH for node in old), 10)
+
+
 async def test_a_directory_that_was_shut_out_comes_back_wiped_as_a_learner() -> None:
     async with three() as cluster:
         await all_recorded(cluster)
