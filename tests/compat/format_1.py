@@ -59,7 +59,8 @@ def load(disk, name):
         directory = path.rpartition("/")[0]
         disk.make_dirs(directory)
         file = disk.create(path)
-        write_all(file, content, 0)
+        is_preallocated = len(content) > 1 << 20  # to scan 64 MiB of zeros would take seconds
+        write_all(file, content[: 1 << 16] if is_preallocated else content, 0)
         file.sync()
         file.close()
         disk.sync_dir(directory)
