@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 _T = TypeVar("_T")
-_INTERMEDIARIES: Final = frozenset({"replog", "dataclasses", "importlib", "abc", "pkgutil"})
+_INTERMEDIARIES: Final = frozenset({"replog", "dataclasses", "importlib", "abc", "copy", "pkgutil"})
 """Packages whose frames lie between the application's line and the warning."""
 
 
