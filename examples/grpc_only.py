@@ -28,7 +28,7 @@ def put_and_get(address: str) -> bytes:
             response_deserializer=pb.Replies.FromString,
         )
         replies = answers(session(iter(requests.get, None)))
-        requests.put(pb.Requests(requests=[pb.Request(id=0, hello=pb.Hello(version=1))]))
+        requests.put(pb.Requests(requests=[pb.Request(id=0, hello=pb.Hello(version=3))]))
         print(f"the leader is {next(replies).welcome.leader}")
 
         put = pb.Propose(commands=[commands.encode_put(b"greeting", b"hello")])
