@@ -121,6 +121,9 @@ def key_value_log():
     yield "keys", [put(b"n/%04d" % number, b"") for number in range(2000)]
     counted = [1, b"n/", b"n0", 0, 0, 0, KEY, False, True]
     yield "most keys looked at", [txn([], [*[counted] * count, [2, b"seen", b"%d" % count]]) for count in (50, 51)]
+    yield "many leases", [each for n in range(100, 700) for each in (other(5, n, 1), other(2, b"t%d" % n, b"", n))]
+    for time in (30_000, 30_001):
+        yield f"they end at {time}", time
     yield "recovery", RECOVERY
     yield "after a recovery", [put(b"a", b"4"), other(1, b"a", b"", 0, 2059)]
 
