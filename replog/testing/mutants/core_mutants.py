@@ -291,8 +291,8 @@ CORE: tuple[Mutant, ...] = (
             Edit(
                 "replog.replica.snapshots.policy",
                 "Snapshots.take",
-                "membership=self._applier.membership)",
-                "membership=self._core.membership)",
+                "membership=self._applier.membership,",
+                "membership=self._core.membership,",
             ),
         ),
         kills=(Seed(profile="membership", seed=23, breaks=("S15",)),),

@@ -54,7 +54,7 @@ READS: tuple[Mutant, ...] = (
         name="snapshot served at the start",
         breaks="a restarted node serves its state before it has replayed the log",
         edits=(Edit(_FLOOR, "ReadFloor.confirm", "if leads or (", "if True or ("),),
-        kills=(Seed(profile="crash-loop", seed=1, breaks=("S18",)),),
+        kills=(Seed(profile="crash-loop", seed=3, breaks=("S18",)),),
     ),
     Mutant(
         name="outdated mark trusted",

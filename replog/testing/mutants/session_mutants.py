@@ -77,12 +77,12 @@ SESSIONS: tuple[Mutant, ...] = (
         name="clock goes on from replaced entries",
         breaks="a leader that was cut off brings its own time back with it, and the cluster's jumps",
         edits=(Edit(_CLOCK, "Clock.ends_with", "max(time, self._restored)", "max(time, self._newest)"),),
-        kills=(Seed(profile="stale-messages", seed=27, breaks=("S17",)),),
+        kills=(Seed(profile="stale-messages", seed=36, breaks=("S17",)),),
     ),
     Mutant(
         name="nobody lets the time pass",
         breaks="what expires waits for the next command",
         edits=(Edit("replog.replica.proposals", "Proposals._wake", "wakes_at is None", "True"),),
-        kills=(Seed(profile="calm", seed=2, breaks=("L3",)),),
+        kills=(Seed(profile="calm", seed=3, breaks=("L3",)),),
     ),
 )
