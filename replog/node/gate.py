@@ -80,9 +80,9 @@ class Gate:
 
         Without a leader it is admitted even after the grace period, as it waits for an election.
         """
-        if self._is_closed:
-            self.poll()
-            if self._is_closed and (not self._is_behind() or (self._had_leader and not is_embedded)):
+        if self._is_closed and self._is_still_closed():
+            waits = self._is_behind() and (is_embedded or not self._had_leader)
+            if not waits:
                 self.check()
 
     async def enter(self, seconds: float = math.inf) -> None:
@@ -117,10 +117,8 @@ class Gate:
 
         The block may begin during a grace period, so it calls `enter` before it reads.
         """
-        if self._is_closed:
-            self.poll()
-            if self._is_closed:
-                self.check()
+        if self._is_closed and self._is_still_closed():
+            self.check()
         block = asyncio.timeout(None)
         try:
             async with block:
@@ -150,6 +148,11 @@ class Gate:
             for block in [block for block, refusal in self._guarded.items() if refusal is None]:
                 self._guarded[block] = self.refusal()  # one each, as a raised error keeps its frames
                 block.reschedule(0)
+
+    def _is_still_closed(self) -> bool:
+        """The last tick may be outdated by now."""
+        self.poll()
+        return self._is_closed
 
     def _ask_leader(self) -> None:
         """A read index confirms the state in one round trip; heartbeats take three intervals."""

@@ -235,9 +235,11 @@ class Identity:
             return
         self.on_incarnation_seen(node, refused.incarnation)
         is_stranger = (refused.field, refused.expected) == ("source", _A_MEMBER)
-        if is_stranger and self.expected_incarnation(node) in (0, refused.incarnation):
+        # A wiped node is refused for its incarnation too, but its own membership does not have it.
+        is_replaced = refused.field == "incarnation" and self.expected_incarnation(self.node_id) == self.incarnation
+        if (is_stranger or is_replaced) and self.expected_incarnation(node) in (0, refused.incarnation):
             self.on_rejected(node, describe(refused))
-        elif refused.field == "incarnation":
+        if refused.field == "incarnation":
             self.on_log_seen(node)  # else it would expect none
         elif (
             refused.field == "epoch"

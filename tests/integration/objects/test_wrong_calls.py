@@ -179,7 +179,8 @@ async def test_who_uses_a_node_that_has_met_no_other_yet_waits_no_longer_than_to
         assert not await node.wait_for(2, QUEUE.has_job)
         assert clock() - began < 2.5
 
-        assert not await node.options(consistency="stale").read(QUEUE.has_job), "its own state is there at once"
+        with pytest.raises(Unavailable, match="has not caught up"):  # its directory may have been wiped
+            await node.options(consistency="stale").read(QUEUE.has_job)
         with pytest.raises(Unavailable, match="no leader was known"):
             await node.read(QUEUE.has_job)
         with pytest.raises(DeadlineExceeded):

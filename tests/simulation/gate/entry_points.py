@@ -16,7 +16,7 @@ from functools import partial
 from google.protobuf.json_format import MessageToJson
 from grpc_health.v1 import health_pb2
 
-from replog.kv.commands import encode_get
+from replog.kv.commands import Changes, encode_get, encode_query
 from replog.node.services.health import CHECK, WATCH
 from replog.objects.access import query_of
 from replog.rpc import admin_pb2, client_pb2
@@ -178,8 +178,12 @@ def _query(**fields):
     return lambda scene: {"query": client_pb2.Query(requests=[_request(scene)], **fields)}
 
 
-def _wait(_scene):
-    never = query_of(LOCKS.token).encode("lock", "nobody")
+def _wait(scene):
+    """A watch of the store, or a `wait_for`."""
+    if scene.is_store:
+        never = encode_query(Changes(b"quiet", b"", scene.node.state_machine.revision + 1))
+    else:
+        never = query_of(LOCKS.token).encode("lock", "nobody")
     return {"query": client_pb2.Query(requests=[never], consistency=client_pb2.STALE, wait_ms=30_000)}
 
 
@@ -239,7 +243,7 @@ OTHERS = [
     Entry(
         _IN_SESSION + "query", partial(session, _query(consistency=client_pb2.STALE, staleness_max_ms=2_000)), "max_age"
     ),
-    Entry(_IN_SESSION + "query", partial(session, _wait, holds=True), "waiting", is_stream=True, only="objects"),
+    Entry(_IN_SESSION + "query", partial(session, _wait, holds=True), "waiting", is_stream=True),
     Entry(_IN_SESSION + "barrier", partial(session, lambda _: {"barrier": client_pb2.Barrier()})),
     Entry(_IN_SESSION + "follow", partial(session, _follow, holds=True), is_stream=True),
     Entry("Node.query", _embedded(lambda node, request: node.query(request, **_WITHIN))),

@@ -15,7 +15,7 @@ from replog.node.turns.snapshot_threads import SnapshotThreads
 from replog.objects.binding import named
 from replog.objects.recipes.collections import Counter
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
-from replog.raft.rules.membership import RemoveNode
+from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.shell.cluster import VirtualCluster
 
@@ -202,6 +202,17 @@ async def removed_while_stopped(scene):
     await scene.cluster.start(scene.victim)
 
 
+async def replaced_while_cut_off(scene):
+    """Its name now stands for a data directory elsewhere."""
+    scene.isolate()
+    await scene.remove()
+    other = AddLearner(node=scene.victim, address="elsewhere:7000")
+    await scene.cluster.nodes[scene.leader].change_membership([other])
+    await scene.cluster.nodes[scene.leader].change_membership([UpdateMember(node=scene.victim, incarnation=7)])
+    await asyncio.sleep(10)  # until its connections have timed out
+    scene.cluster.heal()
+
+
 async def fenced(scene):
     await scene.cluster.stop(scene.leader, scene.third)
     scene.recover(scene.third)
@@ -228,4 +239,4 @@ SERVING = (healthy, restarted)
 WITHOUT_QUORUM = (cut_off, restarted_alone_after_a_shutdown, restarted_alone_after_an_idle_crash)
 BEHIND = (restarted_alone_after_a_crash_under_load, wiped, joining, restoring, unable_to_restore, diverged)
 """These may pass. The embedding application has no other node, so its waits go on."""
-GONE = (removed, removed_while_cut_off, removed_while_stopped, fenced, failed, stopping)
+GONE = (removed, removed_while_cut_off, removed_while_stopped, replaced_while_cut_off, fenced, failed, stopping)
