@@ -30,7 +30,14 @@ from typing import Any, Final
 
 from replog import wal
 from replog.cluster_version import VERSION_3
-from replog.codec import decode_entry, decode_membership, encode_cluster_version, encode_membership, encode_recovery
+from replog.codec import (
+    UnknownEntryKind,
+    decode_entry,
+    decode_membership,
+    encode_cluster_version,
+    encode_membership,
+    encode_recovery,
+)
 from replog.compat import format_1, migration
 from replog.config import ClusterConfig, NodeConfig, check_address
 from replog.errors import (
@@ -293,6 +300,8 @@ def _survey(fs: FileSystem, directory: str) -> _Survey:
             if entry.kind is EntryKind.MEMBERSHIP:
                 membership = decode_membership(entry.payload)
         except MalformedMessage as error:
+            if isinstance(error, UnknownEntryKind):
+                error.raise_if_newer(path)
             raise WalDamaged(path, 0, sequence, str(error)) from None
         last_term = max(last_term, entry.term)
     codec = inspection.segments[-1].codec

@@ -101,8 +101,8 @@ def with_way_back(error: StorageError, directory: str, node_id: str) -> StorageE
         f"start {node_id} again, and run "
         f"`replog member readmit {node_id}`. If a majority of the nodes is lost: `replog recover {here}`"
     )
-    if isinstance(error, WalFormatUnknown):  # its header has no checksum that could tell the two apart
-        way = f"if a newer release wrote it, upgrade replog. Otherwise {way}"
+    if isinstance(error, WalFormatUnknown):
+        way = f"if no newer release wrote it, the header is corrupt, and {way}"
     if isinstance(error, WalDamaged):
         return type(error)(error.segment, error.offset, error.sequence, f"{error.reason}; {way}")
     return type(error)(f"{error}; {way}")

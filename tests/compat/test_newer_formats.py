@@ -18,6 +18,7 @@ from replog.objects.recipes.collections import Counter
 from replog.rpc import raft_pb2
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.quorum_recovery import plan_lost_quorum_recovery
 from replog.storage.snapshots.format import decode_header, encode_header
 from replog.transport.handshake import Identity, describe
 from tests.compat.format_1 import files_in
@@ -132,6 +133,15 @@ async def test_a_newer_snapshot_is_not_imported(name, tmp_path):
 
     assert files_in(tmp_path) == before
     storage.close()
+
+
+@pytest.mark.parametrize("name", ["entry frame", "hard state", "snapshot file"])
+async def test_a_newer_directory_is_not_recovered(name, tmp_path):
+    await write(tmp_path / "n1", KeyValueStore)
+    ON_DISK[name][0](tmp_path / "n1")
+
+    with pytest.raises(FormatUnknown, match="newer"):
+        plan_lost_quorum_recovery(str(tmp_path / "n1"))
 
 
 async def test_a_flipped_bit_in_the_versions_of_a_snapshot_is_corruption(tmp_path):

@@ -55,7 +55,9 @@ def decode_header(data: bytes) -> Header | tuple[HeaderFault, str]:
     if magic != MAGIC:
         return HeaderFault.MAGIC, f"magic is {magic!r}, expected {MAGIC!r}"
     if version != VERSION:
-        return HeaderFault.VERSION, f"version is {version}, known: {VERSION}"
+        # A header has no checksum, so a newer version cannot be told from a corrupt one.
+        advice = "; if a newer release wrote it, upgrade replog, and do not repair it" if version > VERSION else ""
+        return HeaderFault.VERSION, f"version is {version}, known: {VERSION}{advice}"
     if encoding not in LengthEncoding._value2member_map_:
         return HeaderFault.LENGTH_ENCODING, f"length encoding is {encoding}, known: {_known(LengthEncoding)}"
     if checksum_type not in ChecksumType._value2member_map_:
