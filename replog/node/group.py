@@ -110,7 +110,7 @@ class Group:
         Raises `StorageError` and its kin, `StateMachineFailed`.
         """
         self._context = copy_context()
-        application = Application(self.state_machine, self._failures, self.clock)
+        application = self._new_application()
         open_storage = open_storage or partial(DiskStorage.open_for, check_snapshot=application.check_snapshot)
         self._storage = storage = await self._opened_storage(open_storage)
         self._application = application
@@ -136,6 +136,9 @@ class Group:
             application=application,
         )
         return replica, repair_log
+
+    def _new_application(self) -> Application:
+        return Application(self.state_machine, self._failures, self.clock)
 
     def _unreadable_state(self) -> str:
         """What to do when the state machine cannot read its snapshot."""
