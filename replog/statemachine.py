@@ -245,6 +245,10 @@ class BuiltInStateMachine(StateMachine):
         """
         return self.apply_batch(first_index, term, time, payloads)
 
+    def _prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:  # noqa: ARG002 - for subclasses
+        """Do long work for `advance` that changes no state, until `is_over`. False: call again."""
+        return True
+
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """On the leader, from cluster version 3 on: what to log for these proposed commands.
 

@@ -24,6 +24,7 @@ import grpc
 from google.protobuf.message import Message
 
 from replog import ClusterConfig, CommandFailed, Node, NodeConfig, ReplogClient
+from replog.config import CALLER_BYTES_DEFAULT
 from replog.kv import EtcdApi, EtcdOptions, KeyValueClient, KeyValueStore
 from replog.kv.commands import (
     OPERATIONS_MAX,
@@ -93,7 +94,10 @@ async def _serve(where: str, address: str, pipe: Connection) -> None:
         api.request_seconds_max = _SECONDS_MAX  # a busy machine must not end the run
         return api
 
-    config = NodeConfig(node_id="n1", data_dir=f"{where}/n1", bind_address=address)
+    # By default a connection may have 128 MiB waiting, and all keys with their values are more.
+    config = NodeConfig(
+        node_id="n1", data_dir=f"{where}/n1", bind_address=address, caller_bytes_max=2 * CALLER_BYTES_DEFAULT
+    )
     async with Node(ClusterConfig(initial_members={"n1": address}), config, KeyValueStore(), services=services) as node:
         await node.read_barrier()
         quieten_garbage_collection()

@@ -115,6 +115,8 @@ class KeyValueStore(BuiltInStateMachine):
         """Of the current batch; see `Transactions.copied_bytes`."""
         self._paused: tuple[Index, Generator[None, None, bytes]] | None = None
         """A long command that has begun, and has changed nothing yet."""
+        self._expiring: Iterator[None] | None = None
+        """The steps that prepare the end of the next lease."""
         self._is_idle = True
         """No command was applied since the last `advance`."""
 
@@ -286,6 +288,17 @@ class KeyValueStore(BuiltInStateMachine):
         self.revision = self.applied_index = first_index + len(payloads) - 1
         self.on_written()
         return results
+
+    def _prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:
+        if self._expiring is None:
+            lease = next(self.leases.ended(time), None) if self.leases.by_id else None
+            if lease is None or self.adoption.source:
+                return True
+            self._expiring = self._transactions.prepare_revoke(lease, self.revision)
+        if any(is_over() for _ in self._expiring):
+            return False
+        self._expiring = None
+        return True
 
     def advance(self, time: Time) -> None:
         """End the leases whose time is over, and forget old history.
@@ -538,7 +551,7 @@ class KeyValueStore(BuiltInStateMachine):
             self.revision, self.applied_index, self.time = head.revision, head.applied_index, head.time
             self.history, self.alarms = head.history, frozenset(head.alarms)
             self.auth, self.adoption = head.auth, head.adoption
-            self._damage, self._paused = Damage(), None
+            self._damage, self._paused, self._expiring = Damage(), None, None
         former.let_go()
 
 

@@ -55,11 +55,14 @@ from replog.kv.leases import Leases
 from replog.kv.ranges import ITEM_BYTES, fitting, limit_of, select, select_from
 from replog.kv.sorting import draining
 from replog.kv.versions import LARGE_MIN, MARK_MASK, Version, Versions, count_at, count_past, scan
+from replog.kv.versions.order import Split
 from replog.wal.format.checksum import crc32
 
 _T = TypeVar("_T")
 PAST_RANGES_MAX: Final = 16
 """Each may pass keys that are compacted and not yet freed, which no node may count: they differ."""
+_DEFERRED_MIN: Final = 512
+"""A deletion of fewer keys is always done at once: each deferred one slows down reads a little."""
 _Interval = tuple[bytes, bytes]
 _HOLDS: Final[dict[Relation, Callable[[Any, Any], bool]]] = {
     Relation.EQUAL: operator.eq,
@@ -203,8 +206,8 @@ class _Plan:
         self.branches: deque[bool] = deque()
         self.found: deque[tuple[list[Item], int | None, bool]] = deque()
         """For each range, the fields of `Found`. A count that earlier writes affect is None."""
-        self.deleted: deque[tuple[list[Item], int]] = deque()
-        """For each deletion that returns its items: these, and the sum of the deletions' marks."""
+        self.deleted: deque[tuple[list[Item], int | None]] = deque()
+        """For each deletion: the items that it returns, and the sum of its marks if needed."""
         self._versions = versions
         self._leases = leases
         self._newest = newest
@@ -224,8 +227,10 @@ class _Plan:
                 yield from self._add_range(operation)
             case Delete():
                 yield from self._look_at(operation.key, operation.end, with_draft=True)
-                if operation.previous:
+                if operation.previous or self._is_deferred(operation):
                     yield from self._add_deleted(operation)
+                else:
+                    self.deleted.append(([], None))
                 self._draft.writes.append(operation)
             case Put():
                 if operation.lease:
@@ -270,17 +275,21 @@ class _Plan:
         count = None if is_affected else (yield from count_at(versions, key, end, revision))
         self.found.append((items, count, more))
 
+    def _is_deferred(self, delete: Delete) -> bool:
+        """Whether this is one of many deletions, which together would take too long at once."""
+        return self._looked_at > LARGE_MIN and _DEFERRED_MIN <= self._versions.count(delete.key, delete.end) < LARGE_MIN
+
     def _add_deleted(self, delete: Delete) -> _Steps[None]:
-        items, marks_sum, seed = list[Item](), 0, (self._newest + 1) & MARK_MASK
         wanted = Range(key=delete.key, end=delete.end, bytes_max=sys.maxsize)
-        steps = []
+        steps, items, marks_sum, seed = [], list[Item](), 0, (self._newest + 1) & MARK_MASK
         for step in select_from(self._draft.between(delete.key, delete.end), wanted, None):
-            self._measure(step)
-            steps.append(step)
+            marks_sum += sum([crc32(version.key, seed) for version in step])
+            if delete.previous:
+                self._measure(step)
+                steps.append(step)
             yield
         for some, _ in fitting(steps, wanted):
             items += some
-            marks_sum += sum([crc32(item.key, seed) for item in some])
             yield
         self.deleted.append((items, marks_sum))
 
@@ -343,6 +352,8 @@ class Transactions:
         self._leases = leases
         self.copied_bytes = 0
         """Of the values that the last command has written again, though it does not have them."""
+        self._prepared: tuple[int, int, Split | None] | None = None
+        """What `prepare_revoke` has found for a lease, at a revision."""
         versions.on_deleted = leases.detach
 
     def check_revision(self, revision: int, newest: int) -> None:
@@ -378,9 +389,7 @@ class Transactions:
             case Put():
                 return self._put(operation, revision)
             case Delete():
-                return self._delete(
-                    operation, revision, *(plan.deleted.popleft() if operation.previous else ([], None))
-                )
+                return self._delete(operation, revision, *plan.deleted.popleft())
             case Transaction():
                 holds = plan.branches.popleft()
                 chosen = operation.success if holds else operation.failure
@@ -402,25 +411,33 @@ class Transactions:
 
     def _delete(self, delete: Delete, revision: int, previous: list[Item], marks_sum: int | None) -> Deleted:
         versions, key, end = self._versions, delete.key, delete.end
-        if end and (count := versions.count(key, end)) >= LARGE_MIN:
-            versions.remove_range(revision, key, end, marks_sum)
+        count = versions.count(key, end) if end else 0
+        if count >= LARGE_MIN or (count >= _DEFERRED_MIN and marks_sum is not None):
+            # A rule of the digest: only a large deletion that returns no items has a single mark.
+            versions.remove_range(revision, key, end, marks_sum if delete.previous or count < LARGE_MIN else None)
             return Deleted(count, previous)
         found = list(versions.between(key, end, None))
         versions.remove(revision, found)
         return Deleted(len(found), previous)
 
-    def revoke(self, lease: int, newest: int) -> _Steps[int]:
-        """End a lease and its keys. Returns the store's new revision. Raises `LeaseUnknown`.
-
-        Only the last step changes the state, and nobody else may write between the steps.
-        """
+    def prepare_revoke(self, lease: int, newest: int) -> _Steps[None]:
+        """The long part of `revoke`, which changes no state. Nobody may write between its steps."""
         versions, keys = self._versions, self._leases.find(lease).keys
+        if self._prepared is not None and self._prepared[:2] == (lease, newest):
+            return
         for some in draining([*keys]) if versions.is_removing_range else ():
             keys.difference_update([key for key in some if versions.live(key) is None])
             yield
+        self._prepared = lease, newest, (yield from versions.split_off(keys)) if len(keys) >= LARGE_MIN else None
+
+    def revoke(self, lease: int, newest: int) -> _Steps[int]:
+        """End a lease and its keys. Returns the store's new revision. Raises `LeaseUnknown`."""
+        yield from self.prepare_revoke(lease, newest)
+        assert self._prepared is not None
+        (_, _, split), self._prepared = self._prepared, None
+        versions, keys = self._versions, self._leases.end(lease)
         if len(keys) >= LARGE_MIN:
-            split = yield from versions.split_off(keys)
-            versions.remove_leased(newest + 1, lease, self._leases.end(lease), split)
+            versions.remove_leased(newest + 1, lease, keys, split)
         else:
-            versions.remove(newest + 1, [versions.newest[key] for key in sorted(self._leases.end(lease))])
+            versions.remove(newest + 1, [versions.newest[key] for key in sorted(keys)])
         return newest + bool(keys)

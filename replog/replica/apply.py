@@ -145,6 +145,8 @@ class Applier:
             stretches = _stretches(frames, begin)
         for stretch in stretches:
             if stretch.time > self.sessions.time:
+                if not self._application.prepare_advance(stretch.time):
+                    return
                 self._application.advance(stretch.time, stretch.first)
             low, high = stretch.first - frames.first_index, stretch.last - frames.first_index + 1
             kinds = frames.kinds[low:high]

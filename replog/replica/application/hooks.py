@@ -208,6 +208,11 @@ class Application:
 
     # -- time -------------------------------------------------------------------------------------
 
+    def prepare_advance(self, time: Time) -> bool:
+        """Whether `advance` may be called now. False: the state machine needs another turn."""
+        machine = self.state_machine
+        return not isinstance(machine, BuiltInStateMachine) or machine._prepare_advance(time, lambda: self.is_turn_over)
+
     def advance(self, time: Time, index: Index) -> None:
         """The cluster's clock moves to `time`, with the entry at `index`."""
         self.sessions.advance(time)

@@ -139,11 +139,12 @@ class Store(KeyValueStore):
 
     def expiring(self):
         while self.leases.by_id:
-            self.advance(max(10_000, self.wakes_at()))
+            time = max(10_000, self.wakes_at())
+            if self._prepare_advance(time, lambda: True):
+                self.advance(time)
             yield
 
     def snapshotting(self):
-        self.leases.by_id.clear()  # they are copied at once, see `KeyValueStore.snapshot`
         yield self.snapshot(), self.state_digest()
 
 
@@ -190,7 +191,7 @@ STORE = {
     "sort with a limit": (LINEAR, lambda s: s.asking(ALL(limit=3, field=Field.VALUE, order=Order.ASCENDING))),
     "watch from the first revision": (LINEAR, lambda s: s.watching()),
     "hash": (LINEAR, lambda s: maintenance._written(s, s.old, s.revision)),
-    "snapshot and digest": (CONSTANT, lambda s: s.snapshotting()),
+    "snapshot and digest": (CONSTANT, then(lambda s: map(Revoke, range(2, s.n)), lambda s: s.snapshotting())),
     "put": (CONSTANT, lambda s: s.applying(encode_put(b"new", b""), Put(key(1), b"", 1, previous=True))),
     "delete one key": (CONSTANT, lambda s: s.applying(Delete(key(2)))),
     "delete some keys beside many leases": (CONSTANT, lambda s: s.applying(Delete(key(0), key(40)))),
@@ -212,6 +213,7 @@ STORE = {
     "grant, renew and revoke": (CONSTANT, lambda s: s.applying(Grant(-1, 5), Renew(2), Revoke(2))),
     "revoke a lease with many keys": (LINEAR, lambda s: s.cleaning(Revoke(1))),
     "revoke it after a deletion": (LINEAR, then(lambda _: [Delete(b"k", b"l")], lambda s: s.applying(Revoke(1)))),
+    "a lease with many keys expires": (LINEAR, lambda s: s.expiring()),
     "many leases expire": (LINEAR, then(lambda _: [Revoke(1)], lambda s: s.expiring())),
     "etcd: all keys": (LINEAR, reading),
     "etcd: all keys, sorted": (LINEAR, partial(reading, field=Field.REVISION, order=Order.DESCENDING)),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 from contextlib import contextmanager
 from unittest.mock import PropertyMock, patch
@@ -11,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replog.cluster_version import VERSION_2, VERSION_3
-from replog.kv import KeyValueClient, KeyValueStore
+from replog.kv import KeyValueClient, KeyValueStore, transactions
 from replog.kv import store as store_module
 from replog.kv.commands import (
     Compare,
@@ -78,6 +79,21 @@ def test_a_deferred_deletion_with_old_values_leaves_the_digest_of_an_immediate_o
         apply(deferred, *commands)
 
     assert deferred.versions.removals
+    assert state_of(deferred) == state_of(immediate) == state_of(restored(deferred))
+
+
+@pytest.mark.parametrize("extra", [[], [Put(b"k51", b""), Put(b"k52", b"")]])
+def test_many_deletions_of_one_transaction_are_deferred_without_a_trace_in_the_digest(extra):
+    immediate, deferred = KeyValueStore(), KeyValueStore()
+    deletions = Transaction([], [Delete(KEYS[at], KEYS[at + 2]) for at in (0, 2, 4, 6)])
+    commands = [*(Put(key, key) for key in KEYS), Transaction([], [Transaction([], extra), deletions])]
+
+    with patch.object(transactions, "LARGE_MIN", 4):
+        apply(immediate, *commands)
+        with patch.object(transactions, "_DEFERRED_MIN", 2):
+            apply(deferred, *commands)
+
+    assert len(deferred.versions.removals) > len(immediate.versions.removals)
     assert state_of(deferred) == state_of(immediate) == state_of(restored(deferred))
 
 
@@ -153,5 +169,9 @@ async def test_a_cluster_applies_paused_commands_once_and_takes_snapshots_betwee
             answer = await node.propose(encode_command(Transaction([HAS_KEYS], [Delete(b"k", b"l")])))
             assert answer
 
+            lease = await store.grant(1)
+            for key in KEYS:
+                await store.put(key, b"", lease=lease)
+            await asyncio.sleep(2)
             assert [item.key async for item in store.scan()] == [b"n"]
     assert sum(pauses) > 20
