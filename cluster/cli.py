@@ -17,7 +17,6 @@ from typing import Annotated, TypeVar
 import typer
 
 from cluster.chaos import node_process
-from replog import parsing
 from replog.cli import values
 from replog.cli.main import is_usage_error, say_usage_error
 from replog.cli.output import say
@@ -26,6 +25,7 @@ from replog.compat import cluster_commands
 from replog.errors import CallerError, ConfigError, OperatorError, ReplogError
 from replog.server.config_file import load
 from replog.server.process import EXIT_FAILED, EXIT_REFUSED, loop_factory, print_error, run
+from replog.validation import parsing
 
 app = typer.Typer(
     add_completion=True,

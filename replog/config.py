@@ -262,7 +262,7 @@ class NodeConfig:
     caller_bytes_max: int = CALLER_BYTES_DEFAULT
     """Most bytes of requests and answers that are kept for all callers over the network.
 
-    Each kind has a fixed part (`replog.budgets`). Above it, callers get `Busy`.
+    Each kind has a fixed part (`replog.net.budgets`). Above it, callers get `Busy`.
     """
     cache_bytes: int = 64 * MIB
     """Most memory for entries that a follower or a reader still needs. The log has the others."""

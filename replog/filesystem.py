@@ -28,9 +28,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
-from replog import removing, system_calls
-from replog.exposure import exposure
-from replog.ownership import adopt
+from replog.system import file_removal, syscalls
+from replog.system.ownership import adopt
+from replog.system.permissions import exposure
 
 Bytes = bytes | bytearray | memoryview
 """What can be written without a copy."""
@@ -206,7 +206,7 @@ def raw_pwrite(file: File) -> tuple[Callable[[Any, Bytes, int], int], Any]:
 
 def file_number(file: File) -> int:
     """A number that a copy of the file does not have, and that a rename keeps. 0: there is none."""
-    return system_calls.file_number(file.descriptor) if isinstance(file, OsFile) else 0
+    return syscalls.file_number(file.descriptor) if isinstance(file, OsFile) else 0
 
 
 class OsFile:
@@ -233,17 +233,17 @@ class OsFile:
         return self._fd
 
     def sync(self) -> None:
-        system_calls.data_sync(self._fd)
+        syscalls.data_sync(self._fd)
 
     def truncate(self, size: int) -> None:
         os.ftruncate(self._fd, size)
 
     def allocate(self, size: int) -> None:
         if size > 0:
-            system_calls.allocate(self._fd, size)
+            syscalls.allocate(self._fd, size)
 
     def drop_cache(self) -> None:
-        system_calls.drop_cache(self._fd)
+        syscalls.drop_cache(self._fd)
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size
@@ -324,7 +324,7 @@ class OsFileSystem:
     def sync_dir(self, path: str) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            system_calls.directory_sync(fd)
+            syscalls.directory_sync(fd)
         finally:
             os.close(fd)
 
@@ -335,7 +335,7 @@ class OsFileSystem:
         os.replace(source, target)
 
     def remove(self, path: str) -> None:
-        removing.remove(path, self.sync_dir)
+        file_removal.remove(path, self.sync_dir)
 
     def lock(self, path: str) -> OsLock:
         is_directory = os.path.isdir(path)
@@ -397,7 +397,7 @@ def _holder(fd: int, *, is_directory: bool) -> int | None:
         text = os.pread(fd, 32, 0).strip()
         if text.isdigit():
             return int(text)
-    return system_calls.lock_holder(fd)
+    return syscalls.lock_holder(fd)
 
 
 _NO_DIRECTORY_LOCKS: Final = (errno.EBADF, errno.EINVAL, errno.EISDIR, errno.ENOTSUP, errno.EOPNOTSUPP)

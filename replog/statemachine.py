@@ -13,8 +13,9 @@ from typing import BinaryIO, Protocol
 
 from replog.compat import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
-from replog.interrupts import pass_on_ctrl_c
-from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time, readable
+from replog.system.interrupts import pass_on_ctrl_c
+from replog.text.escaping import readable
+from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time
 
 __all__ = ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine", "beyond_loss"]
 

@@ -14,7 +14,7 @@ from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from replog.cluster_version import VERSION_2
 from replog.compat import attributes
-from replog.interrupts import pass_on_ctrl_c
+from replog.text.escaping import readable
 
 NodeId = str
 """Name of a node: 1 to 64 characters of ``[A-Za-z0-9._-]``. Never give it to another node."""
@@ -221,21 +221,6 @@ class SnapshotWriter(Protocol):
         Called once, in a thread, while the state machine goes on applying.
         """
         ...
-
-
-_TEXT_CHARACTERS_MAX: Final = 1024
-
-
-def readable(value: object) -> str:
-    """`value` as a text that can be encoded and is not too long. Never fails."""
-    try:
-        text = str(value)
-    except BaseException as error:  # noqa: BLE001 - an application's exception may fail in its own `__str__`
-        pass_on_ctrl_c(error)
-        text = f"(a {type(value).__name__} without a text)"
-    if len(text) > _TEXT_CHARACTERS_MAX:
-        text = text[: _TEXT_CHARACTERS_MAX - 3] + "..."
-    return text.encode(errors="backslashreplace").decode()
 
 
 class CommandError:

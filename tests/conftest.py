@@ -16,7 +16,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from pytest_asyncio import is_async_test
 
-from replog import log_lines
+from replog.text import loggers
 from tests.own_clock import own_the_clock
 from tests.stall_free_clock import StallFreeClock
 
@@ -39,7 +39,7 @@ _ON_THE_REAL_CLOCK = tuple(str(Path(__file__).parent / name) for name in ("perfo
 @pytest.fixture(autouse=True)
 def lines_of_one_test(monkeypatch: pytest.MonkeyPatch) -> None:
     """How many lines of a kind are written is counted for a process, which runs many tests."""
-    monkeypatch.setattr(log_lines, "quota", log_lines.Quota())
+    monkeypatch.setattr(loggers, "quota", loggers.Quota())
 
 
 @pytest.fixture

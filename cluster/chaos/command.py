@@ -14,8 +14,8 @@ from pathlib import Path
 
 from cluster.chaos import network
 from cluster.chaos.schedule import KINDS, NETWORK_KINDS
-from replog import parsing
 from replog.cli import output
+from replog.validation import parsing
 
 EXIT_INTERRUPTED = 130
 _STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

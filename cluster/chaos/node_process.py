@@ -15,11 +15,11 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
-from replog.log_lines import named_logger
 from replog.node.node import Node
 from replog.server.config_file import Configuration
 from replog.server.process import MakeNode
 from replog.storage.interface import Storage
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.cluster.faults")
 

@@ -25,9 +25,9 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import Any, Final, TypeVar
 
-from replog.arguments import check_seconds
 from replog.blocking.calls import AwaitedCall, Call, Outbox, WaitedCall, wait_in_slices
 from replog.node.deadlines import too_late
+from replog.validation.arguments import check_seconds
 
 _R = TypeVar("_R")
 Begin = Callable[[], Coroutine[Any, Any, _R]]

@@ -17,7 +17,6 @@ from typing import Annotated, Any, Final
 import typer
 from rich.table import Table
 
-from replog import parsing
 from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import Directory
@@ -25,13 +24,14 @@ from replog.cli.output import JSON_OPTION, Form, console, emit, emit_one, say
 from replog.cli.rendering import print_table
 from replog.config import AUTHORITY_FILE, CertificateFiles
 from replog.errors import ConfigError
-from replog.ownership import keeping_owner
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, shown
 from replog.security.finding import DIRECTORY_DEFAULT, directories_with
 from replog.security.identity import Role
 from replog.security.revoking import revoke as revoke_certificates
 from replog.server.local_certificates import certify
+from replog.system.ownership import keeping_owner
+from replog.validation import parsing
 
 _AUTHORITY: Final = "authority"
 _CERTIFICATE: Final = "tls.crt"

@@ -14,7 +14,6 @@ import grpc
 import grpc.aio
 import typer
 
-from replog import parsing
 from replog.cli import values
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Where, find_cluster
 from replog.cli.output import JSON_OPTION, Form, emit_one, say, say_progress
@@ -29,6 +28,7 @@ from replog.kv.moving.users import Users, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.rpc.channel import channel_options, open_channel
 from replog.security.finding import DIRECTORY_DEFAULT
+from replog.validation import parsing
 
 app = typer.Typer(
     name="etcd",

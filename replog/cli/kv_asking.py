@@ -12,13 +12,13 @@ from typing import Final, TypeVar, cast, get_args
 
 import typer
 
-from replog import parsing
 from replog.cli.options import Where
 from replog.cli.output import Json, write_data
 from replog.client.client import ReplogClient
 from replog.client.requests import Consistency
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Item, check_key
+from replog.validation import parsing
 
 _T = TypeVar("_T")
 SECONDS: Final = 10.0

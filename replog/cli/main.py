@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Final
 
 import typer
 
-from replog.arguments import WrongArgument
 from replog.cli.exit_codes import EXIT_DAMAGE, EXIT_INTERRUPTED, EXIT_USAGE, NegativeAnswer
 from replog.cli.output import say
 from replog.compat.imports import old_names
 from replog.errors import CallerError, DirectoryExposed, DirectoryLocked, ReplogError, WalExists, WalMissing
+from replog.validation.arguments import WrongArgument
 
 MODULES: Final = (
     "replog.cli.serve",

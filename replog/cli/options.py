@@ -8,7 +8,6 @@ from typing import Annotated, Final, Literal, NamedTuple
 
 import typer
 
-from replog import parsing
 from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.output import say
@@ -18,7 +17,8 @@ from replog.security.description import WARNING_DAYS, remaining, valid_until
 from replog.security.finding import DIRECTORY_DEFAULT, chosen, of_local_cluster
 from replog.server.local import LocalCluster
 from replog.server.running import is_stopped
-from replog.text import quote
+from replog.text.escaping import quote
+from replog.validation import parsing
 
 Endpoints = Annotated[
     str | None,

@@ -9,8 +9,8 @@ data        `write_data`  escaped on a terminal, byte for byte in a pipe or a fi
 programs    `emit`        JSON or YAML, with that format's own escapes
 ==========  ============  ==========================================================
 
-Arguments of a printed command also need `replog.text.quote`. What only some commands need is
-imported where it is used, so that the others start sooner.
+Arguments of a printed command also need `replog.text.escaping.quote`. What only some commands need
+is imported where it is used, so that the others start sooner.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 import typer
 
-from replog.text import escape, is_unsafe
+from replog.text.escaping import escape, is_unsafe
 
 if TYPE_CHECKING:
     from rich.console import Console

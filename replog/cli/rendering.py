@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.table import Column, Table
 from rich.text import Text
 
-from replog.text import escape
+from replog.text.escaping import escape
 
 _FOLDED_WIDTH_MIN: Final = 8
 _UNLIMITED: Final = 1 << 20

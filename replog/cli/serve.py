@@ -9,10 +9,10 @@ from typing import Annotated
 import typer
 
 from replog.cli import values
-from replog.ownership import keeping_owner
 from replog.server.config_file import load
 from replog.server.process import run
 from replog.server.state_machine import check_machine
+from replog.system.ownership import keeping_owner
 
 
 def register(root: typer.Typer) -> None:

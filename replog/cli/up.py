@@ -24,14 +24,14 @@ from replog.cli.rendering import styled
 from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.ownership import keeping_owner
 from replog.security.finding import DIRECTORY_DEFAULT
 from replog.server.config_file import known_variables
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import taken_port
 from replog.server.process import loop_factory
 from replog.server.running import held
-from replog.text import quote
+from replog.system.ownership import keeping_owner
+from replog.text.escaping import quote
 from replog.types import NodeId
 
 REFRESH_SECONDS = 0.5

@@ -1,4 +1,4 @@
-"""Parsers for typer's options and arguments. They adapt `replog.parsing` and check ranges."""
+"""Parsers for typer's options and arguments. They adapt `parsing` and check ranges."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import TypeVar
 
 import typer
 
-from replog import parsing
 from replog.errors import ConfigError
+from replog.validation import parsing
 
 _T = TypeVar("_T")
 _E = TypeVar("_E", bound=Enum)

@@ -11,7 +11,6 @@ from typing import Any, Final, Self
 
 from google.protobuf.message import DecodeError, Message
 
-from replog.arguments import check_seconds, check_sequence, check_type
 from replog.compat.status import completed
 from replog.config import MIB, check_address
 from replog.errors import (
@@ -31,6 +30,7 @@ from replog.rpc import methods
 from replog.rpc.failures import error_of
 from replog.security.finding import Tls, chosen
 from replog.types import NodeId
+from replog.validation.arguments import check_seconds, check_sequence, check_type
 
 
 class Unreachable(Unavailable):

@@ -17,7 +17,6 @@ from contextvars import Context
 from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
-from replog.arguments import check_bytes, check_many_bytes, check_number, check_seconds, check_sequence, check_type
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
 from replog.client.connections import Connections
@@ -40,6 +39,14 @@ from replog.net.certificates import Certificates
 from replog.objects.access import ObjectAccess, query_of
 from replog.security.finding import Tls, chosen
 from replog.types import INDEX_MAX, Index, Numbers, Page
+from replog.validation.arguments import (
+    check_bytes,
+    check_many_bytes,
+    check_number,
+    check_seconds,
+    check_sequence,
+    check_type,
+)
 
 _OPEN_CALLS_KEPT: Final = 64
 

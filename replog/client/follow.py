@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from replog.arguments import check_seconds
 from replog.client.attempts import Attempts
 from replog.client.call import Call, OnFailure
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, QueryCall
@@ -15,6 +14,7 @@ from replog.objects.access import exception_of
 from replog.objects.calls import Method
 from replog.rpc import client_pb2 as pb
 from replog.types import Applied, Index, Page, PageOfEpoch
+from replog.validation.arguments import check_seconds
 
 WAIT_SECONDS: Final = 5.0
 """A node that has no change for so long answers with an empty page."""

@@ -18,10 +18,10 @@ from replog.cli.kv_asking import SECONDS, ask, key_of
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, say
 from replog.kv.commands import Delete, Deleted
-from replog.ownership import keeping_owner
 from replog.security.finding import CLUSTER_FILE, DIRECTORY_DEFAULT
 from replog.server.local import LocalCluster
 from replog.server.running import held
+from replog.system.ownership import keeping_owner
 
 _HTTP_PORT_OFFSET: Final = 1000
 

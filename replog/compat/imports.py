@@ -12,6 +12,8 @@ from typing import Any, Final
 from replog.compat.deprecation import warn
 
 MODULES: Final = {
+    "replog.arguments": "replog.validation.arguments",
+    "replog.budgets": "replog.net.budgets",
     "replog.client.calls": "replog.client.requests",
     "replog.metrics": "replog.node.metrics.collector",
     "replog.metrics.collector": "replog.node.metrics.collector",

@@ -37,8 +37,6 @@ from replog.errors import (
     WalMissing,
 )
 from replog.filesystem import FILE_MODE, File, FileSystem, OsFile, file_number, join, write_all
-from replog.log_lines import named_logger
-from replog.ownership import inherit
 from replog.storage import hard_state as hard_state_file
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
@@ -54,6 +52,8 @@ from replog.storage.opening import (
 )
 from replog.storage.snapshots.files import BUFFER_BYTES, storage_error, verify
 from replog.storage.snapshots.format import encode_header, parse_part_name, parse_snapshot_name, snapshot_name
+from replog.system.ownership import inherit
+from replog.text.loggers import named_logger
 from replog.types import Index, SnapshotMeta, Term
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.format.header import encode_header as encode_segment_header

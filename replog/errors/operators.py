@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.errors.root import ReplogError
-from replog.text import quote
+from replog.text.escaping import quote
 
 
 class OperatorError(ReplogError):

@@ -7,7 +7,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from types import TracebackType
 from typing import Final, Self, TypeVar
 
-from replog.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
 from replog.client.client import ReplogClient
 from replog.client.follow import LongPolls
 from replog.client.requests import Consistency
@@ -41,6 +40,7 @@ from replog.kv.commands import (
     Revoke,
     Transaction,
 )
+from replog.validation.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
 
 _R = TypeVar("_R", bound=Result)
 _PAUSE_SECONDS_MIN: Final = 0.01

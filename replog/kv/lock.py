@@ -11,7 +11,6 @@ from contextlib import aclosing
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from replog.arguments import check_number
 from replog.errors import ClientClosed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
 from replog.kv.commands import (
     TTL_SECONDS_MAX,
@@ -28,6 +27,7 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import RevisionCompacted
 from replog.objects.recipes.lease import RENEWALS, LeaseKeeper
+from replog.validation.arguments import check_number
 
 if TYPE_CHECKING:
     from replog.kv.client import KeyValueClient

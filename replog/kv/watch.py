@@ -23,11 +23,11 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from replog.budgets import bytes_for
 from replog.config import CALLER_BYTES_DEFAULT
 from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
 from replog.kv.versions import Place, Removal, Version, Versions, written_to
 from replog.kv.watchers import ByKey, Watchers
+from replog.net.budgets import bytes_for
 from replog.node.services.budget import Room
 
 _AT_ONCE: Final = 2048

@@ -19,8 +19,6 @@ from typing import Final
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.exposure import is_public, writers_by_mode
-from replog.log_lines import named_logger
 from replog.security.description import (
     WARNING_DAYS,
     client_problem,
@@ -33,6 +31,8 @@ from replog.security.description import (
 from replog.security.identity import identity_in
 from replog.security.pem import fits, normalized_file, read_certificates, read_keys, read_normalized
 from replog.security.trust import RevocationListError, Trust, read_revoked
+from replog.system.permissions import is_public, writers_by_mode
+from replog.text.loggers import named_logger
 from replog.types import NodeId
 
 logger = named_logger("replog.net")

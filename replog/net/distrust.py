@@ -9,7 +9,7 @@ import ssl
 from typing import Final
 
 from replog.security.finding import nearby
-from replog.text import quote
+from replog.text.escaping import quote
 
 _THEIRS: Final = {
     9: "its certificate does not count yet: compare the clocks of both machines",

@@ -20,10 +20,10 @@ from collections.abc import Callable, Sequence
 from typing import Final, cast
 
 from replog.errors import Busy, MalformedMessage
-from replog.log_lines import named_logger
 from replog.net.farewell import close_gently
 from replog.net.places import Place
 from replog.net.progress import SendProgress, abort_when_stalled
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
 

@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any, Final, cast
 
 from replog.errors import PortTaken
-from replog.log_lines import named_logger
 from replog.net.admission import Admission
 from replog.net.certificates import HTTP1, HTTP2, Certificates
 from replog.net.http1 import Handle, Http1, Upgrade
@@ -29,6 +28,7 @@ from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER, TRUSTED
 from replog.security.trust import Trust
+from replog.text.loggers import named_logger
 from replog.types import NodeId
 
 logger = named_logger("replog.net")

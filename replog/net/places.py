@@ -17,9 +17,9 @@ import resource
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from replog.budgets import CONNECTION_PART, bytes_for
 from replog.config import CALLER_BYTES_DEFAULT
 from replog.errors import Busy
+from replog.net.budgets import CONNECTION_PART, bytes_for
 from replog.net.shares import Shares
 from replog.net.slices import Cancellations, Slices, TaskTime
 from replog.security.audit import AuditLog

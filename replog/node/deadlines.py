@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable
 from typing import TypeVar
 
-from replog.arguments import WrongArgument, check_seconds
 from replog.errors import DeadlineExceeded, OutcomeUnknown, ReplogError
+from replog.validation.arguments import WrongArgument, check_seconds
 
 _T = TypeVar("_T")
 

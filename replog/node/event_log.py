@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable
 
 from replog.errors import NodeStopped, ReplogError
-from replog.log_lines import named_logger
 from replog.raft.core import RaftCore
 from replog.raft.events import (
     CampaignStarted,
@@ -23,6 +22,7 @@ from replog.replica.effects import Observe
 from replog.replica.events import MessageRejected, ShutOut, StateDiverged, StateRepaired
 from replog.storage.interface import Storage
 from replog.storage.repairs import Repair
+from replog.text.loggers import named_logger
 from replog.types import NodeId
 
 logger = named_logger("replog")

@@ -18,7 +18,6 @@ from functools import partial
 from threading import get_ident
 from typing import Any, Final, TypeVar
 
-from replog.arguments import SECONDS_MAX, check_seconds
 from replog.client.client import ReplogClient
 from replog.compat import storage as old_storage
 from replog.compat.unversioned_log import check_unversioned_log
@@ -54,6 +53,7 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage, Write
 from replog.types import Index, Numbers
+from replog.validation.arguments import SECONDS_MAX, check_seconds
 
 _T = TypeVar("_T")
 _REPLAY_POLL_SECONDS: Final = 0.005

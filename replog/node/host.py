@@ -14,7 +14,6 @@ from prometheus_client import CollectorRegistry
 from replog.compat import format_1_peers, http_address
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, NodeStopped
-from replog.log_lines import named_logger, say_left_out
 from replog.net.certificates import Certificates
 from replog.net.grpc import GrpcMethods, UnaryCall
 from replog.net.http2.connection import Http2
@@ -42,6 +41,7 @@ from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER
 from replog.statemachine import VersionedStateMachine
 from replog.storage.entry_frames import EntryFrameCodec
+from replog.text.loggers import named_logger, say_left_out
 from replog.transport import Identity, PeerTransport, WireLimits
 from replog.types import Membership, NodeId
 

@@ -16,7 +16,6 @@ from typing import Self
 
 from prometheus_client import CollectorRegistry
 
-from replog.arguments import check_bytes, check_many_bytes, check_seconds, check_type
 from replog.client.requests import Consistency
 from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
@@ -40,6 +39,7 @@ from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.types import Index, NodeId, Numbers, Term, Time
+from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_type
 
 
 @attributes.of_node

@@ -10,9 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Final, ParamSpec
 
-from replog.arguments import check_seconds
 from replog.errors import NodeStopped, UnknownCall
-from replog.interrupts import pass_on_ctrl_c
 from replog.node.deadlines import within
 from replog.node.gate import Gate
 from replog.node.group import Group
@@ -25,7 +23,9 @@ from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.raft.events import LeaderChanged, SnapshotInstalled
 from replog.replica.application import as_exception
 from replog.replica.effects import Observe
+from replog.system.interrupts import pass_on_ctrl_c
 from replog.types import NodeId
+from replog.validation.arguments import check_seconds
 
 _P = ParamSpec("_P")
 _PAUSE_SECONDS: Final = 0.2

@@ -16,7 +16,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from types import FrameType
 
-from replog.log_lines import named_logger
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
 

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Sequence
 from types import NoneType
 
-from replog.arguments import check_sequence, check_timeout, check_type
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import Busy, MembershipChangePending, ReplogError, Unavailable
 from replog.node.deadlines import within
@@ -16,6 +15,7 @@ from replog.node.services.membership_plans import MembershipPlan, check_change
 from replog.node.status import NodeStatus, describe, not_ready_reason
 from replog.raft.rules.membership import MembershipChange, RemoveNode
 from replog.types import EntryId, Index, Membership, NodeId, SnapshotMeta
+from replog.validation.arguments import check_sequence, check_timeout, check_type
 
 
 class ForOperators:

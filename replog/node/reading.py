@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Final
 
-from replog.arguments import check_timeout
 from replog.client.requests import CONSISTENCIES, Consistency
 from replog.config import check_choice
 from replog.errors import ReplogError
@@ -16,6 +15,7 @@ from replog.node.staleness import bound_age
 from replog.replica.application import start_answers
 from replog.replica.effects import Waiter
 from replog.types import Index
+from replog.validation.arguments import check_timeout
 
 _READS_BETWEEN_PAUSES: Final = 64
 

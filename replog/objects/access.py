@@ -11,7 +11,6 @@ from functools import cached_property
 from types import ModuleType
 from typing import Any, Final, Literal, ParamSpec, TypeVar, get_args
 
-from replog.arguments import WrongArgument, check_seconds, check_timeout
 from replog.compat import attributes
 from replog.config import check_choice
 from replog.errors import (
@@ -32,6 +31,7 @@ from replog.objects.recipes.lock import Lock
 from replog.objects.recipes.queue import Queue, Working
 from replog.objects.replicated import Replicated
 from replog.types import Index, Page
+from replog.validation.arguments import WrongArgument, check_seconds, check_timeout
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")

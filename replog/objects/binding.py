@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping
 from threading import get_ident
 from typing import Any, Protocol, TypeVar
 
-from replog.arguments import WrongArgument
 from replog.errors import WrongClass
 from replog.objects.calls import Method, methods_of
 from replog.objects.replicated import Replicated
+from replog.validation.arguments import WrongArgument
 
 _T = TypeVar("_T", bound=Replicated)
 

@@ -21,7 +21,6 @@ from typing import Any, Final, Union
 
 import msgspec
 
-from replog.arguments import WrongArgument
 from replog.errors import WrongClass
 from replog.objects.annotations import (
     Variables,
@@ -35,6 +34,7 @@ from replog.objects.annotations import (
 from replog.objects.replicated import Exported, Replicated, exported
 from replog.objects.shapes import Command, shape_of
 from replog.objects.survey import PLAIN, field_names
+from replog.validation.arguments import WrongArgument
 
 encode: Final = msgspec.msgpack.Encoder().encode
 _EXACT: Final = PLAIN - {float}

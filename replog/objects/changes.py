@@ -10,13 +10,13 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from replog.arguments import WrongArgument, check_number
 from replog.errors import IndexUnknown
 from replog.objects.binding import name_in_cluster
 from replog.objects.calls import Method, decoder, methods_of
 from replog.objects.replicated import Replicated
 from replog.objects.versions import name_of, object_of
 from replog.types import INDEX_MAX, Applied, Index, Page, PageOfEpoch, Time
+from replog.validation.arguments import WrongArgument, check_number
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,13 +10,13 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from replog.errors import SnapshotDamaged, WrongClass
-from replog.interrupts import pass_on_ctrl_c
-from replog.log_lines import named_logger
 from replog.objects.binding import Applying, Binding
 from replog.objects.calls import Method, decoder, methods_of
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.state import Attributes, StateCodec
 from replog.objects.undo import Twin
+from replog.system.interrupts import pass_on_ctrl_c
+from replog.text.loggers import named_logger
 
 CHECKED_CALLS: Final = 100
 """The first calls of a method, in which its mistakes show, are checked. A check takes

@@ -14,10 +14,8 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from replog.arguments import WrongArgument
 from replog.cluster_version import VERSION_2
 from replog.errors import ApplicationOutdated, SnapshotDamaged, UnknownCall, WrongClass
-from replog.interrupts import pass_on_ctrl_c
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import Method, decoder, encode, is_of_result
 from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
@@ -28,7 +26,9 @@ from replog.objects.replicated import Replicated
 from replog.objects.snapshot import FORMAT, Snapshot, Writer, check_format
 from replog.objects.versions import Announcement, Commands, Versions, describe_objects, name_of, object_of
 from replog.statemachine import CommandError, SnapshotWriter, VersionedStateMachine, beyond_loss
+from replog.system.interrupts import pass_on_ctrl_c
 from replog.types import Declined, Entry, Index, NodeId, Term, Time
+from replog.validation.arguments import WrongArgument
 
 NOT_ANNOUNCED: Final = "NotAnnounced"
 """Kind of the error while no node has announced its commands, which is over in a moment."""

@@ -15,9 +15,9 @@ from collections.abc import Callable
 from copy import deepcopy
 from typing import Any
 
-from replog.log_lines import named_logger
 from replog.objects.calls import encode, rebuilt
 from replog.objects.replicated import Replicated, set_state
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
 

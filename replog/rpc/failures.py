@@ -29,7 +29,7 @@ from replog.errors import (
     UnknownNode,
 )
 from replog.rpc import client_pb2 as pb
-from replog.types import readable
+from replog.text.escaping import readable
 
 _Code = pb.Failure
 _PLAIN: tuple[tuple[type[ReplogError], pb.Failure.Code], ...] = (

@@ -22,8 +22,8 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final, Literal
 
-from replog.log_lines import Quota
 from replog.security.callers import STRANGER, Caller
+from replog.text.loggers import Quota
 
 LOGGER_NAME: Final = "replog.audit"
 logger = logging.getLogger(LOGGER_NAME)  # noqa: TID251 - each message is JSON, which escapes

@@ -29,12 +29,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles, check_range
 from replog.errors import ConfigError
 from replog.filesystem import private
-from replog.parsing import trim
 from replog.security.description import signer_of
 from replog.security.identity import CERTIFIED_NAME, Role, client_uri, identity_in, node_uri, serial_of
 from replog.security.pem import Key, fits, read_certificates, read_keys, write_certificates, write_keys
 from replog.security.trust import add_revoked, key_mark, marks_of, read_revoked
-from replog.text import quote
+from replog.text.escaping import quote
+from replog.validation.parsing import trim
 
 AUTHORITY_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 825

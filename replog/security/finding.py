@@ -17,9 +17,9 @@ from collections.abc import Iterable
 from pathlib import Path, PurePath
 from typing import Final
 
-from replog import parsing
 from replog.config import CertificateFiles, is_loopback
 from replog.errors import ConfigError
+from replog.validation import parsing
 
 VARIABLE: Final = "REPLOG_CERTIFICATES"
 DIRECTORY_DEFAULT: Final = "data"

@@ -24,8 +24,8 @@ from cryptography.hazmat.primitives.serialization import (
 
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
-from replog.ownership import inherit
-from replog.parsing import decode
+from replog.system.ownership import inherit
+from replog.validation.parsing import decode
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 """What TLS works with everywhere."""

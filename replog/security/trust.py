@@ -29,10 +29,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.parsing import decode
 from replog.security.identity import Identity, identity_in, serial_of
 from replog.security.pem import read_certificates, write_file
-from replog.text import escape
+from replog.text.escaping import escape
+from replog.validation.parsing import decode
 
 DISTINCTIVE_DIGITS: Final = 16
 """A hexadecimal word of this length is no name or date. "ada" is hexadecimal, too."""

@@ -15,8 +15,8 @@ from queue import SimpleQueue
 from typing import Any, Final
 
 from replog.filesystem import private
-from replog.log_lines import named_logger
 from replog.security.audit import LOGGER_NAME
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.server")
 

@@ -26,7 +26,8 @@ A variable ``REPLOG_`` with the field's name in capitals overrides the file (``R
 ``REPLOG_INITIAL_MEMBERS=n1=10.0.0.1:7000,n2=...``), so a container needs no file at all. An
 empty variable clears a setting that may be empty, and otherwise counts as unset.
 
-Both sources go through `replog.parsing`. The name of a field says what it holds (`_PARSERS`).
+Both sources go through `replog.validation.parsing`. The name of a field says what it holds
+(`_PARSERS`).
 
 An unknown field in the file is refused. An unknown variable is not, because Kubernetes sets
 variables named after services; `unknown_variables` finds them for a warning.
@@ -43,13 +44,13 @@ from functools import partial
 from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
-from replog import parsing
 from replog.compat import settings as old_settings
 from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_whole
 from replog.errors import ConfigError
-from replog.exposure import writers_of_open
 from replog.kv.etcd.options import EtcdOptions
 from replog.server.state_machine import check_machine
+from replog.system.permissions import writers_of_open
+from replog.validation import parsing
 
 PREFIX: Final = "REPLOG_"
 _NOT_FIELDS = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER")

@@ -17,7 +17,7 @@ def _bind_address() -> str:
     text = os.environ.get("REPLOG_BIND_ADDRESS", "")
     if re.fullmatch(r"[\w.:\[\]-]+:[0-9]+", text):
         return text
-    from replog import parsing  # only for other spellings, as it imports all of replog
+    from replog.validation import parsing  # only for other spellings, as it imports all of replog
 
     return parsing.address("REPLOG_BIND_ADDRESS", parsing.trim(text) or ":7000", parsing.ALL_INTERFACES)
 

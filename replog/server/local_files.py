@@ -27,11 +27,11 @@ from typing import Final
 from replog.config import CertificateFiles, is_loopback
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM, private
-from replog.ownership import inherit
-from replog.parsing import decode
 from replog.security.finding import CLUSTER_FILE
 from replog.server.config_file import load, render
+from replog.system.ownership import inherit
 from replog.types import NodeId
+from replog.validation.parsing import decode
 
 _PORTS: Final = (20_000, 32_000)
 """Below the ports that Linux gives to outgoing connections. One of those could be taken between the

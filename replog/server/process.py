@@ -34,13 +34,13 @@ from replog.errors import CallerError, OperatorError
 from replog.filesystem import join
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
-from replog.log_lines import escaped, named_logger
 from replog.node.node import Node
 from replog.server.audit_file import audit_to
 from replog.server.config_file import Configuration, unknown_variables
 from replog.server.local_files import write_atomically
 from replog.server.polling import Polling
 from replog.server.state_machine import make_machine
+from replog.text.loggers import escaped, named_logger
 
 EXIT_FAILED = 1
 EXIT_REFUSED = 2

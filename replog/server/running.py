@@ -15,10 +15,10 @@ from typing import Final
 
 from replog.config import is_loopback
 from replog.errors import DirectoryExposed, DirectoryLocked
-from replog.exposure import writers
 from replog.filesystem import LOCK_NAME, OS_FILE_SYSTEM, Lock, LockHeld, join
 from replog.security.finding import CLUSTER_FILE
 from replog.server.local_files import LocalNode
+from replog.system.permissions import writers
 
 _CONNECT_SECONDS_MAX: Final = 0.2
 

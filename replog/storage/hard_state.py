@@ -37,8 +37,8 @@ from typing import Final
 from replog.cluster_version import VERSION_2, check_supported
 from replog.errors import FormatUnknown, HardStateDamaged
 from replog.filesystem import FileSystem, file_number, join, write_all
-from replog.runs import NO_RUN, Met, Run
 from replog.storage.interface import Write
+from replog.storage.process_runs import NO_RUN, Met, Run
 from replog.storage.snapshots.files import storage_error
 from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, NodeId, Term
 

@@ -13,7 +13,7 @@ from typing import BinaryIO, NamedTuple, Protocol
 from msgspec import Struct
 
 from replog.cluster_version import VERSION_2
-from replog.runs import NO_RUN, Met, Run
+from replog.storage.process_runs import NO_RUN, Met, Run
 from replog.storage.repairs import Repair
 from replog.types import (
     NO_NUMBERS,

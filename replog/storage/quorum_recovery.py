@@ -55,7 +55,7 @@ from replog.storage.interface import Write
 from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, check_ends, lock_directory
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import newest_usable
-from replog.text import escape, quote
+from replog.text.escaping import escape, quote
 from replog.types import EntryKind, HardState, Index, Member, Membership, NodeId, SnapshotMeta, Term
 
 _FLOOR_MIN: Final = 1_700_000_000_000_000

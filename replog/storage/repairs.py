@@ -19,7 +19,7 @@ from replog.errors import (
     WalFormatUnknown,
 )
 from replog.storage.snapshots.files import is_medium_error
-from replog.text import quote
+from replog.text.escaping import quote
 from replog.types import Index
 from replog.wal import Recovery
 from replog.wal.recovery.decisions import Action, Found

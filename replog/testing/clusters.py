@@ -28,7 +28,6 @@ from functools import wraps
 from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 
-from replog.arguments import WrongArgument
 from replog.client import ReplogClient
 from replog.node.node import Node
 from replog.objects.binding import method_of
@@ -39,6 +38,7 @@ from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.loop import VirtualLoop
 from replog.testing.shell.running import Steps, run
 from replog.types import Index, NodeId
+from replog.validation.arguments import WrongArgument
 
 __tracebackhide__ = True
 """pytest shows the user's test, and not the way through this module."""

@@ -12,7 +12,6 @@ from collections.abc import Callable, Container
 from typing import Final
 
 from replog.errors import MalformedMessage
-from replog.log_lines import named_logger
 from replog.net import streams
 from replog.net.frames import Frames
 from replog.net.http1 import Request, Response
@@ -21,6 +20,7 @@ from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL
 from replog.security.audit import AuditLog
 from replog.security.callers import Caller
+from replog.text.loggers import named_logger
 from replog.transport.counters import Counters
 from replog.transport.decode import Gateway, parse_envelope
 from replog.transport.handshake import Identity, describe

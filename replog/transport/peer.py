@@ -25,7 +25,6 @@ from google.protobuf.message import DecodeError
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from replog.errors import PeerError, PeerRefused, ReplogError
-from replog.log_lines import named_logger
 from replog.net.certificates import Certificates
 from replog.net.dial import NoDoor, dial
 from replog.net.frames import Frames, Goodbye
@@ -34,6 +33,7 @@ from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
 from replog.security.trust import Credential, Trust
+from replog.text.loggers import named_logger
 from replog.transport.counters import Counters
 from replog.transport.encode import encode_envelope
 from replog.transport.handshake import Identity, describe

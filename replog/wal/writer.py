@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from replog.errors import WalAppendDiscarded
 from replog.filesystem import Bytes, File, FileSystem, OsFile, join
-from replog.system_calls import drop_cache
+from replog.system.syscalls import drop_cache
 from replog.wal.append_fast import AppendPosition
 from replog.wal.fair_lock import FairLock
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec

@@ -7,7 +7,6 @@ from typing import Annotated, Final
 
 import typer
 
-from replog import parsing
 from replog.cli import values
 from replog.cli.cluster.running import checked_name, do_at_leader, show_report
 from replog.cli.cluster.tables import print_members
@@ -16,6 +15,7 @@ from replog.cli.output import JSON_OPTION
 from replog.client.admin import add_learner, add_voter, demote, promote, remove, update_address
 from replog.rpc import admin_pb2 as pb
 from replog.security.finding import DIRECTORY_DEFAULT
+from replog.validation import parsing
 
 member = typer.Typer(
     name="member",

@@ -23,7 +23,6 @@ from replog.compat import migration
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, MalformedMessage, SnapshotDamaged, StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM, join
-from replog.ownership import keeping_owner
 from replog.storage import hard_state as hard_state_file
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX
@@ -32,7 +31,8 @@ from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lo
 from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import DAMAGED_SUFFIX, SnapshotHeader, parse_snapshot_name
 from replog.storage.snapshots.store import SnapshotStore, verify_file
-from replog.text import quote
+from replog.system.ownership import keeping_owner
+from replog.text.escaping import quote
 from replog.types import SnapshotMeta
 
 _FS: Final = OS_FILE_SYSTEM

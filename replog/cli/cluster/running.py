@@ -9,7 +9,6 @@ from typing import Final, TypeVar
 
 import typer
 
-from replog import parsing
 from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import Where
@@ -17,6 +16,7 @@ from replog.cli.output import Form, console, emit_one, say
 from replog.client.admin import AdminClient
 from replog.client.cluster_report import ClusterReport, newest, report_of
 from replog.config import check_name
+from replog.validation import parsing
 
 _T = TypeVar("_T")
 _PROGRESS_SECONDS: Final = 1.0

@@ -26,7 +26,7 @@ from replog.cli.wal import report as wal_report
 from replog.cli.wal import rewrite as wal_rewrite
 from replog.cli.wal.entries import Batch, Walk, segment_firsts
 from replog.filesystem import OS_FILE_SYSTEM, join
-from replog.ownership import keeping_owner
+from replog.system.ownership import keeping_owner
 from replog.wal.opening import lock_log
 from replog.wal.options import SEQUENCE_MAX, ChecksumType, LengthEncoding, WalOptions
 from replog.wal.recovery import inspect

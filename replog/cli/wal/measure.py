@@ -25,7 +25,8 @@ from threading import Thread
 from time import perf_counter
 from typing import Any, Final
 
-from replog import system_calls, wal
+from replog import wal
+from replog.system import syscalls
 from replog.wal import Log, SyncPolicy, WalOptions
 
 MIB: Final = 1 << 20
@@ -88,7 +89,7 @@ class Bench:
         path = self.directory() + ".bare"
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         try:
-            system_calls.allocate(descriptor, bytes_total)
+            syscalls.allocate(descriptor, bytes_total)
             os.fsync(descriptor)
             yield descriptor
         finally:
@@ -180,7 +181,7 @@ def measure_syncs(bench: Bench) -> Values:
 
         def bare(content: bytes) -> None:
             os.write(descriptor, content)
-            system_calls.data_sync(descriptor)
+            syscalls.data_sync(descriptor)
 
         works: tuple[Callable[[bytes], object], ...] = (bare, immediate.append, grouped.append)
         for _ in range(_SYNCS):
@@ -262,7 +263,7 @@ def measure_throughput(bench: Bench) -> Values:
 
         def bare() -> None:
             os.write(descriptor, block)
-            system_calls.data_sync(descriptor)
+            syscalls.data_sync(descriptor)
 
         works: list[tuple[str, Callable[[], object]]] = [
             ("write + sync, 1 MiB blocks", bare),

@@ -19,7 +19,7 @@ from replog.cli.wal.entries import Batch
 from replog.cli.wal.repair import CUT, Plan
 from replog.cli.wal.report import CLEAN, DAMAGED, NOT_READ, LogReport, SegmentReport
 from replog.cli.wal.rewrite import Rewritten
-from replog.text import quote
+from replog.text.escaping import quote
 
 _STYLES = {CLEAN: "green", DAMAGED: "bold red", NOT_READ: "dim", "torn": "yellow"}
 _SEVERITY_STYLES = {"damage": "bold red", "torn": "yellow", "unfinished": "yellow", "note": "dim"}

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
-from replog.budgets import bytes_for
 from replog.errors import Busy, ReplogError, Unavailable
 from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command, for_admins
 from replog.kv.commands import Answer as StoreAnswer
@@ -33,8 +32,8 @@ from replog.kv.etcd.together import Together
 from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
 from replog.kv.watch import WatchHub
-from replog.log_lines import named_logger
 from replog.net import streams
+from replog.net.budgets import bytes_for
 from replog.net.grpc import Answer, Converse, UnaryCall, seconds_of
 from replog.net.http1 import Request, Response
 from replog.net.streams import Refused, Stream
@@ -44,6 +43,7 @@ from replog.node.services.roles import in_session, missing_role
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.identity import Role
+from replog.text.loggers import named_logger
 
 if TYPE_CHECKING:
     from replog.node.gate import Gate

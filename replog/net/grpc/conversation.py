@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from replog.log_lines import named_logger
 from replog.net import streams
 from replog.net.grpc.messages import PREFIX, Messages
 from replog.net.grpc.status import HEAD, seconds_of, status_block
 from replog.net.http2.streams import Stream
 from replog.net.streams import Refused, StreamBroken, forget_frames
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
 

@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import ClassVar, Final, Protocol
 
-from replog.log_lines import named_logger
 from replog.net import streams
 from replog.net.grpc.messages import PREFIX, PREFIX_BYTES, Messages
 from replog.net.grpc.status import DONE, HEAD, status_block
@@ -15,6 +14,7 @@ from replog.net.http2.small import Envelope, SmallRequest
 from replog.net.http2.streams import Stream
 from replog.net.streams import Refused
 from replog.security.callers import Caller
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
 

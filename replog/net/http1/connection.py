@@ -18,11 +18,11 @@ from typing import Final, cast
 import h11
 
 from replog.errors import Busy
-from replog.log_lines import named_logger
 from replog.net.farewell import close_gently
 from replog.net.http1.messages import Handle, Request, Response, Upgrade, path_of, until_time_for
 from replog.net.places import Place
 from replog.net.progress import SendProgress
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
 

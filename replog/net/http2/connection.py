@@ -12,7 +12,6 @@ from typing import Final
 
 from hpack.exceptions import HPACKError
 
-from replog.log_lines import named_logger
 from replog.net.http2 import settings, wire
 from replog.net.http2.allowance import STREAMS_MAX, Allowance
 from replog.net.http2.framing import FRAME_BYTES_MAX
@@ -23,6 +22,7 @@ from replog.net.http2.watch import Watch
 from replog.net.http2.windows import CONNECTION_WINDOW, Windows
 from replog.net.http2.wire import Code, ConnectionFault, StreamFault, frame
 from replog.net.places import Place
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
 

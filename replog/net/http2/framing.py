@@ -16,12 +16,12 @@ import asyncio
 from typing import Final, cast
 
 from replog.errors import Busy
-from replog.log_lines import named_logger
 from replog.net.farewell import close_gently
 from replog.net.http2 import wire
 from replog.net.http2.wire import PREFACE, Code, ConnectionFault, StreamFault
 from replog.net.places import Place
 from replog.net.slices import SHORT_BYTES_MAX
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
 

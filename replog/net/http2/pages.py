@@ -10,12 +10,12 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from replog.errors import Busy
-from replog.log_lines import named_logger
 from replog.net.http1 import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Handle, Request, Response
 from replog.net.http1.messages import until_time_for
 from replog.net.http2.headers import write_headers
 from replog.net.http2.streams import Stream
 from replog.net.http2.wire import Code
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
 

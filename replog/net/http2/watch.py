@@ -9,9 +9,9 @@ import asyncio
 import weakref
 from typing import TYPE_CHECKING, Final
 
-from replog.log_lines import named_logger
 from replog.net.http2 import wire
 from replog.net.progress import SendProgress
+from replog.text.loggers import named_logger
 
 if TYPE_CHECKING:
     from replog.net.http2.connection import Http2

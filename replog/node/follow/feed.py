@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
-from replog.arguments import check_bytes
 from replog.errors import IndexUnknown, TryLater
 from replog.node.group import Group
 from replog.node.objects import WithObjects
@@ -23,6 +22,7 @@ from replog.node.turns.owner import Owner
 from replog.objects.replicated import Replicated
 from replog.replica.application import answers_of
 from replog.types import Index, Page, PageOfEpoch
+from replog.validation.arguments import check_bytes
 
 _PAGES_KEPT: Final = 16
 _READER_SECONDS: Final = 0.0002

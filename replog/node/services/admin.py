@@ -16,7 +16,6 @@ from google.protobuf.message import DecodeError, Message
 
 from replog.config import check_address, check_name
 from replog.errors import ConfigError, MalformedMessage, ReplogError
-from replog.log_lines import named_logger
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall, seconds_of
 from replog.node.services.interfaces import ServedForOperators
@@ -26,6 +25,7 @@ from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import failure_of
 from replog.security.audit import GIVEN_UP, AuditLog
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.admin_service")
 

@@ -17,10 +17,9 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from replog.budgets import bytes_for
 from replog.errors import MalformedMessage
-from replog.log_lines import named_logger
 from replog.net import streams
+from replog.net.budgets import bytes_for
 from replog.net.http1 import Request, Response
 from replog.net.places import Place
 from replog.net.streams import FrameStream, Refused, Stream, StreamBroken
@@ -29,6 +28,7 @@ from replog.node.services.interfaces import ServedForClients
 from replog.node.services.roles import Roles
 from replog.node.services.session import Session, Shared
 from replog.rpc.methods import CLIENT_PROTOCOL
+from replog.text.loggers import named_logger
 from replog.transport.limits import WireLimits
 
 logger = named_logger("replog.client_service")

@@ -23,7 +23,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from replog.arguments import WrongArgument, check_number, check_timeout, check_type
 from replog.config import check_address, check_name
 from replog.errors import (
     MalformedMessage,
@@ -36,6 +35,7 @@ from replog.errors import (
 from replog.node.services.interfaces import ServedForOperators
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
 from replog.types import Index, NodeId
+from replog.validation.arguments import WrongArgument, check_number, check_timeout, check_type
 
 STEP_SECONDS_MAX: Final = 30.0
 """For one change, or for leaving a joint membership, where the caller has set no deadline."""

@@ -21,7 +21,6 @@ from replog.errors import (
     SessionExpired,
     Unavailable,
 )
-from replog.log_lines import named_logger
 from replog.net.streams import Stream
 from replog.node.deadlines import within
 from replog.node.services.budget import Budget
@@ -33,6 +32,7 @@ from replog.node.staleness import has_caught_up
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.rpc import client_pb2 as pb
 from replog.security.audit import GIVEN_UP
+from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 
 logger = named_logger("replog.client_service")

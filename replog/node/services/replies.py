@@ -13,7 +13,8 @@ from replog.config import MIB
 from replog.errors import CommandFailed, QueryFailed, ReplogError
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import failure_of
-from replog.types import CommandError, Index, Page, PageOfEpoch, Refusal, readable
+from replog.text.escaping import readable
+from replog.types import CommandError, Index, Page, PageOfEpoch, Refusal
 
 REPLIES_BYTES_TARGET: Final = 2 * MIB
 """A message is sent, and a reply is cut, when it has so many bytes."""

@@ -11,13 +11,13 @@ from functools import partial
 from typing import NamedTuple
 
 from replog.errors import Busy, ReplogError
-from replog.log_lines import named_logger
 from replog.net.streams import FrameStream, Stream
 from replog.node.services import replies
 from replog.node.services.budget import Budget
 from replog.node.services.replies import REPLIES_BYTES_TARGET, ErrorClass, Fill, Results
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import failure_of
+from replog.text.loggers import named_logger
 from replog.types import Index, NodeId
 
 logger = named_logger("replog.client_service")

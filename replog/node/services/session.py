@@ -14,7 +14,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from replog.budgets import bytes_for
 from replog.config import KIB, MIB
 from replog.errors import (
     Busy,
@@ -22,7 +21,7 @@ from replog.errors import (
     PermissionDenied,
     QueryFailed,
 )
-from replog.log_lines import named_logger
+from replog.net.budgets import bytes_for
 from replog.net.slices import TaskTime
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream
 from replog.node.services import replies
@@ -38,6 +37,7 @@ from replog.node.services.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
 from replog.statemachine import BuiltInStateMachine
+from replog.text.loggers import named_logger
 from replog.transport.limits import WireLimits
 
 logger = named_logger("replog.client_service")

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final
 
 from replog.errors import Busy
-from replog.log_lines import named_logger
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
 

@@ -21,7 +21,6 @@ from replog.errors import (
     NotLeader,
     OutcomeUnknown,
 )
-from replog.log_lines import named_logger
 from replog.node.event_log import log_failure
 from replog.node.gate import Gate
 from replog.node.turns.audience import Audience
@@ -54,6 +53,7 @@ from replog.replica.messages import Message
 from replog.replica.replica import Replica
 from replog.replica.sessions.interrupted import Interrupted
 from replog.storage.interface import Write
+from replog.text.loggers import named_logger
 from replog.transport.interface import Transport
 from replog.types import NodeId
 

@@ -6,10 +6,10 @@ import asyncio
 from concurrent.futures import Executor
 
 from replog.errors import ReplogError, StateMachineFailed
-from replog.log_lines import named_logger
 from replog.node.turns.inbox import Inbox
 from replog.replica.effects import TakeSnapshot
 from replog.replica.replica import Replica
+from replog.text.loggers import named_logger
 from replog.types import SnapshotMeta
 
 logger = named_logger("replog")

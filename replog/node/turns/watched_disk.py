@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replog.errors import NotLeader, Unavailable
-from replog.log_lines import named_logger
 from replog.node.turns.callers import fail, fail_inputs
 from replog.node.turns.inbox import Inbox
 from replog.node.turns.persist_thread import Persister
 from replog.replica.effects import Fail
 from replog.replica.replica import Replica
 from replog.storage.interface import Write
+from replog.text.loggers import named_logger
 from replog.transport.interface import Transport
 from replog.types import NodeId
 

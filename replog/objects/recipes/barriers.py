@@ -10,7 +10,6 @@ from uuid import uuid4
 
 import msgspec
 
-from replog.arguments import check_number, check_timeout, check_type
 from replog.errors import ReplogError
 from replog.objects.binding import named
 from replog.objects.recipes.expiries import Expiries
@@ -18,6 +17,7 @@ from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.patience import call_until_answered
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
+from replog.validation.arguments import check_number, check_timeout, check_type
 
 if TYPE_CHECKING:
     from replog.objects.access import ObjectAccess

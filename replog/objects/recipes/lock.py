@@ -7,11 +7,11 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Literal, overload
 
-from replog.arguments import check_number, check_timeout, check_type
 from replog.objects.binding import named
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.lease import Holder, Lease
 from replog.objects.recipes.locks import LOCKS_NAME, Locks, check_ttl
+from replog.validation.arguments import check_number, check_timeout, check_type
 
 if TYPE_CHECKING:
     from replog.objects.access import ObjectAccess

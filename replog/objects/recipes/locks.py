@@ -16,10 +16,10 @@ from typing import Final
 
 import msgspec
 
-from replog.arguments import WrongArgument
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
+from replog.validation.arguments import WrongArgument
 
 LOCKS_NAME: Final = "replog_locks"
 """Each node has this object, beside those of the application."""

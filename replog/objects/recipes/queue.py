@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
-from replog.arguments import SECONDS_MAX, check_timeout, check_type
 from replog.errors import LeaseLost, ReplogError, UnknownCall
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.patience import ANSWER_SECONDS, call_until_answered, go_on, to_its_end
 from replog.objects.replicated import Replicated, command, query
+from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
 if TYPE_CHECKING:
     from replog.objects.access import ObjectAccess

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from replog.interrupts import pass_on_ctrl_c
-from replog.log_lines import named_logger
-from replog.types import Index, readable
+from replog.system.interrupts import pass_on_ctrl_c
+from replog.text.escaping import readable
+from replog.text.loggers import named_logger
+from replog.types import Index
 
 logger = named_logger("replog")
 

@@ -10,7 +10,6 @@ from typing import Any, BinaryIO, Final
 from replog.cluster_version import VERSION_2
 from replog.compat import format_1
 from replog.errors import ApplicationOutdated, MalformedMessage, ReplogError, StateMachineFailed
-from replog.interrupts import pass_on_ctrl_c
 from replog.replica.application.failures import Failures, wrong_type
 from replog.replica.application.state_reader import state_reader
 from replog.replica.effects import Result
@@ -18,7 +17,9 @@ from replog.replica.sessions.format import read_table
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.table import Sessions
 from replog.statemachine import BuiltInStateMachine, CommandError, StateMachine, VersionedStateMachine, apply_each
-from replog.types import Declined, Index, SnapshotWriter, Term, Time, readable
+from replog.system.interrupts import pass_on_ctrl_c
+from replog.text.escaping import readable
+from replog.types import Declined, Index, SnapshotWriter, Term, Time
 
 COMMANDS_AT_ONCE_MAX: Final = 512
 """Most commands in one call of `apply_batch`. The call cannot be cut short when the application

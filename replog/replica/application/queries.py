@@ -7,9 +7,9 @@ from types import GeneratorType
 from typing import Any, Final
 
 from replog.errors import QueryFailed
-from replog.interrupts import pass_on_ctrl_c
 from replog.replica.application.failures import shorten, wrong_type
-from replog.types import readable
+from replog.system.interrupts import pass_on_ctrl_c
+from replog.text.escaping import readable
 
 Answer = bytes | Exception
 Steps = Generator[None, None, bytes]

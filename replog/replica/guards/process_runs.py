@@ -27,8 +27,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from replog.raft.core import RaftCore
-from replog.runs import Met, Promises, Run
 from replog.storage.interface import Recovered, Write
+from replog.storage.process_runs import Met, Promises, Run
 from replog.types import Index, NodeId
 
 _NOTE_END_MS: Final = 10_000

@@ -22,10 +22,10 @@ from replog.errors import (
     SnapshotDamaged,
     StorageFailed,
 )
-from replog.runs import NO_RUN, Met, Run
 from replog.storage.batches import join
 from replog.storage.hard_state import KEYS_MAX
 from replog.storage.interface import AppliedMark, Recovered, Write
+from replog.storage.process_runs import NO_RUN, Met, Run
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.chunks import Arrival, check_chunk
 from replog.types import (

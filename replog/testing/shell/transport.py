@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable
 from contextvars import Context
 from typing import Any, Final
 
-from replog.log_lines import named_logger
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.pipe import UNACKNOWLEDGED_SECONDS_MAX, End, Pipe
 from replog.testing.shell.sockets import TCP_USER_TIMEOUT, VirtualSocket
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog.testing")
 

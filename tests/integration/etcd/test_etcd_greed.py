@@ -12,12 +12,12 @@ import grpc.aio
 import pytest
 
 from replog import ReplogClient
-from replog.budgets import PARTS
 from replog.errors import PermissionDenied
 from replog.kv.commands import OPERATIONS_MAX, encode_put
 from replog.kv.commands.auth import AddUser, GrantRole, SetAuth
 from replog.kv.etcd.services import auth, keys
 from replog.kv.watch import WatchQueue
+from replog.net.budgets import PARTS
 from replog.node.services.budget import Budget, Room
 from replog.node.services.health import CHECK
 from replog.rpc import methods

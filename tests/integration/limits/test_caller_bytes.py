@@ -8,9 +8,9 @@ from typing import Final
 
 import pytest
 
-from replog.budgets import PARTS
 from replog.config import MIB, ClusterConfig, NodeConfig
 from replog.errors import ConfigError
+from replog.net.budgets import PARTS
 from replog.rpc.methods import CLIENT_PROTOCOL
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT

@@ -10,13 +10,13 @@ from typing import Final
 
 import pytest
 
-from replog.budgets import PARTS
 from replog.config import MIB
 from replog.errors import Busy
 from replog.kv.commands import encode_put
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
+from replog.net.budgets import PARTS
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.methods import ADMIN_SERVICE, CLIENT_PROTOCOL, PEER_PROTOCOL
 from replog.testing.shell import VirtualCluster, run

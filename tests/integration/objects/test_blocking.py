@@ -17,11 +17,11 @@ import pytest
 
 import replog
 from replog import blocking
-from replog.arguments import WrongArgument
 from replog.errors import LeaseLost
 from replog.objects import Counter, Queue
 from replog.storage.interface import Storage
 from replog.testing.disks.memory_storage import MemoryStorage
+from replog.validation.arguments import WrongArgument
 from tests.integration.cluster_of_nodes import NodeCluster
 
 pytestmark = pytest.mark.xdist_group("blocking")

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 import replog
-from replog.arguments import WrongArgument
 from replog.errors import DeadlineExceeded, Unavailable, UnknownCall, WrongClass
 from replog.objects import Counter, Dict, Queue
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
+from replog.validation.arguments import WrongArgument
 
 QUEUE = Queue[str]()
 OF_ALL: dict[str, Callable[[Any, Any], Any]] = {

@@ -14,8 +14,8 @@ import grpc
 import grpc.aio
 import pytest
 
-from replog.budgets import PARTS
 from replog.errors import Busy
+from replog.net.budgets import PARTS
 from replog.node.services import log, session
 from replog.rpc import client_pb2 as cpb
 from replog.rpc import methods

@@ -11,8 +11,8 @@ import pytest
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError
 from replog.raft.messages import AppendEntries
-from replog.runs import Promises
 from replog.server.local_files import free_ports
+from replog.storage.process_runs import Promises
 from replog.transport import WireLimits
 from tests.integration.services.transport_nodes import (
     CODEC,

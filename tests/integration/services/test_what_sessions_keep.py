@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 from grpc_health.v1 import health_pb2
 
-from replog.budgets import PARTS
+from replog.net.budgets import PARTS
 from replog.net.streams import Refused, Stream
 from replog.node.services import log, session
 from replog.node.services.health import HealthService

@@ -20,7 +20,7 @@ from replog.cli.rendering import TextConsole
 from replog.errors import DirectoryCopied, HardStateDamaged, MembershipRefused
 from replog.server.local import LocalCluster
 from replog.storage.repairs import with_way_back
-from replog.text import escape, quote
+from replog.text.escaping import escape, quote
 from replog.types import Member
 from tests.unit.cli.conftest import flip, get_command, make_app, make_log, segments
 from tests.unit.cli.test_cluster_cli_report import LEADER, MEMBERSHIP, answers

@@ -11,7 +11,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster import cli as cluster_cli
-from replog import parsing
 from replog.cli import main
 from replog.cli.options import find_cluster
 from replog.config import is_loopback
@@ -20,6 +19,7 @@ from replog.security.finding import chosen
 from replog.security.identity import Role
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
+from replog.validation import parsing
 
 MIB = 1 << 20
 NEEDED = {"REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "/data"}

@@ -10,8 +10,8 @@ import pytest
 from replog.config import ClusterConfig, NodeConfig
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.node.node import Node
-from replog.ownership import keeping_owner
 from replog.server.local import LocalCluster
+from replog.system.ownership import keeping_owner
 from tests.unit.cli.conftest import flip, make_log, segments
 from tests.unit.replica.harness import Register
 

@@ -164,7 +164,7 @@ def test_a_value_that_only_the_configuration_forbids_names_its_field() -> None:
 
 
 def test_the_message_says_how_to_make_bytes_of_a_buffer() -> None:
-    from replog.arguments import check_bytes
+    from replog.validation.arguments import check_bytes
 
     with pytest.raises(TypeError, match=r"command: found bytearray, allowed: bytes; bytes\(command\) makes a copy"):
         check_bytes("command", bytearray(b"x"))

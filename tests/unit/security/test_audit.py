@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from replog.log_lines import LINES_MAX, WINDOW_SECONDS
 from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER
 from replog.server import audit_file
 from replog.server.audit_file import audit_to
+from replog.text.loggers import LINES_MAX, WINDOW_SECONDS
 
 
 def test_a_flood_of_refusals_is_cut_and_counted_and_hides_no_admin_call(caplog: pytest.LogCaptureFixture) -> None:

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from replog.errors import HardStateDamaged
 from replog.filesystem import OS_FILE_SYSTEM, file_number
-from replog.runs import Met, Run
 from replog.storage import hard_state
 from replog.storage.hard_state import StoredHardState
+from replog.storage.process_runs import Met, Run
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import INDEX_MAX, TERM_MAX, HardState
 

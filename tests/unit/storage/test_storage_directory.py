@@ -17,11 +17,11 @@ from replog.errors import (
     DirectoryLocked,
     StorageFailed,
 )
-from replog.runs import Met, Run
 from replog.storage import hard_state
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
+from replog.storage.process_runs import Met, Run
 from replog.testing.disks.faulty_files import FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import (

@@ -14,9 +14,9 @@ from replog.errors import (
     StorageFailed,
 )
 from replog.filesystem import FileSystem
-from replog.runs import Met, Run
 from replog.storage import hard_state
 from replog.storage.interface import Write
+from replog.storage.process_runs import Met, Run
 from replog.testing.disks.enumerator import Mark
 from replog.testing.disks.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem

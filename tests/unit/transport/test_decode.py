@@ -34,8 +34,8 @@ from replog.replica.messages import (
     StateDigest,
 )
 from replog.rpc import raft_pb2 as pb
-from replog.runs import Promises
 from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.process_runs import Promises
 from replog.transport.decode import Gateway
 from replog.transport.encode import encode_envelope, encode_message, size_of
 from replog.transport.handshake import Identity

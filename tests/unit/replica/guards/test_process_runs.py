@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from replog.replica.guards.process_runs import ProcessRuns
-from replog.runs import Met, Promises, Run
 from replog.storage.interface import Recovered, Write
+from replog.storage.process_runs import Met, Promises, Run
 from replog.types import HardState
 from tests.unit.raft.support import make
 

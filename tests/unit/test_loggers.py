@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from replog.log_lines import named_logger
+from replog.text.loggers import named_logger
 
 
 class Speechless(Exception):

@@ -17,9 +17,8 @@ import traceback
 from collections.abc import Callable
 from typing import Final
 
-from replog.interrupts import pass_on_ctrl_c
-from replog.text import escape
-from replog.types import readable
+from replog.system.interrupts import pass_on_ctrl_c
+from replog.text.escaping import escape, readable
 
 _CHARACTERS_MAX: Final = 1_000
 """Of each value that is put into a line."""

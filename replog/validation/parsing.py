@@ -18,7 +18,7 @@ from typing import Final
 
 from replog.config import check_address
 from replog.errors import ConfigError
-from replog.log_lines import named_logger
+from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
 

@@ -10,6 +10,9 @@ import shlex
 import unicodedata
 from typing import Final
 
+from replog.system.interrupts import pass_on_ctrl_c
+
+_TEXT_CHARACTERS_MAX: Final = 1024
 _UNSAFE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
 """Control and format characters, lone surrogates, and line and paragraph separators."""
 _JOINERS: Final = "\u200c\u200d"
@@ -51,3 +54,15 @@ def _quote_character(character: str) -> str:
     errors = "surrogateescape" if "\udc80" <= character <= "\udcff" else "surrogatepass"
     # Octal, because some shells let a hexadecimal escape swallow the digits that follow it.
     return "".join(f"\\{byte:03o}" for byte in character.encode(errors=errors))
+
+
+def readable(value: object) -> str:
+    """`value` as a text that can be encoded and is not too long. Never fails."""
+    try:
+        text = str(value)
+    except BaseException as error:  # noqa: BLE001 - an application's exception may fail in its own `__str__`
+        pass_on_ctrl_c(error)
+        text = f"(a {type(value).__name__} without a text)"
+    if len(text) > _TEXT_CHARACTERS_MAX:
+        text = text[: _TEXT_CHARACTERS_MAX - 3] + "..."
+    return text.encode(errors="backslashreplace").decode()

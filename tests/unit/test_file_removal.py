@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 import pytest
 
-from replog import removing
-from replog.removing import LARGE_BYTES, remove
+from replog.system import file_removal
+from replog.system.file_removal import LARGE_BYTES, remove
 
 pytestmark = pytest.mark.platform
 
@@ -105,7 +105,7 @@ def test_a_file_is_freed_at_once_where_the_disk_has_little_room(large: Path, lac
 def test_eight_files_are_freed_in_steps_at_a_time(large: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     until_freed()
     go_on = threading.Event()
-    monkeypatch.setattr(removing, "time", SimpleNamespace(sleep=lambda _: go_on.wait()))
+    monkeypatch.setattr(file_removal, "time", SimpleNamespace(sleep=lambda _: go_on.wait()))
     try:
         assert [goes_in_steps(large) for _ in range(9)] == [True] * 8 + [False]
     finally:

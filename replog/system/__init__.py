@@ -1,0 +1,1 @@
+"""Operating system interfaces: system calls, file permissions and ownership, signals."""

@@ -1,0 +1,1 @@
+"""Input validation: arguments of the public API, settings and command-line values."""
