@@ -40,7 +40,6 @@ from replog.filesystem import FILE_MODE, File, FileSystem, OsFile, file_number, 
 from replog.storage import hard_state as hard_state_file
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
-from replog.storage.lost_promises import possible_end
 from replog.storage.opening import (
     SNAPSHOT_DIRECTORY,
     WAL_DIRECTORY,
@@ -52,6 +51,7 @@ from replog.storage.opening import (
 )
 from replog.storage.snapshots.files import BUFFER_BYTES, storage_error, verify
 from replog.storage.snapshots.format import encode_header, parse_part_name, parse_snapshot_name, snapshot_name
+from replog.storage.truncation_bound import possible_end
 from replog.system.ownership import inherit
 from replog.text.loggers import named_logger
 from replog.types import Index, SnapshotMeta, Term

@@ -73,7 +73,7 @@ class CoreConfig:
     False: wait for the next append or tick, unless somebody waits for it there.
     """
     quickest_majority_after: int = 0
-    """Requests of a tick that go to all voters (`replog.raft.rules.quickest`). 0: all of them."""
+    """Requests of a tick that go to all voters (`replog.raft.rules.thrifty`). 0: all of them."""
     quiet_after_start: bool = False
     """Vote for nobody for the least election timeout after a restart.
 

@@ -8,19 +8,18 @@ Use it in turns:
 
 Only one write is in progress at a time: call `persisted` before the next `ready()`.
 
-`receive` calls the rule for each message. The rules are functions in `replog.raft.rules`. What can
-be asked of a core is in `replog.raft.status`; how a `Ready` is made, in `replog.raft.rules.output`.
-Some usual cases need none: `replog.raft.rules.short_ways`.
+`receive` dispatches each message to a function in `replog.raft.rules`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import assert_never
 
 from replog.compat import attributes
 from replog.errors import Busy, MalformedMessage, NotLeader
 from replog.raft.config import CoreConfig
+from replog.raft.invariants import check as check_state
 from replog.raft.log import Log
 from replog.raft.membership_log import MembershipHistory
 from replog.raft.messages import (
@@ -38,23 +37,24 @@ from replog.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from replog.raft.ready import EntriesToWrite, ReadReady
-from replog.raft.rules import election, follower, leader, quickest, read_index, transfer
+from replog.raft.progress import REPLICATE, SNAPSHOT, Progress
+from replog.raft.ready import EntriesToWrite, ReadReady, Ready
+from replog.raft.rules import election, follower, leader, read_index, replication, thrifty, transfer
 from replog.raft.rules.membership import MembershipChange
-from replog.raft.rules.output import Output
+from replog.raft.rules.read_index import is_newest, lease_is_valid
 from replog.raft.rules.reconfiguration import change
+from replog.raft.rules.replication import is_active, quorum_is_active
 from replog.raft.rules.roles import CAMPAIGN_ASKED, STEPPED_DOWN, follow_membership, non_leading_role, step_down
-from replog.raft.rules.short_ways import ShortWays
 from replog.raft.rules.terms import take_term
 from replog.raft.state import ANYTHING, NOTHING, State
-from replog.raft.status import CoreView
-from replog.types import EntryId, HardState, Index, Membership, NodeId, Role, SnapshotMeta, Term
+from replog.raft.status import CoreStatus, PeerStatus
+from replog.types import INDEX_MAX, EntryId, HardState, Index, Member, Membership, NodeId, Role, SnapshotMeta, Term
 
 _LEADER = Role.LEADER
 
 
 @attributes.of_raft_core
-class RaftCore(CoreView, Output, ShortWays):
+class RaftCore:
     """A node's part in the protocol."""
 
     def __init__(
@@ -199,8 +199,8 @@ class RaftCore(CoreView, Output, ShortWays):
                 config.unapplied_entries_max,
             )
         assert count > 0
-        if size_bytes > quickest.SMALL_BYTES_MAX:
-            quickest.append_to_all(s)
+        if size_bytes > thrifty.SMALL_BYTES_MAX:
+            thrifty.append_to_all(s)
         term = s.term
         first = log.append(count, term, size_bytes)
         last = log.last_index
@@ -404,3 +404,354 @@ class RaftCore(CoreView, Output, ShortWays):
         s = self._s
         member = s.member_of(s.leader)
         raise NotLeader(s.leader, member.address if member is not None else None)
+
+    # -- output ------------------------------------------------------------------------------------
+
+    def has_ready(self) -> bool:
+        """Whether `ready()` would have anything in it."""
+        s = self._s
+        if (s.sends_wanted and s.role is _LEADER) or s.reads.asked:
+            self._flush()
+        return bool(
+            s.entries
+            or s.after_sync
+            or s.before_sync
+            or (s.applying_index < s.log.committed_index and s.applying_index < s.applicable_index())
+            or s.events
+            or s.reads_ready
+            or s.snapshots_to_send
+            or s.install is not None
+            or s.discard_from is not None
+            or s.hard_state_given.term != s.term
+            or s.hard_state_given.vote != s.vote
+        )
+
+    def ready(self) -> Ready:
+        """Take everything there is to do, in the order of the fields of `Ready`.
+
+        The next `Ready` begins empty.
+        """
+        s = self._s
+        if (s.sends_wanted and s.role is _LEADER) or s.reads.asked:
+            self._flush()
+        log = s.log
+        before, after, snapshots = s.before_sync, s.after_sync, s.snapshots_to_send
+        hard_state: HardState | None = None
+        given = s.hard_state_given
+        if given.term != s.term or given.vote != s.vote:
+            s.hard_state_given = hard_state = HardState(term=s.term, vote=s.vote)
+            # No message of a term leaves before that term is durable. So all messages wait for the
+            # sync, and snapshots for the next Ready.
+            if before:
+                after = before + after
+                before = []
+            snapshots = []
+        discard_from = s.discard_from
+        # An entry may be replaced only when no write is in progress. Otherwise `persisted(index)`
+        # could mean the old entry at that index or the new one.
+        assert discard_from is None or log.persisted_index >= log.handed_index or log.handed_index < log.first_index
+        committed: tuple[Index, Index] | None = None
+        last = s.applicable_index()
+        if s.applying_index < last:
+            committed = (s.applying_index + 1, last)
+            s.applying_index = last
+        log.handed_index = log.last_index
+        ready = Ready(
+            messages_before_sync=tuple(before),
+            snapshots_to_send=tuple(snapshots),
+            hard_state=hard_state,
+            snapshot=s.install,
+            discard_from=discard_from,
+            entries=tuple(s.entries),
+            messages_after_sync=tuple(after),
+            committed=committed,
+            reads=tuple(s.reads_ready),
+            events=tuple(s.events),
+        )
+        s.before_sync = []
+        s.after_sync = []
+        s.entries = []
+        s.install = None
+        s.discard_from = None
+        if snapshots:
+            s.snapshots_to_send = []
+        if s.reads_ready:
+            s.reads_ready = []
+        if s.events:
+            s.events = []
+        return ready
+
+    def _flush(self) -> None:
+        s = self._s
+        if s.role is _LEADER:
+            if s.sends_wanted:
+                leader.flush(s)
+        elif s.reads.asked:
+            read_index.forward(s)
+
+    # -- fast paths --------------------------------------------------------------------------------
+
+    # Each returns its output directly, without a `Ready`. It returns None, and changes nothing, if
+    # the case is not the common one; the caller then uses the general method.
+
+    def append_next(self, message: AppendEntries) -> AppendEntriesReply | None:
+        """As `receive`, for an append that simply goes on at the end of the log.
+
+        Make its entries durable, call `persisted`, and then send the returned message: it promises
+        them. Only then call any other verb.
+        """
+        return follower.append_next(self._s, message)
+
+    def read_next(self, context: int) -> list[CoreMessage] | None:
+        """As `read_index`, on a leader where round follows round. Send what is returned."""
+        s = self._s
+        reads = s.reads
+        # `quickest` have answered in this term. So it is durable, and this node leads it.
+        if not reads.quickest or reads.count or s.before_sync:
+            return None
+        reads.count = 1
+        reads.waiting.append((None, context))
+        replication.broadcast_heartbeat(s, reads.quickest)
+        heartbeats, s.before_sync = s.before_sync, []
+        return heartbeats
+
+    def answer_heartbeat(self, message: Heartbeat) -> CoreMessage | None:
+        """As `receive`, for a heartbeat that brings no news. Send what is returned."""
+        s = self._s
+        if (
+            message.term != s.term
+            or message.term != s.hard_state_given.term
+            or message.source != s.leader
+            or not message.source != message.target == s.node_id
+            or message.committed_index > s.log.committed_index
+            or s.transfer_target is not None
+        ):
+            return None
+        follower.on_heartbeat(s, message)
+        return s.before_sync.pop()
+
+    def confirm_reads(self, message: HeartbeatReply) -> list[ReadReady] | None:
+        """As `receive`, for an answer to the newest round. Returns what `Ready.reads` would have.
+
+        There may be a `Ready` behind it.
+        """
+        s = self._s
+        reads = s.reads
+        if not reads.quickest or message.term != s.term or message.round != reads.round or message.target != s.node_id:
+            return None
+        leader.on_heartbeat_reply(s, message)
+        confirmed, s.reads_ready = s.reads_ready, []
+        return confirmed
+
+    # -- status ------------------------------------------------------------------------------------
+
+    def status(self) -> CoreStatus:
+        s = self._s
+        log = s.log
+        return CoreStatus(
+            node=s.node_id,
+            role=s.role.value,
+            term=s.term,
+            vote=s.vote,
+            leader=s.leader,
+            snapshot_index=s.snapshot.index if s.snapshot is not None else 0,
+            first_index=log.first_index,
+            last_index=log.last_index,
+            persisted_index=log.persisted_index,
+            committed_index=log.committed_index,
+            applied_index=log.applied_index,
+            membership=s.membership,
+            membership_index=s.history.index,
+            peers=tuple(self._peer_status(peer) for peer in s.peers.values()),
+            transfer_target=s.transfer_target,
+        )
+
+    def _peer_status(self, peer: Progress) -> PeerStatus:
+        s = self._s
+        return PeerStatus(
+            node=peer.node,
+            state=peer.state.value,
+            match_index=peer.match_index,
+            next_index=peer.next_index,
+            in_flight_messages=len(peer.in_flight),
+            in_flight_bytes=peer.in_flight_bytes,
+            window_bytes=min(peer.window_bytes, s.config.in_flight_bytes_max),
+            recently_active=is_active(s, peer),
+            is_learner=not s.membership.is_voter(peer.node),
+        )
+
+    def check(self) -> None:
+        """Assert the invariants. Tests and the simulator call it after every verb."""
+        check_state(self._s)
+
+    # -- role -------------------------------------------------------------------------------------
+
+    @property
+    def role(self) -> Role:
+        return self._s.role
+
+    @property
+    def is_leader(self) -> bool:
+        return self._s.role is _LEADER
+
+    def hears_quorum(self, within_ticks: int) -> bool:
+        """Whether this node leads, and a quorum has answered it within so many ticks."""
+        return self._s.role is _LEADER and quorum_is_active(self._s, within_ticks)
+
+    def lease_is_valid(self) -> bool:
+        return lease_is_valid(self._s, self._s.now_ticks)
+
+    def is_newest(self, applied_index: Index, now_ticks: int) -> bool:
+        """Whether a state at `applied_index` has all writes that were acknowledged until now.
+
+        This leader's lease says so. `now_ticks` is the present time, as for `observe_time`. It may
+        be asked between turns, and while one is under way.
+        """
+        return is_newest(self._s, applied_index, now_ticks)
+
+    @property
+    def term(self) -> Term:
+        return self._s.term
+
+    @property
+    def vote(self) -> NodeId | None:
+        return self._s.vote
+
+    @property
+    def leader(self) -> NodeId | None:
+        return self._s.leader
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether no message of a leader has come for the largest election timeout."""
+        s = self._s
+        return s.role is not Role.LEADER and s.leaderless_ticks >= s.config.election_timeout_ticks_max
+
+    @property
+    def leaderless_ticks(self) -> int:
+        """Ticks since the last message of a leader; 0 on the leader."""
+        return 0 if self._s.role is Role.LEADER else self._s.leaderless_ticks
+
+    @property
+    def waits_for_initial_members(self) -> bool:
+        """Whether this first member has no log, and does not know if it ever had one.
+
+        See `is_initial_member` of `RaftCore`, and `RaftCore.bootstrap`.
+        """
+        return self._s.promised == ANYTHING
+
+    def can_wait(self, message: object) -> bool:
+        """Whether nobody loses anything if the core gets `message` only with the next tick."""
+        s = self._s
+        kind = type(message)
+        if kind is HeartbeatReply:
+            return not s.reads.rounds  # a read waits until a round of heartbeats is answered
+        if kind is not AppendEntriesReply:
+            return False
+        assert isinstance(message, AppendEntriesReply)
+        peer = s.peers.get(message.source)
+        return (  # it acknowledges what is committed already, and nothing has to be sent there
+            peer is not None
+            and message.match_index <= s.log.committed_index
+            and message.rejected_prev_index is None
+            and message.term == s.term
+            and peer.state is REPLICATE
+            and peer.next_index > s.log.last_index
+            and s.transfer_target is None
+            and not (message.wants_commit and s.log.committed_index > peer.commit_sent)
+        )
+
+    @property
+    def unapplied_entries(self) -> int:
+        """Committed entries that the state machine does not have yet."""
+        return self._s.log.committed_index - self._s.log.applied_index
+
+    # -- log --------------------------------------------------------------------------------------
+
+    @property
+    def first_index(self) -> Index:
+        return self._s.log.first_index
+
+    @property
+    def last_index(self) -> Index:
+        return self._s.log.last_index
+
+    @property
+    def persisted_index(self) -> Index:
+        return self._s.log.persisted_index
+
+    @property
+    def committed_index(self) -> Index:
+        return self._s.log.committed_index
+
+    @property
+    def applied_index(self) -> Index:
+        return self._s.log.applied_index
+
+    def term_at(self, index: Index) -> Term | None:
+        """Term of the entry at `index`; None where the log does not know it."""
+        return self._s.log.term_at(index)
+
+    def holds(self, entry: EntryId) -> bool | None:
+        """Whether the log has `entry`, or had it before a snapshot replaced it.
+
+        None: that cannot be told here.
+        """
+        log = self._s.log
+        term = log.term_at(entry.index)
+        if term is not None or entry.index > log.last_index:
+            return term == entry.term
+        # The entry lies before the start of the log. All that is left of that part is the term of
+        # its last entry, `boundary_term`.
+        if log.boundary_term is None or log.boundary_term > entry.term:
+            return None
+        # Equal terms: one leader wrote both entries, and a log has all that its leader wrote before
+        # that one. A lower term: terms never fall along a log, so it had another entry there.
+        return log.boundary_term == entry.term
+
+    @property
+    def retain_index(self) -> Index:
+        """Do not purge entries from here on now. INDEX_MAX: all may be purged."""
+        s = self._s
+        # A follower that installs a snapshot needs what follows the snapshot.
+        wanted = [peer.pending_snapshot + 1 for peer in s.peers.values() if peer.state is SNAPSHOT]
+        # The replica still has to read the entries of an append that has not left.
+        wanted += [
+            message.entries.first_index
+            for message in s.before_sync
+            if type(message) is AppendEntries and message.entries is not None
+        ]
+        return min(wanted, default=INDEX_MAX)
+
+    # -- members ----------------------------------------------------------------------------------
+
+    @property
+    def membership(self) -> Membership:
+        return self._s.membership
+
+    def membership_at(self, index: Index) -> Membership:
+        """The membership in force at `index`. A snapshot at `index` must record this one."""
+        return self._s.history.at(index)
+
+    @property
+    def incarnation(self) -> int:
+        """Number of this node's data directory; 0: none was given.
+
+        The leader records it with `UpdateMember`.
+        """
+        return self._s.incarnation
+
+    @property
+    def replicated_index(self) -> Index:
+        """No follower lacks an entry up to here. Where this node does not lead: its last one."""
+        return min([peer.match_index for peer in self._s.peers.values()], default=self._s.log.last_index)
+
+    @property
+    def peers(self) -> Mapping[NodeId, Member]:
+        """Every other node that this one may have to send to.
+
+        Among them are removed nodes that do not know of their removal yet.
+        """
+        s = self._s
+        known = {node: member for node, member in s.membership.members.items() if node != s.node_id}
+        return {**s.removed_members, **known}

@@ -88,7 +88,7 @@ class Progress:
         self.wants_commit = False
         """`AppendEntriesReply.wants_commit` of its last answer."""
         self.is_spared = False
-        """It gets new entries with the next tick (`replog.raft.rules.quickest`)."""
+        """It gets new entries with the next tick (`replog.raft.rules.thrifty`)."""
         self.acked_round = 0
         """The newest heartbeat round that it has answered."""
         self.last_wanted: Index = INDEX_MAX

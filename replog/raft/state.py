@@ -178,7 +178,7 @@ class State:
         more.
         """
         self.commits_in_tick = 0
-        """See `replog.raft.rules.quickest`."""
+        """See `replog.raft.rules.thrifty`."""
         self.reads = Reads()
         self.freshness = Freshness()
         self.sends_wanted = False

@@ -9,11 +9,11 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, InstallSnapshot
 from replog.replica.effects import Effect, Observe
 from replog.replica.events import MessageRejected
-from replog.replica.guards.state_doubt import StateDoubt
+from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.messages import ReplicaMessage, SnapshotChunk, StateDigest
 from replog.replica.snapshots.policy import Snapshots
-from replog.replica.snapshots.restoring import Restoring
+from replog.replica.snapshots.restorer import Restorer
 from replog.types import Index
 
 
@@ -22,15 +22,15 @@ class PeerMessages:
         self,
         core: RaftCore,
         snapshots: Snapshots,
-        restoring: Restoring,
+        restorer: Restorer,
         state_repair: StateRepair,
-        state_doubt: StateDoubt,
+        quarantine: Quarantine,
     ) -> None:
         self._core = core
         self._snapshots = snapshots
-        self._restoring = restoring
+        self._restorer = restorer
         self._state_repair = state_repair
-        self._state_doubt = state_doubt
+        self._quarantine = quarantine
         self.rejected = 0
         """How many broke a rule."""
 
@@ -46,7 +46,7 @@ class PeerMessages:
         """Take a message that the core knows nothing of."""
         if isinstance(message, StateDigest):
             yield from self._state_repair.receive(message, applied_index)
-            yield from self._state_doubt.stop_reads()
+            yield from self._quarantine.stop_reads()
             return
         arrived: list[SnapshotChunk] = []
         # A wrong state is replaced by any right one that is newer than the snapshots here, even if
@@ -59,4 +59,4 @@ class PeerMessages:
                 install = InstallSnapshot(source=last.source, target=last.target, term=last.term, meta=last.meta)
                 yield from self.give(install, applied_index)
             elif self._state_repair.wrong_since is not None:
-                yield from self._restoring.repair(last.meta)
+                yield from self._restorer.repair(last.meta)

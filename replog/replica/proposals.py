@@ -19,7 +19,7 @@ from replog.raft.core import RaftCore
 from replog.replica.apply import Applier
 from replog.replica.clock import Clock
 from replog.replica.effects import Fail, Waiter
-from replog.replica.guards.state_doubt import StateDoubt
+from replog.replica.guards.quarantine import Quarantine
 from replog.replica.inputs import Group
 from replog.replica.log.entries import Entries
 from replog.replica.sessions.format import Change, Operation, encode_changes
@@ -35,7 +35,7 @@ class Proposals:
         core: RaftCore,
         entries: Entries,
         applier: Applier,
-        state_doubt: StateDoubt,
+        quarantine: Quarantine,
         clock: Clock,
     ) -> None:
         self._unapplied_entries_max = config.unapplied_entries_max
@@ -46,7 +46,7 @@ class Proposals:
         self._core = core
         self._entries = entries
         self._applier = applier
-        self._state_doubt = state_doubt
+        self._quarantine = quarantine
         self._clock = clock
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
@@ -155,7 +155,7 @@ class Proposals:
         unapplied = self._applier.unapplied_entries
         if unapplied > self._unapplied_entries_max:
             return Busy("committed but unapplied entries", unapplied, self._unapplied_entries_max)
-        doubt = self._state_doubt.reason()
+        doubt = self._quarantine.reason()
         if doubt is not None:
             return doubt
         if self.screen is not None and kind is EntryKind.COMMAND:

@@ -16,7 +16,7 @@ from replog.replica.apply import Applier
 from replog.replica.effects import Effect, Send, Waiter
 from replog.replica.guards.epoch import EpochGuard
 from replog.replica.guards.process_runs import ProcessRuns
-from replog.replica.guards.state_doubt import StateDoubt
+from replog.replica.guards.quarantine import Quarantine
 from replog.replica.pending.reads import PendingReads
 
 
@@ -28,7 +28,7 @@ class ReadRounds:
         applier: Applier,
         epoch_guard: EpochGuard,
         process_runs: ProcessRuns,
-        state_doubt: StateDoubt,
+        quarantine: Quarantine,
     ) -> None:
         self.now_ticks = -1
         """`Inputs.now_ticks` of the last turn."""
@@ -37,11 +37,11 @@ class ReadRounds:
         self._applier = applier
         self._epoch_guard = epoch_guard
         self._process_runs = process_runs
-        self._state_doubt = state_doubt
+        self._quarantine = quarantine
 
     def begin(self, waiter: Waiter) -> Iterable[Effect] | None:
         """As one of `Inputs.reads`."""
-        if self._is_shut_out() or self._state_doubt.reason() is not None:
+        if self._is_shut_out() or self._quarantine.reason() is not None:
             return None
         heartbeats = self._core.read_next(self._pending.next_context)
         if heartbeats is None:

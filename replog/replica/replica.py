@@ -43,10 +43,10 @@ from replog.replica.guards.bootstrap import Bootstrap
 from replog.replica.guards.epoch import EpochGuard
 from replog.replica.guards.incarnations import Incarnations
 from replog.replica.guards.process_runs import ProcessRuns
+from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.read_floor import ReadFloor
 from replog.replica.guards.slow_disk import SlowDisk
 from replog.replica.guards.state_digest import StateDigests
-from replog.replica.guards.state_doubt import StateDoubt
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
@@ -59,7 +59,7 @@ from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.requests import take_requests
 from replog.replica.snapshots.policy import Snapshots
-from replog.replica.snapshots.restoring import Restoring
+from replog.replica.snapshots.restorer import Restorer
 from replog.replica.start import base_membership, initial_applied_index, membership_at, newest_time, start_core
 from replog.statemachine import StateMachine
 from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
@@ -120,17 +120,17 @@ class Replica:
         self.history = History(storage, self._entries, self._applier)
         self.state_repair = StateRepair(config.node.node_id, self.core, digests)
         self._pending_reads = PendingReads()
-        self.state_doubt = StateDoubt(config.node.node_id, self.core, self.state_repair, self._pending_reads)
+        self.quarantine = Quarantine(config.node.node_id, self.core, self.state_repair, self._pending_reads)
         self.snapshots = Snapshots(
             config.node,
             self.core,
             storage,
             self.application,
             self._applier,
-            self.state_doubt,
+            self.quarantine,
             tick_seconds=config.cluster.tick_ms / 1000,
         )
-        self._restoring = Restoring(
+        self._restorer = Restorer(
             self.core,
             storage,
             self.application,
@@ -138,12 +138,12 @@ class Replica:
             self._entries,
             self.snapshots,
             self.state_repair,
-            self.state_doubt,
+            self.quarantine,
             self._pending_reads,
             self._clock,
             self._read_floor,
         )
-        self._proposals = Proposals(config.node, self.core, self._entries, self._applier, self.state_doubt, self._clock)
+        self._proposals = Proposals(config.node, self.core, self._entries, self._applier, self.quarantine, self._clock)
         self.announcer = Announcer(config.node, self.core, storage, self.application, self._applier, self._proposals)
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
         self.members = Members(
@@ -154,13 +154,13 @@ class Replica:
             (base, *dict(found.memberships).values()),
         )
         self.read_rounds = ReadRounds(
-            self.core, self._pending_reads, self._applier, self.epoch_guard, self.process_runs, self.state_doubt
+            self.core, self._pending_reads, self._applier, self.epoch_guard, self.process_runs, self.quarantine
         )
         self._wants_commits = False
         self._applies_later = False
         """The last turn took only a lone append. What that commits is applied by the next tick."""
         self._peer_messages = PeerMessages(
-            self.core, self.snapshots, self._restoring, self.state_repair, self.state_doubt
+            self.core, self.snapshots, self._restorer, self.state_repair, self.quarantine
         )
 
     # -- what it holds ----------------------------------------------------------------------------
@@ -178,7 +178,7 @@ class Replica:
     @property
     def fresh_tick(self) -> int | None:
         """The state here holds all that was committed at this tick; None: not known."""
-        if self._restoring.is_under_way:
+        if self._restorer.is_under_way:
             return None
         ticks = (self.core.fresh_tick(self.applied_index), self._pending_reads.fresh_tick)
         return max((tick for tick in ticks if tick is not None), default=None)
@@ -188,7 +188,7 @@ class Replica:
         """Whether another turn is due at once, without new inputs."""
         if self._applies_later or self.epoch_guard.epoch:
             return False
-        return (bool(self._applier) and self.state_doubt.restore_error is None) or self.core.has_ready()
+        return (bool(self._applier) and self.quarantine.restore_error is None) or self.core.has_ready()
 
     @property
     def unapplied_entries(self) -> int:
@@ -218,7 +218,7 @@ class Replica:
             return NodeStopped(f"{self.config.node.node_id} was removed from the membership")
         if self.members.rejection:
             return Unavailable(f"{self.config.node.node_id} may have been removed: {self.members.rejection}")
-        return self.state_doubt.reason()
+        return self.quarantine.reason()
 
     def read_refusal(self) -> ReplogError | None:
         """Why the state must not be read as it is now; None if it may.
@@ -229,7 +229,7 @@ class Replica:
         if refusal is not None:
             return refusal
         floor, applied_index = self._read_floor, self._applier.applied_index
-        if self._restoring.is_under_way:
+        if self._restorer.is_under_way:
             return self._behind("is restoring a snapshot")
         if floor.index is None:
             floor.confirm(applied_index, self.fresh_tick)
@@ -282,7 +282,7 @@ class Replica:
         yield from self._take_in(inputs)
         while core.has_ready():
             yield from self._carry_out(core.ready())
-        if applier and self.state_doubt.restore_error is None:
+        if applier and self.quarantine.restore_error is None:
             yield from self._apply_some()
             while core.has_ready():
                 yield from self._carry_out(core.ready())
@@ -382,8 +382,8 @@ class Replica:
         yield from self.members.announce()
         self.bootstrap.tick(now_ticks)
         yield from self.state_repair.tick(now_ticks, self.snapshots.index)
-        if self.state_doubt.is_restore_due(now_ticks) and self.snapshots.meta is not None:
-            yield from self._restoring.restore(self.snapshots.meta)
+        if self.quarantine.is_restore_due(now_ticks) and self.snapshots.meta is not None:
+            yield from self._restorer.restore(self.snapshots.meta)
         self.process_runs.tick(now_ticks)
         self.core.fresh_tick(self.applied_index)  # it forgets the rounds that it needs no more
         if not self._wants_commits:
@@ -405,7 +405,7 @@ class Replica:
         if write is not None:
             yield Persist(self.process_runs.add_notes(write) if self.process_runs.has_notes else write)
             if ready.snapshot is not None:
-                yield from self._restoring.installed(ready.snapshot)
+                yield from self._restorer.installed(ready.snapshot)
             self.core.persisted(self.core.last_index)
         if ready.messages_after_sync:
             yield Send(self._entries.attach(ready.messages_after_sync))
@@ -427,7 +427,7 @@ class Replica:
         if applier.new_digests:
             digests, applier.new_digests = applier.new_digests, []
             yield from self.state_repair.report(digests, applier.applied_index)
-            yield from self.state_doubt.stop_reads()
+            yield from self.quarantine.stop_reads()
         if self.snapshots.is_due:
             yield from self.snapshots.take()
 
@@ -436,7 +436,7 @@ class Replica:
 
         Whoever carries out `RestoreState` calls this before the turn goes on.
         """
-        self.state_doubt.restore_error = error
+        self.quarantine.restore_error = error
 
     def close(self, error: ReplogError) -> Iterator[Fail]:
         """The node ends. All who wait fail; what was proposed has an unknown outcome."""

@@ -62,7 +62,7 @@ def _recall_sessions(storage: Storage, application: Application, index: Index, a
 
     Their results are not known any more. The state machine is told the cluster version there.
     """
-    nothing = Application.quiet(_Nothing())
+    nothing = Application.quiet(_NullMachine())
     nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
     applier = Applier(nothing, _Log(storage), StateDigests("", index, interval_entries=0), index, Membership())
     applier.add(index + 1, applied)
@@ -73,7 +73,7 @@ def _recall_sessions(storage: Storage, application: Application, index: Index, a
     application.set_cluster_version(nothing.cluster_version, applied)
 
 
-class _Nothing(StateMachine):
+class _NullMachine(StateMachine):
     """Stands for a state machine that holds these commands already."""
 
     def apply(self, entry: Entry) -> bytes:  # noqa: ARG002 - the state machine's interface

@@ -46,7 +46,7 @@ from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
 from replog.storage import applied_mark
 from replog.storage.batches import append_several
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.hard_state import KeptHardState, StoredHardState, changed
+from replog.storage.hard_state import HardStateFile, StoredHardState, changed
 from replog.storage.interface import Recovered, Write
 from replog.storage.opening import (
     SNAPSHOT_DIRECTORY,
@@ -104,7 +104,7 @@ class DiskStorage:
         if newest is not None:
             memberships.append(newest.membership)
         epoch = max([stored.epoch, *(membership.epoch for membership in memberships)])
-        self._kept = KeptHardState(fs, directory, stored, epoch)
+        self._kept = HardStateFile(fs, directory, stored, epoch)
         self.recovered = Recovered(
             hard_state=stored.hard_state,
             incarnation=stored.incarnation,

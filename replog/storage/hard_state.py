@@ -298,7 +298,7 @@ def changed(state: StoredHardState, write: Write, last_index: Index) -> StoredHa
     return state
 
 
-class KeptHardState:
+class HardStateFile:
     """The hard state of an open directory, in memory and in its file."""
 
     def __init__(self, fs: FileSystem, directory: str, state: StoredHardState, epoch: int) -> None:

@@ -41,9 +41,9 @@ from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, join
 from replog.storage import hard_state as hard_state_file
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
-from replog.storage.lost_promises import possible_end
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
+from replog.storage.truncation_bound import possible_end
 from replog.types import EntryFrames, EntryKind, Index, Membership, SnapshotMeta, Term
 from replog.wal.format.header import HEADER_BYTES
 
@@ -197,7 +197,7 @@ def check_identity(directory: str, stored: StoredHardState, cluster_id: str, nod
 def _remember_promises(
     fs: FileSystem, directory: str, stored: StoredHardState, options: wal.WalOptions
 ) -> StoredHardState:
-    """Write down what may have been acknowledged and is about to be cut (`lost_promises`)."""
+    """Write down what may have been acknowledged and is about to be cut (`truncation_bound`)."""
     try:
         promised = possible_end(fs, join(directory, WAL_DIRECTORY), options)
     except OSError as error:

@@ -36,8 +36,7 @@ from replog.errors import (
     WalSequenceUnknown,
 )
 from replog.wal.format import Codec, codec_of
-from replog.wal.log import Log
-from replog.wal.log_state import SegmentInfo
+from replog.wal.log import Log, RolloverCallback, SegmentInfo
 from replog.wal.opening import create, exists
 from replog.wal.opening import open_log as open  # noqa: A004 - `wal.open` is the name that is looked for
 from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
@@ -46,7 +45,6 @@ from replog.wal.recovery.apply import Recovery
 from replog.wal.recovery.inspect import Inspection, inspect
 from replog.wal.segment_set import Frames
 from replog.wal.sync import GroupedSync, ImmediateSync, NoSync, PeriodicSync, SyncPolicy
-from replog.wal.writer import RolloverCallback
 
 __all__ = [
     "ChecksumType",

@@ -9,14 +9,12 @@ from replog.errors import WalExists, WalExposed, WalLocked, WalMissing
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, join
 from replog.wal.format import codec_of
 from replog.wal.format.header import Header
-from replog.wal.log import Log
-from replog.wal.log_state import disk_error
+from replog.wal.log import Log, RolloverCallback, disk_error
 from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
 from replog.wal.recovery.apply import apply
 from replog.wal.recovery.inspect import check, inspect
 from replog.wal.segment import make_segment, parse_reset_name, parse_segment_name
 from replog.wal.sync import GroupedSync, SyncPolicy
-from replog.wal.writer import RolloverCallback
 
 if TYPE_CHECKING:
     from replog.wal.metrics import WalMetrics

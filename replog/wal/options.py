@@ -72,7 +72,7 @@ class WalOptions:
     """True: no other program writes to this log.
 
     The Go library leaves bytes behind the end of a log that it has continued. True: they are
-    damage. False: `open` puts them aside (`replog.wal.recovery.left_over`).
+    damage. False: `open` puts them aside (`replog.wal.recovery.leftovers`).
     """
     prepare_next: bool = True
     """Make the next segment's file in a thread, so that a rollover finds it ready.

@@ -57,7 +57,6 @@ def target(data: bytes) -> None:
 
 _INSTRUMENTED = (
     "format.codec",
-    "format.encoder",
     "recovery.decisions",
     "recovery.inspect",
     "recovery.torn_write",

@@ -10,7 +10,7 @@ from __future__ import annotations
 from replog.errors import MalformedMessage
 from replog.raft.messages import AppendEntriesReply, HeartbeatReply
 from replog.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
-from replog.raft.rules import quickest, read_index, reconfiguration, replication, transfer
+from replog.raft.rules import read_index, reconfiguration, replication, thrifty, transfer
 from replog.raft.rules.replication import (
     announce_commit,
     append_own_entry,
@@ -50,7 +50,7 @@ def become_leader(state: State) -> None:
 def after_commit(state: State) -> None:
     """The leader has raised the commit index."""
     reconfiguration.after_commit(state)
-    quickest.on_commit(state)
+    thrifty.on_commit(state)
     if state.reads.waiting:
         state.sends_wanted = True
 
@@ -88,7 +88,7 @@ def tick(state: State) -> None:
     if not config.announce_commit_at_once:
         announce_commit(state)
     state.heartbeat_elapsed += 1
-    quickest.tick(state)
+    thrifty.tick(state)
     if state.heartbeat_elapsed >= config.heartbeat_ticks:
         broadcast_heartbeat(state)
 
@@ -228,7 +228,7 @@ def on_connection_lost(state: State, target: NodeId) -> None:
     if peer is None:
         return
     peer.may_have_lost_tail = True
-    quickest.ask_all(state)
+    thrifty.ask_all(state)
     # A follower in PROBE stays paused until it answers a heartbeat. Otherwise every probe to a
     # node that is down would be lost at once, and cause the next one.
     if peer.state is REPLICATE:

@@ -23,7 +23,7 @@ from replog.raft.progress import Progress
 from replog.raft.quorum import majority_index
 from replog.raft.reads import Forwarded, Round
 from replog.raft.ready import ReadReady
-from replog.raft.rules import quickest
+from replog.raft.rules import thrifty
 from replog.raft.state import State
 from replog.types import Index, NodeId, Role
 
@@ -185,7 +185,7 @@ def confirm(state: State) -> None:
         reads.count -= len(done.waiters)
         for asker, context in done.waiters:
             _answer(state, asker, context, done.index)
-        quickest.on_round(state, confirmed)
+        thrifty.on_round(state, confirmed)
     if reads.waiting:
         state.sends_wanted = True
 
@@ -240,7 +240,7 @@ def fail_all(state: State) -> None:
     reads.count = 0
     reads.round_times.clear()
     reads.lease_start = None
-    quickest.ask_all(state)
+    thrifty.ask_all(state)
 
 
 def _refuse(state: State, contexts: list[int]) -> None:

@@ -16,7 +16,7 @@ from replog.config import VOTERS_MAX
 from replog.errors import Busy, MembershipChangePending, MembershipRefused, UnknownNode
 from replog.raft.events import LearnerCaughtUp, ProgressChanged
 from replog.raft.progress import PROBE, Progress
-from replog.raft.rules import quickest, transfer
+from replog.raft.rules import thrifty, transfer
 from replog.raft.rules.membership import (
     AddVoter,
     MembershipChange,
@@ -150,7 +150,7 @@ def append_membership(state: State, membership: Membership) -> EntryId:
 
 def index_voters(state: State) -> None:
     """Note whose progress counts in each half, besides this node's own log."""
-    quickest.ask_all(state)
+    thrifty.ask_all(state)
     peers = state.peers
     state.voter_peers = [peers[node] for node in state.membership.voters if node != state.node_id]
     state.voter_peers_outgoing = [peers[node] for node in state.membership.voters_outgoing if node != state.node_id]

@@ -12,7 +12,7 @@ from replog.errors import MembershipRefused, Unavailable, UnknownNode
 from replog.raft.events import TransferEnded
 from replog.raft.messages import TimeoutNow
 from replog.raft.progress import PROBE, Progress
-from replog.raft.rules import quickest
+from replog.raft.rules import thrifty
 from replog.raft.rules.replication import is_active
 from replog.raft.rules.roles import HANDED_OVER, step_down
 from replog.raft.state import State
@@ -63,7 +63,7 @@ def start(state: State, target: NodeId) -> None:
     if state.transfer_target is not None:
         end(state, succeeded=False, reason=f"another transfer, to {target}")
     state.transfer_target = target
-    quickest.append_to_all(state)
+    thrifty.append_to_all(state)
     state.transfer_asked_tick = state.ticks
     peer = state.peers[target]
     if peer.state is PROBE:

@@ -2,7 +2,7 @@
 
 1. Each node sends its digests to all members, and compares what it receives at equal index.
 2. A node that differs from a majority of the voters stops serving
-   (`replog.replica.guards.state_doubt`).
+   (`replog.replica.guards.quarantine`).
 3. It asks a node that is right for a snapshot, until one arrives. The snapshot must be newer than
    its own ones, because those hold the wrong state.
 4. The state is restored from it, and the log behind it is applied again. The log was always right.

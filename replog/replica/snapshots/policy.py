@@ -15,7 +15,7 @@ from replog.raft.messages import InstallSnapshot
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.effects import Answer, Effect, Fail, Send, TakeSnapshot, Waiter
-from replog.replica.guards.state_doubt import StateDoubt
+from replog.replica.guards.quarantine import Quarantine
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import SnapshotStreams
 from replog.storage.interface import Storage
@@ -38,7 +38,7 @@ class Snapshots:
         storage: Storage,
         application: Application,
         applier: Applier,
-        state_doubt: StateDoubt,
+        quarantine: Quarantine,
         *,
         tick_seconds: float,
     ) -> None:
@@ -52,7 +52,7 @@ class Snapshots:
         self._storage = storage
         self._application = application
         self._applier = applier
-        self._state_doubt = state_doubt
+        self._quarantine = quarantine
         self.is_writing = False
         """A snapshot of an earlier state is on its way to the disk."""
         self._failures = 0
@@ -96,7 +96,7 @@ class Snapshots:
         if self.is_writing:
             return
         index = self._applier.applied_index
-        if self._state_doubt.reason() is not None:
+        if self._quarantine.reason() is not None:
             yield from self._answer_waiters(
                 Unavailable("the state here is in doubt, so no snapshot is taken of it; ask another node")
             )

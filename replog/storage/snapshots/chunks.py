@@ -60,7 +60,7 @@ def check_chunk(
         raise MalformedMessage(f"{name}: checksum of the data is {found:#010x}, the chunk says {checksum:#010x}")
 
 
-class Arrival:
+class IncomingSnapshot:
     """How far one incoming snapshot has come.
 
     Invariant: `checksum` is that of the first `received_bytes` of the body.

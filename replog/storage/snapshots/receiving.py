@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
 from replog.filesystem import File, FileSystem, join, write_all
-from replog.storage.snapshots.chunks import Arrival, check_chunk
+from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
 from replog.storage.snapshots.files import SYNC_BYTES, checksum_of, is_medium_error, storage_error
 from replog.storage.snapshots.format import (
     HEADER_BYTES_MAX,
@@ -27,19 +27,19 @@ from replog.storage.snapshots.format import (
 from replog.types import SnapshotMeta
 
 
-class Arrivals:
+class SnapshotReceiver:
     """Stores the chunks of one incoming snapshot. For one caller at a time."""
 
     def __init__(self, fs: FileSystem, directory: str, *, sync_bytes: int = SYNC_BYTES) -> None:
         self._fs = fs
         self._directory = directory
         self._sync_bytes = sync_bytes
-        self._arrival: Arrival | None = None
+        self._arrival: IncomingSnapshot | None = None
         self._file: File | None = None
         self._body_offset = 0
 
     @property
-    def current(self) -> Arrival | None:
+    def current(self) -> IncomingSnapshot | None:
         """The snapshot that is arriving, or has arrived and is not installed."""
         return self._arrival
 
@@ -77,12 +77,12 @@ class Arrivals:
         self._arrival, self._file, self._body_offset = arrival, file, header.body_offset
         return True
 
-    def _measure(self, file: File, header: SnapshotHeader) -> Arrival:
+    def _measure(self, file: File, header: SnapshotHeader) -> IncomingSnapshot:
         """How much of a part that an earlier run has left can be relied on.
 
         All of it if it is whole, else up to the last mark that was synced.
         """
-        arrival = Arrival(header.meta, header.body_checksum)
+        arrival = IncomingSnapshot(header.meta, header.body_checksum)
         held = min(max(0, file.size() - header.body_offset), header.meta.size_bytes)
         if held == header.meta.size_bytes and checksum_of(file, header.body_offset, held) == header.body_checksum:
             file.sync()
@@ -134,7 +134,7 @@ class Arrivals:
             file.close()
             self._fs.remove(path)
             raise
-        self._arrival, self._file, self._body_offset = Arrival(meta, body_checksum), file, len(header)
+        self._arrival, self._file, self._body_offset = IncomingSnapshot(meta, body_checksum), file, len(header)
 
     def _store(self, offset: int, data: bytes) -> tuple[int, bool]:
         arrival, file = self._arrival, self._file

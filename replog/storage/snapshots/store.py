@@ -42,7 +42,7 @@ from replog.storage.snapshots.format import (
     parse_snapshot_name,
     snapshot_name,
 )
-from replog.storage.snapshots.receiving import Arrivals
+from replog.storage.snapshots.receiving import SnapshotReceiver
 from replog.types import Index, SnapshotMeta, SnapshotWriter, Term
 
 _IMPORT_CHUNK_BYTES: Final = 1 << 20
@@ -55,7 +55,7 @@ class SnapshotStore:
     Raises SnapshotDamaged, DiskFull, StorageFailed. None of them is final.
     """
 
-    def __init__(self, fs: FileSystem, directory: str, retained: int, arrivals: Arrivals) -> None:
+    def __init__(self, fs: FileSystem, directory: str, retained: int, arrivals: SnapshotReceiver) -> None:
         """Use `open`."""
         assert retained >= 1
         self.directory: Final = directory
@@ -75,7 +75,7 @@ class SnapshotStore:
 
         The caller holds the node's lock. Raises `FormatUnknown` for a snapshot of a newer release.
         """
-        store = cls(fs, directory, retained, Arrivals(fs, directory, sync_bytes=sync_bytes))
+        store = cls(fs, directory, retained, SnapshotReceiver(fs, directory, sync_bytes=sync_bytes))
         try:
             fs.make_dirs(directory)
             names = fs.list(directory)

@@ -27,7 +27,7 @@ from replog.storage.hard_state import KEYS_MAX
 from replog.storage.interface import AppliedMark, Recovered, Write
 from replog.storage.process_runs import NO_RUN, Met, Run
 from replog.storage.repairs import Repair
-from replog.storage.snapshots.chunks import Arrival, check_chunk
+from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
 from replog.types import (
     EntryFrames,
     EntryKind,
@@ -56,7 +56,7 @@ class MemoryDisk:
     batches: list[EntryFrames] = field(default_factory=list)
     snapshots: list[tuple[SnapshotMeta, bytes]] = field(default_factory=list)
     """Ascending."""
-    arrival: Arrival | None = None
+    arrival: IncomingSnapshot | None = None
     body: bytearray = field(default_factory=bytearray)
     is_open: bool = False
     run: Run = NO_RUN
@@ -292,7 +292,7 @@ class MemoryStorage:
         if disk.arrival is None or not disk.arrival.is_same(meta, body_checksum):
             if offset:
                 return 0, False
-            disk.arrival, disk.body = Arrival(meta, body_checksum), bytearray()
+            disk.arrival, disk.body = IncomingSnapshot(meta, body_checksum), bytearray()
         arrival = disk.arrival
         if offset == arrival.received_bytes and not arrival.is_complete:
             disk.body += data

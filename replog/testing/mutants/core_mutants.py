@@ -68,8 +68,8 @@ CORE: tuple[Mutant, ...] = (
         breaks="a vote leaves before term and vote are on the disk",
         edits=(
             Edit(
-                "replog.raft.rules.output",
-                "Output.ready",
+                "replog.raft.core",
+                "RaftCore.ready",
                 _READY_BEFORE,
                 _leaving_early("VoteReply"),
             ),
@@ -81,8 +81,8 @@ CORE: tuple[Mutant, ...] = (
         breaks="an append is acknowledged before its entries are on the disk",
         edits=(
             Edit(
-                "replog.raft.rules.output",
-                "Output.ready",
+                "replog.raft.core",
+                "RaftCore.ready",
                 _READY_BEFORE,
                 _leaving_early("AppendEntriesReply"),
             ),

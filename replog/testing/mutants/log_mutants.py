@@ -11,7 +11,7 @@ from replog.testing.mutants.log_scenarios import (
 )
 from replog.testing.mutants.planting import Edit, Mutant
 
-_CODEC, _ENCODER = "replog.wal.format.codec", "replog.wal.format.encoder"
+_CODEC = "replog.wal.format.codec"
 
 LOG: tuple[Mutant, ...] = (
     Mutant(
@@ -29,7 +29,7 @@ LOG: tuple[Mutant, ...] = (
     Mutant(
         name="no sync at all",
         breaks="entries are acknowledged from the system's memory",
-        edits=(Edit("replog.wal.log_state", "LogState.sync_written", "self._append_position.file.sync()", "pass"),),
+        edits=(Edit("replog.wal.log", "Log.sync_written", "self._append_position.file.sync()", "pass"),),
         kills=(Seed(profile="crash-loop", seed=3, breaks=("S14",)),),
     ),
     Mutant(
@@ -37,8 +37,8 @@ LOG: tuple[Mutant, ...] = (
         breaks="a sync that failed is done again, and its success is believed",
         edits=(
             Edit(
-                "replog.wal.log_state",
-                "LogState.sync_written",
+                "replog.wal.log",
+                "Log.sync_written",
                 'raise self._fail(error, "sync") from error',
                 "self._append_position.file.sync()",
             ),
@@ -55,7 +55,7 @@ LOG: tuple[Mutant, ...] = (
         name="checksum over data only",
         breaks="the length of an entry is not under its checksum, so zeros are entries",
         edits=(
-            Edit(_ENCODER, "_Heads.__missing__", "encoder.crc(head)", "0"),
+            Edit(_CODEC, "_Heads.__missing__", "codec.crc(head)", "0"),
             Edit(_CODEC, "Codec._scan_mixed", "crc(buffer[position:end])", "crc(buffer[data_start:end])"),
             Edit(_CODEC, "Codec._scan_run", "self.crc(buffer[position:stop])", "self.crc(buffer[data_start:stop])"),
             Edit(_CODEC, "Codec._scan_run", "self.crc(buffer[position:data_start])", "0"),
@@ -68,8 +68,8 @@ LOG: tuple[Mutant, ...] = (
         breaks="what was written during a sync counts as durable after it",
         edits=(
             Edit(
-                "replog.wal.log_state",
-                "LogState.sync_written",
+                "replog.wal.log",
+                "Log.sync_written",
                 "self._durable = target",
                 "self._durable = self._append_position.next_sequence",
             ),

@@ -19,7 +19,6 @@ Nothing is done per entry that C can do per batch:
   and checked by list functions.
 """
 
-from replog.wal.format.codec import FRAME_OVERHEAD_BYTES_MAX, Codec, Scan, Stop, codec_of
-from replog.wal.format.encoder import Packer
+from replog.wal.format.codec import FRAME_OVERHEAD_BYTES_MAX, Codec, Packer, Scan, Stop, codec_of
 
 __all__ = ["FRAME_OVERHEAD_BYTES_MAX", "Codec", "Packer", "Scan", "Stop", "codec_of"]

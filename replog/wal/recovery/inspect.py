@@ -16,7 +16,7 @@ from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop
 from replog.wal.format.header import HeaderFault
 from replog.wal.options import WalOptions
 from replog.wal.recovery.decisions import HEADER_FAULTS, ROWS, Action, Found, Place, Row
-from replog.wal.recovery.left_over import hides_entries, is_left_over
+from replog.wal.recovery.leftovers import hides_entries, is_left_over
 from replog.wal.recovery.torn_write import judge_bad_entry
 from replog.wal.segment import (
     Segment,

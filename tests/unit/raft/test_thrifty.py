@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from replog.raft import AppendEntries, Heartbeat, HeartbeatReply, RaftCore, ReadIndexRequest
-from replog.raft.rules.quickest import SMALL_BYTES_MAX
+from replog.raft.rules.thrifty import SMALL_BYTES_MAX
 from replog.testing.cores.cluster import members
 from replog.types import Role
 from tests.unit.raft.support import (

@@ -23,7 +23,7 @@ _RETRY_TICKS: Final = 50
 _RETRY_DOUBLINGS_MAX: Final = 6
 
 
-class StateDoubt:
+class Quarantine:
     def __init__(self, node_id: NodeId, core: RaftCore, state_repair: StateRepair, reads: PendingReads) -> None:
         self.restore_error: Exception | None = None
         """Why the state machine could not restore the last snapshot that it was given."""

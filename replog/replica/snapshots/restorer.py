@@ -1,7 +1,7 @@
 """Replacing the state by that of a snapshot: one that the leader has sent, or that repairs a state.
 
 A snapshot is durable here before the state machine gets it. If it cannot be restored, the state is
-in doubt (`replog.replica.guards.state_doubt`), and the same snapshot is tried again later.
+in doubt (`replog.replica.guards.quarantine`), and the same snapshot is tried again later.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.clock import Clock
 from replog.replica.effects import Effect, Persist, RestoreState
+from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.read_floor import ReadFloor
-from replog.replica.guards.state_doubt import StateDoubt
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.log.entries import Entries
 from replog.replica.pending.reads import PendingReads
@@ -23,7 +23,7 @@ from replog.storage.interface import Storage, Write
 from replog.types import SnapshotMeta
 
 
-class Restoring:
+class Restorer:
     """Gives the state machine another state, and tells all who depend on it."""
 
     def __init__(
@@ -35,7 +35,7 @@ class Restoring:
         entries: Entries,
         snapshots: Snapshots,
         state_repair: StateRepair,
-        state_doubt: StateDoubt,
+        quarantine: Quarantine,
         reads: PendingReads,
         clock: Clock,
         read_floor: ReadFloor,
@@ -49,7 +49,7 @@ class Restoring:
         self._entries = entries
         self._snapshots = snapshots
         self._state_repair = state_repair
-        self._state_doubt = state_doubt
+        self._quarantine = quarantine
         self._reads = reads
         self._clock = clock
         self._read_floor = read_floor
@@ -79,15 +79,15 @@ class Restoring:
 
     def restore(self, meta: SnapshotMeta) -> Iterator[Effect]:
         """Replace the state machine's state by that of a durable snapshot."""
-        self._state_doubt.restore_error = None
+        self._quarantine.restore_error = None
         self._reads.fresh_tick = None  # the state may go back
         self._read_floor.before_restore(self._applier.applied_index)
         self.is_under_way = True
         yield RestoreState(meta)
         self.is_under_way = False
-        if self._state_doubt.restore_error is None:
+        if self._quarantine.restore_error is None:
             self._applier.replaced(meta)
             self._entries.read_again()
             self._clock.restored(self._application.sessions.time, is_end=self._core.last_index == meta.index)
             yield from self._state_repair.restored(meta.index)
-        yield from self._state_doubt.restore_ended()
+        yield from self._quarantine.restore_ended()
