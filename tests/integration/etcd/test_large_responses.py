@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import contextmanager
 from unittest.mock import patch
 
 from replog.kv.commands import Compact, Grant, Put, encode_command
@@ -18,14 +19,15 @@ async def fill(etcd):
     await etcd.api.node.propose_many([encode_command(each) for each in commands])
 
 
-async def test_a_range_without_a_revision_survives_compactions_between_its_steps(etcd):
-    await fill(etcd)
-    api, wait, revision, steps = etcd.api, etcd.api.query_time.wait, etcd.api.store.revision, []
+@contextmanager
+def compactions_between_steps(api):
+    """Yields a list that gets an item for each one."""
+    wait, compactions = api.query_time.wait, []
 
     async def overwrite_and_compact():
         if api.store.versions._pins:
-            steps.append(await api.ask(Put(KEYS[-1], b"newer")))
-            await api.ask(Compact(api.store.revision))
+            await api.ask(Put(KEYS[-1], b"newer"))
+            compactions.append(await api.ask(Compact(api.store.revision)))
             api.store.versions.hurry()
             for _ in range(10):
                 api.store.versions.clean(10_000)
@@ -35,11 +37,32 @@ async def test_a_range_without_a_revision_survives_compactions_between_its_steps
         patch.object(api.query_time, "wait", overwrite_and_compact),
         patch.object(type(api.query_time), "is_left", False),
     ):
+        yield compactions
+
+
+async def test_a_range_without_a_revision_survives_compactions_between_its_steps(etcd):
+    await fill(etcd)
+    revision = etcd.api.store.revision
+
+    with compactions_between_steps(etcd.api) as compactions:
         found = await etcd.range(b"k/", b"k0")
 
-    assert len(steps) > 2
+    assert len(compactions) > 2
     assert [(each.key, each.value) for each in found.kvs] == [(key, VALUE) for key in KEYS]
     assert (found.header.revision, found.count, found.more) == (revision, len(KEYS), False)
+
+
+async def test_a_hash_does_not_begin_again_at_each_compaction(etcd):
+    await fill(etcd)
+    await etcd.compact(100)
+    call = "Maintenance/HashKV", pb.HashKVRequest(), pb.HashKVResponse
+    undisturbed = await etcd.call(*call)
+
+    with compactions_between_steps(etcd.api) as compactions:
+        found = await etcd.call(*call)
+
+    assert len(compactions) > 2
+    assert (found.hash, found.compact_revision) == (undisturbed.hash, 100)
 
 
 async def test_large_responses_arrive_whole_by_grpc_and_json(etcd):

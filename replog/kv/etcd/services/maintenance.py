@@ -8,7 +8,7 @@ import math
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, cast
 
@@ -167,16 +167,12 @@ class Maintenance:
         api, store = self._api, self._api.store
         await api.read(stale=True)
         api.guard.check_admin(call)
-        compacted = revision = found = -1
-        while compacted != store.versions.compacted:  # somebody has compacted meanwhile: begin again
-            revision = request.revision or store.revision
-            store.check_revision(revision)
-            compacted, found = store.versions.compacted, 0
-            for versions in _written(store, compacted, revision):
+        revision, compacted, found = request.revision or store.revision, store.versions.compacted, 0
+        store.check_revision(revision)
+        with closing(store._in_steps(_written(store, compacted, revision), compacted, [])) as steps:
+            for versions in steps:
                 found = crc32(b"".join([mark_of(each).to_bytes(4, "little") for each in versions]), found)
                 await api.query_time.wait()
-                if compacted != store.versions.compacted:
-                    break
         return pb.HashKVResponse(
             header=api.header(), hash=found, compact_revision=compacted or -1, hash_revision=revision
         )
@@ -242,7 +238,7 @@ class Maintenance:
 def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[list[Version]]:
     """What was there at `compacted`, and all that was written from then to `revision`.
 
-    The store may be written to meanwhile, but not compacted.
+    The store may be written to meanwhile, and compacted if `compacted` is pinned.
     """
     yield from all_at(store.versions, compacted)
     place = Place(compacted + 1)
