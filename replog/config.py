@@ -207,6 +207,7 @@ class NodeConfig:
     """What belongs to one node."""
 
     node_id: NodeId
+    """Name of this node, unique in the cluster: 1 to 64 letters, digits, `.`, `_` or `-`."""
     data_dir: str | PurePath
     """Directory of this node alone. It is made if it is missing."""
     bind_address: str = "127.0.0.1:0"

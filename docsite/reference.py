@@ -1,0 +1,299 @@
+"""Generates the reference sections of the documentation from the code, as Markdown.
+
+A page requests a section with a line such as `<!-- generated: metrics -->`. This module does not
+need MkDocs, so the default tests can check it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import ast
+import dataclasses
+import inspect
+import json
+import pkgutil
+import re
+import textwrap
+from collections.abc import Callable, Iterator
+from functools import cache
+from importlib import import_module
+from itertools import pairwise
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+import typer
+from prometheus_client import CollectorRegistry
+from prometheus_client.metrics_core import Metric
+
+import replog
+from replog.cli.main import make_app
+from replog.compat import settings as deprecated_settings
+from replog.node.metrics.collector import NodeCollector
+from replog.node.metrics.definitions import Counts
+from replog.server import config_file
+from replog.testing import command as testing_cli
+from replog.wal.metrics import WalMetrics
+
+ROOT: Final = Path(__file__).resolve().parents[1]
+PACKAGES: Final = (
+    "replog",
+    "replog.objects",
+    "replog.kv",
+    "replog.blocking",
+    "replog.client",
+    "replog.testing",
+    "replog.wal",
+    "replog.raft",
+)
+"""The packages with an API page. `replog.errors` is covered by the page of errors."""
+
+
+class Undocumented(Exception):
+    """A setting, metric, error, command or option has no description."""
+
+
+def expand(page: str) -> str:
+    """Replace each `<!-- generated: NAME -->` line of a page by that section."""
+    return re.sub(r"(?m)^<!-- generated: (\w+) -->$", lambda marker: _section(marker[1]), page)
+
+
+@cache
+def _section(name: str) -> str:
+    return "\n\n".join(_SECTIONS[name]())
+
+
+def _described(name: str, description: str | None) -> str:
+    """The description as Markdown. Raises `Undocumented` if there is none."""
+    if not description or not description.strip():
+        raise Undocumented(f"{name} has no description")
+    parts = re.split(r"(`+[^`]*`+|^ {4}.*$)", inspect.cleandoc(description), flags=re.MULTILINE)
+    parts[::2] = [re.sub(r"([*\[])", r"\\\1", prose).replace("<", "&lt;") for prose in parts[::2]]
+    return "".join(parts)
+
+
+def _table(header: tuple[str, ...], rows: list[tuple[str, ...]]) -> str:
+    cells = [[" ".join(cell.split()).replace("|", "\\|") for cell in row] for row in rows]
+    return "\n".join(f"| {' | '.join(row)} |" for row in [header, ["---"] * len(header), *cells])
+
+
+# -- Configuration --------------------------------------------------------------------------------
+
+
+def settings() -> Iterator[str]:
+    for section, values in config_file._SECTIONS.items():
+        yield f"## `[{section}]`"
+        yield from settings_of(section, values)
+    yield "## Deprecated settings"
+    yield _table(
+        ("Setting in `[node]`", "Variable", "Replacement"),
+        [
+            (f"`{name}`", f"`{config_file.PREFIX}{name.upper()}`", setting.advice)
+            for name, setting in deprecated_settings._SETTINGS.items()
+        ],
+    )
+
+
+def settings_of(section: str, values: Any) -> Iterator[str]:
+    """One entry for each field of the dataclass `values`, described by its attribute docstring."""
+    (definition,) = ast.parse(textwrap.dedent(inspect.getsource(values))).body
+    assert isinstance(definition, ast.ClassDef)
+    docstrings = {
+        ast.unparse(statement.target): str(following.value.value)
+        for statement, following in pairwise(definition.body)
+        if isinstance(statement, ast.AnnAssign)
+        and isinstance(following, ast.Expr)
+        and isinstance(following.value, ast.Constant)
+    }
+    for field in dataclasses.fields(values):
+        if not field.name.startswith("_"):
+            yield f"### `{field.name}`"
+            yield f"Section `[{section}]` · variable `{config_file.PREFIX}{field.name.upper()}` · {_default(field)}"
+            yield _described(f"the setting {section}.{field.name}", docstrings.get(field.name))
+
+
+def _default(field: dataclasses.Field[Any]) -> str:
+    value = field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
+    if value is dataclasses.MISSING:
+        return "**required**"
+    text = f"default `{json.dumps(value)}`"
+    if "_bytes" in field.name and value:
+        for unit, size in (("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10)):
+            if value % size == 0:
+                return f"{text} ({value // size} {unit})"
+    return text
+
+
+# -- Metrics --------------------------------------------------------------------------------------
+
+
+def node_metrics() -> Iterator[str]:
+    with replog.testing.cluster(replog.objects.Counter, size=1) as cluster:
+        (node,) = cluster.nodes.values()
+        status = dataclasses.replace(node.status(), certificate_seconds_left=1)  # exported only with TLS
+    counts = Counts(**{field.name: 0 for field in dataclasses.fields(Counts)})
+    NodeCollector(registry := CollectorRegistry(), lambda: (status, counts))
+    yield metrics_of(registry)
+
+
+def wal_metrics() -> Iterator[str]:
+    WalMetrics(registry := CollectorRegistry())
+    yield metrics_of(registry)
+
+
+def metrics_of(registry: CollectorRegistry) -> str:
+    rows = [_metric(family) for family in registry.collect()]
+    return _table(("Metric", "Type", "Labels", "Description"), sorted(rows))
+
+
+def _metric(family: Metric) -> tuple[str, ...]:
+    name = f"{family.name}_total" if family.type == "counter" else family.name
+    # A family without samples knows its labels only in a private attribute.
+    labels = [*getattr(family, "_labelnames", ()), *(label for sample in family.samples for label in sample.labels)]
+    listed = ", ".join(f"`{label}`" for label in dict.fromkeys(labels))
+    return f"`{name}`", family.type, listed, _described(f"the metric {name}", family.documentation)
+
+
+# -- Errors ---------------------------------------------------------------------------------------
+
+
+def errors() -> Iterator[str]:
+    for module in pkgutil.walk_packages(replog.__path__, "replog."):
+        if not module.name.endswith(("__main__", ".generate")):
+            import_module(module.name)
+    public: dict[type, str] = {}
+    for package in ("replog", "replog.errors", *PACKAGES):
+        for name, value in _exports(package):
+            if _is_error(value):
+                public.setdefault(value, f"{package}.{name}")
+    hierarchy = list(dict.fromkeys(_with_subclasses(replog.ReplogError)))
+
+    yield "## Public errors"
+    for error in sorted(public, key=lambda each: hierarchy.index(each) if each in hierarchy else len(hierarchy)):
+        yield f"### `{error.__name__}`"
+        yield f"`{public[error]}` · subclass of {_bases(error, public)}"
+        yield _described(f"the error {error.__name__}", error.__doc__)
+    yield "## Internal errors"
+    yield "These names can appear in a message or a traceback, but are not exported. Catch the base class."
+    yield _table(
+        ("Error", "Subclass of", "Meaning"),
+        sorted(
+            (f"`{error.__name__}`", _bases(error, public), _described(f"the error {error.__name__}", error.__doc__))
+            for error in hierarchy
+            if error not in public
+        ),
+    )
+
+
+def _is_error(value: object) -> bool:
+    return isinstance(value, type) and issubclass(value, BaseException)
+
+
+def _with_subclasses(error: type) -> Iterator[type]:
+    yield error
+    for subclass in sorted(error.__subclasses__(), key=lambda each: each.__name__):
+        if subclass.__module__.startswith("replog."):
+            yield from _with_subclasses(subclass)
+
+
+def _bases(error: type, public: dict[type, str]) -> str:
+    return ", ".join(
+        f"[`{base.__name__}`](#{base.__name__.lower()})" if base in public else f"`{base.__name__}`"
+        for base in error.__bases__
+    )
+
+
+# -- Command line ---------------------------------------------------------------------------------
+
+
+def commands() -> Iterator[str]:
+    yield from command_and_subcommands(typer.main.get_command(make_app()), "replog")
+    yield from _argparse_commands(testing_cli._parser(), "python -m replog.testing", "##")
+
+
+def command_and_subcommands(command: Any, name: str, parent: Any = None) -> Iterator[str]:
+    context = command.context_class(command, info_name=name, parent=parent)
+    path = context.command_path
+    yield f"{'###' if path.count(' ') > 1 else '##'} `{path}`"
+    yield f"```text\n{' '.join([path, *command.collect_usage_pieces(context)])}\n```"
+    yield _help_text(_described(f"the command {path}", command.help))
+    rows: list[tuple[str, ...]] = []
+    for parameter in command.params:
+        if record := parameter.get_help_record(context):
+            usage, text = record  # the text includes the default and the variable
+            described = _described(f"{usage} of {path}", text if parameter.help else None)
+            rows.append((f"`{usage.replace('|', ',')}`", described))
+    if rows:
+        yield _table(("Argument or option", "Description"), rows)
+    if command.epilog:
+        yield _help_text(_described(path, command.epilog))
+    for subname, subcommand in getattr(command, "commands", {}).items():
+        if not subcommand.hidden:
+            yield from command_and_subcommands(subcommand, subname, context)
+
+
+def _help_text(text: str) -> str:
+    """Render the paragraphs that Click does not rewrap, marked by a backspace, as code blocks."""
+
+    def code(paragraph: re.Match[str]) -> str:
+        unescaped = re.sub(r"\\([*\[])", r"\1", paragraph[1]).replace("&lt;", "<")
+        return f"```text\n{textwrap.dedent(unescaped).rstrip()}\n```\n"
+
+    return re.sub("\b\n((?:.+\n?)+)", code, text.partition("\f")[0])
+
+
+def _argparse_commands(parser: argparse.ArgumentParser, path: str, heading: str) -> Iterator[str]:
+    yield f"{heading} `{path}`"
+    yield f"```text\n{parser.format_help()}```"
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for name, subparser in action.choices.items():
+                yield from _argparse_commands(subparser, f"{path} {name}", "###")
+
+
+# -- Python API and examples ----------------------------------------------------------------------
+
+
+def packages() -> Iterator[str]:
+    rows: list[tuple[str, ...]] = [(f"[`{name}`](api/{name}.md)", _summary(name)) for name in PACKAGES]
+    yield _table(("Package", "Contents"), rows)
+
+
+def _summary(package: str) -> str:
+    return _described(package, import_module(package).__doc__).partition("\n\n")[0]
+
+
+def api_page(package: str) -> str:
+    """A page of mkdocstrings directives for the exports of one of `PACKAGES`."""
+    homes: dict[tuple[str, int], str] = {}
+    for earlier in PACKAGES[: PACKAGES.index(package)]:
+        for name, value in _exports(earlier):
+            homes.setdefault((name, id(value)), earlier)
+    directives, links = [], []
+    for name, value in _exports(package):
+        if _is_error(value):
+            links.append(f"[`{name}`](../errors.md#{name.lower()})")
+        elif (name, id(value)) in homes:
+            links.append(f"[`{name}`][{homes[name, id(value)]}.{name}]")
+        elif not isinstance(value, ModuleType):
+            directives.append(f"::: {package}.{name}")
+        elif package != "replog":  # whose modules have pages of their own
+            directives.append(f"::: {package}.{name}\n    options: {{filters: public, show_root_full_path: true}}")
+    also = [f"Also exported here: {', '.join(links)}."] if links else []
+    return "\n\n".join([f"# `{package}`", _summary(package), *also, *directives])
+
+
+def _exports(package: str) -> list[tuple[str, object]]:
+    module = import_module(package)
+    return [(name, getattr(module, name)) for name in sorted(module.__all__, key=str.lower)]
+
+
+def examples() -> Iterator[str]:
+    for path in sorted((ROOT / "examples").glob("*.py")):
+        yield f"## `{path.name}`"
+        yield f"````python\n{path.read_text(encoding='utf-8')}````"
+
+
+_SECTIONS: Final[dict[str, Callable[[], Iterator[str]]]] = {
+    each.__name__: each for each in (settings, node_metrics, wal_metrics, errors, commands, packages, examples)
+}

@@ -1,0 +1,105 @@
+# Build with `mkdocs build`, preview with `mkdocs serve`. Both need the extra `docs`.
+site_name: replog
+site_description: A Raft replicated log for Python
+site_dir: build/site
+strict: true
+hooks: [docsite/hooks.py]
+watch: [replog, docsite, examples]
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Home: index.md
+  - Tutorial: getting-started.md
+  - Guides:
+      - Replicated objects: embedding.md
+      - State machines: state-machines.md
+      - Key-value store and etcd API: etcd.md
+      - Guarantees: promises.md
+      - Testing: testing.md
+      - Write-ahead log: wal.md
+      - Examples: examples.md
+  - Operations:
+      - Operating a cluster: operations.md
+      - Security: security.md
+      - Upgrading: upgrading.md
+      - WAL tools: wal-cli.md
+  - Reference:
+      - Configuration: reference/configuration.md
+      - Command line: reference/cli.md
+      - Metrics: reference/metrics.md
+      - Errors: reference/errors.md
+      - Python API:
+          - Overview: reference/api.md
+          # `docsite/hooks.py` generates these pages, and the changelog and contributing pages.
+          - replog: reference/api/replog.md
+          - replog.objects: reference/api/replog.objects.md
+          - replog.kv: reference/api/replog.kv.md
+          - replog.blocking: reference/api/replog.blocking.md
+          - replog.client: reference/api/replog.client.md
+          - replog.testing: reference/api/replog.testing.md
+          - replog.wal: reference/api/replog.wal.md
+          - replog.raft: reference/api/replog.raft.md
+      - Changelog: changelog.md
+  - Internals:
+      - Architecture: architecture.md
+      - Storage: storage.md
+      - Chaos testing: chaos.md
+      - Benchmarks: benchmarks.md
+      - Contributing: contributing.md
+
+theme:
+  name: material
+  font: false # the site loads nothing from other hosts
+  icon:
+    logo: material/server-network
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.tabs
+    - search.highlight
+    - toc.follow
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: {icon: material/weather-night, name: Switch to dark mode}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: {icon: material/weather-sunny, name: Switch to light mode}
+
+extra_css: [site.css]
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      # The same anchors as on GitHub.
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
+
+plugins:
+  - search:
+      separator: '[\s\-_,:;!?=\[\]()"`/]+|\.(?!\d)' # "election timeout" finds election_timeout_ticks_min
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            docstring_style: null
+            filters: ["!^_"]
+            inherited_members: true
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_bases: false
+            show_if_no_docstring: true
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            show_symbol_type_heading: true
+            signature_crossrefs: true

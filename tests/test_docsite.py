@@ -1,0 +1,122 @@
+"""The generated reference is complete, and pages are adapted correctly. MkDocs is not needed."""
+
+import re
+from dataclasses import dataclass
+
+import pytest
+import typer
+from prometheus_client import CollectorRegistry, Gauge
+
+from docsite import pages, reference
+from tests import ROOT
+from tests.compat import surface
+
+
+def page(name):
+    return reference.expand((ROOT / "docs" / "reference" / f"{name}.md").read_text(encoding="utf-8"))
+
+
+def released(kind):
+    """The public names of one kind, collected independently of the reference."""
+    names = [line.removeprefix(f"{kind} ") for line in surface.listed() if line.startswith(f"{kind} ")]
+    assert names
+    return names
+
+
+def test_every_setting_is_described_with_its_variable():
+    text = page("configuration")
+
+    names = [setting.partition(".")[2] for setting in released("setting")]
+
+    assert [name for name in names if f"`{name}`" not in text or f"`REPLOG_{name.upper()}`" not in text] == []
+    assert "Section `[cluster]` · variable `REPLOG_ENTRY_BYTES_MAX` · default `8388608` (8 MiB)" in text
+
+
+def test_every_metric_is_described_with_its_type_and_labels():
+    rows = {
+        name.removesuffix("_total"): (kind, labels)
+        for name, kind, labels in re.findall(r"(?m)^\| `(\w+)` \| (\w+) \|(.*?)\|", page("metrics"))
+    }
+
+    for name, kind in (metric.split() for metric in released("metric")):
+        if not name.endswith("_created"):
+            assert rows[name][0] == kind
+    for name, label in (each.split() for each in released("label")):
+        assert f"`{label}`" in rows[name][1]
+    assert rows["replog_application_failures"] == ("counter", " `hook` ")  # it has no sample at first
+
+
+@pytest.mark.slow
+def test_every_error_is_described():
+    text = page("errors")
+
+    names = [name.rpartition(".")[2] for name in released("python") if name.startswith("replog.errors.")]
+
+    assert [name for name in [*names, "RevisionCompacted", "ReplogFault"] if f"### `{name}`\n" not in text] == []
+    assert "| `InvalidCommand` | [`CallerError`](#callererror) |" in text  # not exported
+
+
+def test_every_command_and_option_is_described():
+    sections = dict(re.findall(r"(?ms)^##+ `(.+?)`\n(.*?)(?=^##|\Z)", page("cli")))
+
+    for flag in released("flag"):
+        command, _, name = flag.rpartition(" ")
+        if not command.startswith("python -m cluster"):
+            assert name in sections[command], flag
+
+
+def test_every_export_is_on_an_api_page():
+    texts = {package: reference.api_page(package) for package in reference.PACKAGES}
+
+    for path in released("python"):
+        package, _, name = path.rpartition(".")
+        if package != "replog.errors" and path not in (*texts, "replog.errors"):
+            assert f"::: {path}\n" in f"{texts[package]}\n" or f"[`{name}`]" in texts[package], path
+
+
+@dataclass
+class Settings:
+    described: int = 1
+    """A description."""
+    bare: int = 2
+
+
+def test_a_missing_description_is_an_error():
+    Gauge("bare", "", registry=(registry := CollectorRegistry()))
+    app = typer.Typer(add_completion=False)
+
+    @app.command(help="A description.")
+    def command(bare: int = typer.Option(2)):
+        pass
+
+    with pytest.raises(reference.Undocumented, match=r"node\.bare"):
+        list(reference.settings_of("node", Settings))
+    with pytest.raises(reference.Undocumented, match="metric bare"):
+        reference.metrics_of(registry)
+    with pytest.raises(reference.Undocumented, match="--bare"):
+        list(reference.command_and_subcommands(typer.main.get_command(app), "app"))
+
+
+@pytest.mark.parametrize(
+    ("written", "rendered"),
+    [
+        ("[the limits](../replog/config.py)", "the limits (`replog/config.py`)"),
+        ("[`config.py: NodeConfig`](../replog/config.py)", "`replog/config.py: NodeConfig`"),
+        ("[a counter](../examples/counter.py)", "[a counter](examples.md#counterpy)"),
+        ("[checks](../CONTRIBUTING.md#checks)", "[checks](contributing.md#checks)"),
+        ("[gone](../replog/gone.py)", None),
+        ("[locks](embedding.md#locks), [up](#top), [etcd](https://etcd.io)", None),
+        ("`Queue[Mail](../replog)`", None),
+        ("```python\nQueue[Mail](../replog)\n```", None),
+    ],
+)
+def test_links_to_files_outside_the_site(written, rendered):
+    assert pages.relink(written, ROOT, "docs/page.md", "page.md") == (rendered or written)
+
+
+def test_lists_get_the_indentation_of_python_markdown():
+    written = "Steps:\n1. One\n   more\n\n   ```sh\n   - a\n     b\n   ```\n2. Two\n   - nested\n\nEnd"
+
+    assert pages.reindent_lists(written) == (
+        "Steps:\n\n1. One\n    more\n\n    ```sh\n    - a\n      b\n    ```\n\n2. Two\n    - nested\n\nEnd"
+    )
