@@ -1,30 +1,16 @@
-"""What the README says works as written: its commands, its program, its picture."""
+"""The README's commands, figures and picture. `test_doc_samples.py` runs its example."""
 
 import html
 import re
-import subprocess
-import sys
-from pathlib import Path
-
-import pytest
 
 from cluster.recording import PAUSE_SECONDS_MAX, Line, draw
-from replog.server.local import LocalCluster
 from tests import ROOT
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 
 
-def blocks(language: str, text: str = README) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
-
-
-def run_program(text: str, directory: Path) -> str:
-    path = directory / "program.py"
-    path.write_text(text)
-    done = subprocess.run([sys.executable, str(path)], cwd=directory, capture_output=True, text=True, timeout=50)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+def blocks(language: str) -> list[str]:
+    return re.findall(rf"```{language}\n(.*?)```", README, re.DOTALL)
 
 
 def test_the_first_two_commands_start_from_nothing_and_stand_on_a_line_of_their_own() -> None:
@@ -67,25 +53,17 @@ def test_a_recording_shows_its_lines_one_after_the_other_without_long_pauses() -
     assert re.findall(r"1ms ([0-9.]+)s", picture) == ["0.50", f"{0.5 + PAUSE_SECONDS_MAX:.2f}"]
 
 
-@pytest.mark.slow
-async def test_the_program_finds_in_a_cluster_what_it_has_put_there(tmp_path: Path) -> None:
-    """As `replog up` starts it, with certificates, in the same directory."""
-    (program,) = blocks("python")
-    with LocalCluster.create(str(tmp_path / "data"), 1, secure=True) as cluster:
-        cluster.start_all()
-        await cluster.wait_serving()
-        address = cluster.nodes["n1"].address
+def test_its_figures_are_those_of_the_benchmarks_page() -> None:
+    section = README.split("## Performance")[1].split("\n## ")[0]
+    benchmarks = (ROOT / "docs" / "benchmarks.md").read_text(encoding="utf-8")
 
-        printed = run_program(program.replace("127.0.0.1:7001", address), tmp_path)
-        await cluster.disconnect()
+    figures = re.findall(r"\d+(?:[.,]\d+)*", section)
 
-    assert "value=b'on'" in printed
+    assert figures
+    assert [figure for figure in figures if figure not in benchmarks] == []
 
 
-@pytest.mark.slow
-def test_the_program_of_the_first_steps_prints_what_its_comments_say(tmp_path: Path) -> None:
-    (program,) = blocks("python", (ROOT / "docs" / "getting-started.md").read_text(encoding="utf-8"))
+def test_it_links_to_every_page() -> None:
+    pages = {page.relative_to(ROOT).as_posix() for page in (ROOT / "docs").rglob("*.md")}
 
-    printed = run_program(program, tmp_path)
-
-    assert printed.splitlines() == ["b'3'", "[b'4', b'6']", "6"]
+    assert pages - set(re.findall(r"\]\(([^)#]+)", README)) == {"docs/index.md"}

@@ -1,0 +1,235 @@
+"""The code samples of the documentation are valid, and those of the guides run.
+
+Other tests run the samples of testing.md (`tests/unit/testing`) and the first one of embedding.md.
+"""
+
+import ast
+import asyncio
+import contextlib
+import dataclasses
+import inspect
+import logging
+import re
+import subprocess
+import sys
+import textwrap
+from importlib import import_module
+from types import SimpleNamespace
+
+import pytest
+
+import replog
+from replog.server import config_file
+from replog.server.local import LocalCluster
+from replog.testing.shell import VirtualCluster, run
+from tests import ROOT
+from tests.test_documentation import PAGES
+
+SAMPLE_MODULES = {"flags", "tickets"}
+"""Modules that a page tells the reader to create."""
+
+
+def samples(page, language="python"):
+    text = (ROOT / page).read_text(encoding="utf-8")
+    return [textwrap.dedent(block) for block in re.findall(rf"(?ms)^ *```{language}\n(.*?)^ *```", text)]
+
+
+def sample(page, containing):
+    (found,) = [each for each in samples(page) if containing in each]
+    return found
+
+
+def run_program(source, directory):
+    (directory / "program.py").write_text(source)
+    done = subprocess.run([sys.executable, "program.py"], cwd=directory, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+# -- Every sample --
+
+
+def check_sample(source):
+    """Compile it, import what it imports, and check its uses of replog's names and signatures."""
+    compile(source, "sample", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    nodes = list(ast.walk(ast.parse(source)))
+    names = {"replog": replog}
+    for node in nodes:
+        if isinstance(node, ast.Import | ast.ImportFrom) and getattr(node, "module", "") not in SAMPLE_MODULES:
+            exec(ast.unparse(node), names)
+
+    def resolve(node):
+        if isinstance(node, ast.Attribute) and (owner := resolve(node.value)) is not None:
+            return getattr(owner, node.attr)
+        return names.get(node.id) if isinstance(node, ast.Name) else None
+
+    for node in nodes:
+        resolve(node)
+        called = resolve(node.func) if isinstance(node, ast.Call) else None
+        if getattr(called, "__module__", "").startswith("replog"):
+            keywords = {keyword.arg: None for keyword in node.keywords if keyword.arg}
+            inspect.signature(called).bind_partial(*node.args, **keywords)
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if samples(page)], ids=lambda page: page.name)
+def test_python_samples_compile_and_use_the_api_as_it_is(page):
+    for source in samples(page):
+        check_sample(source)
+
+
+@pytest.mark.parametrize(
+    ("source", "error"),
+    [
+        ("async with node:", SyntaxError),
+        ("from replog.kv import Missing", ImportError),
+        ("replog.blocking.Missing", AttributeError),
+        ("from replog import ReplogClient\nReplogClient([], missing=1)", TypeError),
+    ],
+)
+def test_a_wrong_sample_is_found(source, error):
+    with pytest.raises(error):
+        check_sample(source)
+
+
+def test_configuration_samples_load(tmp_path):
+    sources = [source for page in PAGES for source in samples(page, "toml")]
+    path = tmp_path / "replog.toml"
+    path.touch(mode=0o600)
+
+    assert sources
+    for source in sources:
+        path.write_text(source)
+        config_file.load(str(path), {"REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "data"})
+
+
+# -- Programs --
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
+def test_the_introductory_program_keeps_its_count(page, tmp_path):
+    program = sample(page, "# 1, and 2 on the next run")
+
+    assert [run_program(program, tmp_path) for _ in range(2)] == ["1\n", "2\n"]
+
+
+@pytest.mark.slow
+async def test_the_tutorial_client_finds_its_certificate_and_reads_its_write(tmp_path):
+    program = sample("docs/getting-started.md", "KeyValueClient")
+    with LocalCluster.create(str(tmp_path / "data"), 1, secure=True) as cluster:
+        cluster.start_all()
+        await cluster.wait_serving()
+
+        printed = run_program(re.sub(r"127\.0\.0\.1:700\d", cluster.nodes["n1"].address, program), tmp_path)
+        await cluster.disconnect()
+
+    assert "value=b'on'" in printed
+
+
+@pytest.mark.slow
+def test_the_embedded_state_machine_prints_what_its_comments_say(tmp_path):
+    (tmp_path / "tickets.py").write_text(sample("docs/state-machines.md", "class Tickets"))
+    program = sample("docs/state-machines.md", "asyncio.run")
+
+    assert run_program(program, tmp_path).splitlines() == re.findall(r"print\(.*\)  # (.*)", program)
+
+
+@pytest.mark.hunt
+@pytest.mark.parametrize("name", ["test_tickets", "test_flags"])
+def test_the_state_machine_checks_pass(name, tmp_path):
+    (tmp_path / "tickets.py").write_text(sample("docs/state-machines.md", "class Tickets"))
+    (tmp_path / "flags.py").write_text(sample("docs/embedding.md", "class Flags"))
+
+    run_program(f"{sample('docs/state-machines.md', name)}\n{name}()", tmp_path)
+
+
+# -- The fragments of embedding.md --
+
+FRAGMENTS = samples("docs/embedding.md")[1:]
+NODE_FRAGMENTS = [each for each in FRAGMENTS if "node." in each and " as node:" not in each]
+
+
+@dataclasses.dataclass
+class Mail:
+    to: str
+
+
+@pytest.fixture
+def guide(tmp_path, monkeypatch):
+    """The names that the fragments assume. `calls` records the application's functions."""
+    (tmp_path / "guide_flags.py").write_text(sample("docs/embedding.md", "class Flags"))
+    monkeypatch.syspath_prepend(tmp_path)
+    calls = []
+
+    async def work(*_, **__):
+        calls.append("work")
+        await asyncio.sleep(1)
+
+    names = dict.fromkeys(["write_report", "run_what_is_due", "send"], work)
+    yield names | vars(import_module("guide_flags")) | {"calls": calls, "logging": logging, "Mail": Mail}
+    del sys.modules["guide_flags"]
+
+
+async def execute(source, names):
+    running = eval(compile(source, "sample", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
+    if running is not None:
+        await running
+
+
+@pytest.mark.parametrize("source", NODE_FRAGMENTS, ids=lambda source: re.search(r"node\.(\w+)", source)[1])
+def test_a_fragment_runs_on_a_node(source, guide, caplog):
+    async def main():
+        async with VirtualCluster(lambda: [guide["Flags"](), replog.objects.Queue[Mail]()]) as cluster:
+            node = cluster.nodes[await cluster.leader()]
+            guide.update(node=node, flags=guide["Flags"](), mails=replog.objects.Queue[Mail]())
+            running = asyncio.create_task(execute(source, guide))
+            await asyncio.sleep(1)
+            await node.call(guide["flags"].put, "dark", True)  # something for the change streams
+            await asyncio.sleep(1)
+            running.cancel()  # some loop forever
+            with contextlib.suppress(asyncio.CancelledError):
+                await running
+
+    run(main(), seed=1)
+
+    assert bool(guide["calls"]) == bool(re.search("write_report|run_what_is_due|send", source))
+    assert ("change" in guide) == ("changes" in source)
+    assert "a job failed" not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("node_class", ["blocking.Node", "ThreadedNode"])
+def test_a_fragment_runs_its_node_in_a_thread(node_class, guide, tmp_path):
+    source = sample("docs/embedding.md", f"replog.{node_class}(")
+    guide.update(
+        cluster=replog.ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}),
+        config=replog.NodeConfig(node_id="n1", data_dir=tmp_path / "data"),
+        flags=guide["Flags"](),
+        write_report=lambda token: None,
+    )
+
+    asyncio.run(execute(source, guide)) if "await" in source else exec(source, guide)
+
+    assert guide["flags"].flags == {"dark": True}
+
+
+def test_the_sessions_of_the_guide_expire(guide):
+    exec(sample("docs/embedding.md", "class Sessions"), guide)
+    sessions = guide["Sessions"]()
+
+    sessions.open("ann", 5)
+    assert sessions.wakes_at() == 5000
+    sessions.advance(5000)
+
+    assert sessions.ends == {}
+
+
+def test_the_locks_of_the_guide_expire():
+    exec(sample("docs/state-machines.md", "class Locks"), names := {})
+    locks = type("Locks", (names["Locks"],), {"snapshot": None, "restore": None})()
+    entry = SimpleNamespace(payload=b"report", time=0)
+
+    assert [locks.apply(entry), locks.apply(entry)] == [b"yours", b"taken"]
+    locks.advance(locks.wakes_at())
+
+    assert locks.apply(entry) == b"yours"
