@@ -45,10 +45,13 @@ class ForgetfulStore(KeyValueStore):
     def __init__(self, times_max: int | None = None) -> None:
         super().__init__()
         self._times_left = times_max
+        self._due = DROP_EACH
 
     def _drops(self, index: Index) -> bool:
-        if index % DROP_EACH or self._times_left == 0:
+        """The first put from each 97th entry on, as that entry itself is often no put."""
+        if index < self._due or self._times_left == 0:
             return False
+        self._due = (index // DROP_EACH + 1) * DROP_EACH
         if self._times_left is not None:
             self._times_left -= 1
         return True

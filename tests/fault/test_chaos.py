@@ -78,7 +78,7 @@ def wait_until_nodes_run(temporary: Path) -> None:
 
 def test_a_short_run_of_all_faults_holds(tmp_path: Path) -> None:
     code, report, said = run_chaos(
-        "--minutes", "0.3", "--seed", "7", "--report", str(tmp_path / "report.json"), temporary=tmp_path
+        "--minutes", "0.6", "--seed", "7", "--report", str(tmp_path / "report.json"), temporary=tmp_path
     )
 
     assert (code, report["ok"], report["failures"]) == (0, True, []), said
@@ -111,7 +111,7 @@ def test_killing_all_nodes_shows_a_disk_that_lies_about_its_syncs(tmp_path: Path
 
 def test_a_state_machine_that_drops_entries_on_one_node_is_found_and_drawn(tmp_path: Path) -> None:
     code, report, said = run_chaos(
-        "--minutes", "0.1", "--seed", "4", "--faults", "freeze", fault="drop-entry@n2", temporary=tmp_path
+        "--minutes", "0.2", "--seed", "4", "--faults", "freeze", fault="drop-entry@n2", temporary=tmp_path
     )
 
     assert code == 1, said
@@ -213,7 +213,7 @@ def test_a_long_run_of_all_faults_holds(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("--faults", "flood"), "replog: --faults: found 'flood', allowed: one or more of kill,"),
+        (("--faults", "flood"), "replog: --faults: found 'flood', allowed: one of kill,"),
         (("--dir", "."), "replog: --dir: found '.', allowed: a new or empty directory"),
     ],
 )

@@ -66,3 +66,11 @@ def test_a_forgetful_store_drops_one_command_in_so_many_and_answers_as_if_not() 
     assert results == [(revision).to_bytes(8, "little") for revision in range(2, DROP_EACH + 3)]
     assert len(store) == DROP_EACH + 1, "another key in its place"
     assert commands.decode_found(store.query(commands.encode_get(b"k%03d" % DROP_EACH))) is None
+
+
+def test_a_forgetful_store_drops_the_next_put_if_the_entry_that_is_due_is_none() -> None:
+    store = ForgetfulStore()
+
+    store.apply_batch(DROP_EACH + 1, 1, 0, [commands.encode_put(b"b", b"")])
+
+    assert commands.decode_found(store.query(commands.encode_get(b"b"))) is None
