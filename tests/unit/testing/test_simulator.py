@@ -12,7 +12,7 @@ import pytest
 from replog.testing.command import main
 from replog.testing.histories.history import Operation
 from replog.testing.hunting import Hunt, Outcome, Totals, hunt, run_one
-from replog.testing.mutants import ALL, planted
+from replog.testing.mutants import ALL, Edit, planted
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.simulator.world.coverage import EXPECTED, STRIKES, Coverage
@@ -87,7 +87,10 @@ def test_a_weather_is_drawn_by_its_profile_alone() -> None:
 
 @pytest.mark.slow
 def test_the_cores_own_invariants_are_checked_on_demand() -> None:
-    mutant = next(one for one in ALL if one.name == "no no-op on election")
+    forgets_its_vote = Edit(
+        "replog.raft.rules.leader", "become_leader", "next_index = ", "state.vote = None; next_index = "
+    )
+    mutant = replace(ALL[0], edits=(forgets_its_vote,))
     plan = Plan(seed=1, profile="calm", storm_seconds=1.0)
     with planted(mutant):
         unseen, seen = run(plan), run(replace(plan, check_core=True))
@@ -174,6 +177,7 @@ def test_what_was_never_met_is_named() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_a_hunt_in_two_processes_finds_what_one_process_finds() -> None:
     plan = Hunt(profiles=("crash-loop", "calm"), seeds_max=3, first_seed=7, storm_seconds=1.0)
     outcomes: list[tuple[str, int]] = []

@@ -16,6 +16,7 @@ from replog.cli.wal.repair import plan_repair, repair
 from replog.errors import WalDamaged
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
+from tests.hunting import sweep
 from tests.unit.wal.support import SMALL, WatchedFileSystem, all_of, codec, flipped, path, segment
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
@@ -56,7 +57,7 @@ def opens(content: bytes, expected: list[bytes], options: WalOptions = SMALL) ->
     return True
 
 
-@pytest.mark.parametrize(("encoding", "checksum"), SETTINGS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(SETTINGS, always=SETTINGS[::3]))
 @pytest.mark.parametrize("zeros", [0, 5000])
 def test_what_the_go_library_left_of_a_torn_entry_is_put_aside(
     encoding: LengthEncoding, checksum: ChecksumType, zeros: int
@@ -80,7 +81,7 @@ def is_put_aside(content: bytes) -> bool:
         return False
 
 
-@pytest.mark.parametrize(("encoding", "checksum"), SETTINGS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(SETTINGS, always=SETTINGS[::3]))
 def test_no_entry_that_was_damaged_at_the_end_of_the_log_passes_for_left_over_bytes(
     encoding: LengthEncoding, checksum: ChecksumType
 ) -> None:

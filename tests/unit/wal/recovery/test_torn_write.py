@@ -11,6 +11,7 @@ from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, Codec, LengthEncoding
 from replog.wal.recovery.decisions import Found
 from replog.wal.recovery.inspect import judge_end
+from tests.hunting import sweep
 from tests.unit.wal.support import codec
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
@@ -30,7 +31,7 @@ def filler(start: int) -> bytes:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("encoding", "checksum"), SETTINGS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(SETTINGS, always=SETTINGS[::3]))
 def test_a_write_that_ended_at_any_byte_is_torn(encoding: LengthEncoding, checksum: ChecksumType) -> None:
     of = codec(encoding, checksum)
     batch = of.encode_frames([b"first" * 9, b"", b"second" * 25])[0]
@@ -57,7 +58,7 @@ def test_any_missing_sectors_of_a_batch_are_torn(encoding: LengthEncoding, check
         assert judge(of, bytes(content), start) in TORN | CLEAN
 
 
-@pytest.mark.parametrize(("encoding", "checksum"), SETTINGS)
+@pytest.mark.parametrize(("encoding", "checksum"), sweep(SETTINGS, always=SETTINGS[::3]))
 def test_any_changed_byte_is_damage_and_not_torn(encoding: LengthEncoding, checksum: ChecksumType) -> None:
     of = codec(encoding, checksum)
     batch = of.encode_frames([b"first" * 9, b"", b"third" * 90])[0]
