@@ -132,8 +132,8 @@ def _integer(name: str, value: Any) -> int:
 
 def _check_enum(name: str, value: Any, kind: Any) -> None:
     """A misspelt name must not silently stand for the default. Raises ValueError."""
-    is_known = value in kind.values_by_name if isinstance(value, str) else type(value) is int and abs(value) < 2**31
-    if not is_known:
+    is_number = type(value) in (int, Decimal) and -(2**31) <= value < 2**31 and value == int(value)
+    if not is_number and not (isinstance(value, str) and value in kind.values_by_name):
         allowed = ", ".join(each.name for each in kind.values)
         raise ValueError(f"invalid value for enum field {name}: {str(value)[:64]!r}; allowed: {allowed}")
 

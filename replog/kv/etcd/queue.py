@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from replog.errors import ReplogError
+from replog.errors import CommandFailed, ReplogError
 from replog.kv.commands import Decided, Delete, Field, Found, Grant, Item, Order, Put, Range, draw_lease
 from replog.kv.commands import end_of as end_of_prefix
 from replog.kv.etcd.methods import Call
@@ -51,7 +51,11 @@ async def line_up(
     assert isinstance(found, Found)
     (item,) = found.items
     if value is not None and item.value != value:
-        await api.ask(Put(key, value, lease), needs_room=True)
+        try:
+            await api.ask(Put(key, value, lease), needs_room=True)
+        except CommandFailed:  # a candidate that is refused must not stay in the queue
+            await api.ask(Delete(key))
+            raise
     return key, item.created, lease
 
 

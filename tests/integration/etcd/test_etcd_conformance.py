@@ -25,6 +25,12 @@ from tests.integration.etcd.test_watch_streams import SlowClient, watching
 PROGRESS = pb.WatchRequest(progress_request={})
 MIB = 2**20
 
+
+async def test_an_unknown_sort_option_is_an_invalid_argument(etcd):
+    with pytest.raises(Refusal, match="INVALID_ARGUMENT: etcdserver: invalid sort option"):
+        await etcd.range(b"k", sort_order=9)
+
+
 # -- watches -------------------------------------------------------------------------------------
 
 
@@ -205,6 +211,17 @@ async def test_a_lease_that_is_unknown_or_ends_while_waiting_is_an_unknown_error
         await waiting
 
 
+async def test_a_lock_leaves_the_value_of_its_key_and_a_refused_campaign_withdraws_it(etcd):
+    await etcd.put(b"n/5", b"value")
+
+    await etcd.call("v3lockpb.Lock/Lock", pb.LockRequest(name=b"n", lease=5), pb.LockResponse)
+    assert (await etcd.range(b"n/5")).kvs[0].value == b"value"
+
+    with pytest.raises(Refusal, match="lease not found"):
+        await etcd.call("v3electionpb.Election/Campaign", pb.CampaignRequest(name=b"n", lease=5), pb.CampaignResponse)
+    assert not (await etcd.range(b"n/5")).kvs
+
+
 async def test_a_proclamation_without_a_lease_leaves_a_key_that_expires(etcd):
     campaign = pb.CampaignRequest(name=b"n", lease=await etcd.grant(60, 1))
     leader = (await etcd.call("v3electionpb.Election/Campaign", campaign, pb.CampaignResponse)).leader
@@ -313,7 +330,7 @@ async def test_a_wrong_http_method_is_told_the_allowed_one(etcd):
 
 
 async def test_json_enums_are_known_names_or_numbers(etcd):
-    for text in ('"GET"', "0", "null"):
+    for text in ('"GET"', "0", "0.0", "null"):
         assert (await post(etcd, "maintenance/alarm", f'{{"action": {text}}}'))[0] == 200
     for text in ('"deactivate"', '"0_0"', "false", "0.5", str(2**32)):
         status, answer = await post(etcd, "maintenance/alarm", f'{{"action": {text}}}')
