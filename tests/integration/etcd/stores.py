@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,6 +18,9 @@ from replog.kv.moving.reading import read_all
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.cluster_of_nodes import free_ports
 from tests.integration.etcd.etcd_caller import etcd_nodes
+
+ETCD = os.environ.get("REPLOG_TEST_ETCD", "etcd")
+"""The etcd server that tests start."""
 
 
 class Store(EtcdClient):
@@ -79,7 +83,7 @@ async def replog_store() -> AsyncIterator[Store]:
 
 
 @asynccontextmanager
-async def etcd_store(directory: Path) -> AsyncIterator[Store]:
+async def etcd_store(directory: Path, *flags: str) -> AsyncIterator[Store]:
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
     arguments = {
         "data-dir": str(directory),
@@ -90,10 +94,12 @@ async def etcd_store(directory: Path) -> AsyncIterator[Store]:
         "initial-cluster": f"default={peer}",
         "log-level": "fatal",
     }
-    process = await asyncio.create_subprocess_exec("etcd", *(f"--{name}={value}" for name, value in arguments.items()))
+    flags = (*(f"--{name}={value}" for name, value in arguments.items()), *flags)
+    process = await asyncio.create_subprocess_exec(ETCD, *flags)
     try:
         async with Store(client.removeprefix("http://")) as store:
             yield store
     finally:
-        process.kill()
+        with suppress(ProcessLookupError):  # it has crashed
+            process.kill()
         await process.wait()
