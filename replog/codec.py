@@ -1,18 +1,16 @@
-"""The byte format of what Raft keeps: the data of an entry, and memberships.
+"""Binary encoding of Raft entries and memberships.
 
-::
+The data of an entry is a 41-byte little-endian head and the payload, inside a WAL frame
+(`replog.wal.format`)::
 
-    data of a WAL entry that Raft writes (little-endian), with 41 bytes before the payload
     | term u64 | index u64 | kind u8 | time u64 | session u64 | shift i64 | payload ... |
 
-The index stands in the entry although its place in the log implies it. So an entry at the wrong
-place is recognised. Around the data goes the log's own frame (`replog.wal.format`).
+The index is redundant with the entry's position, and detects misplaced entries. A command's
+sequence number in its session is `index - shift`. All commands of a client's batch share one
+`shift`, so the batch is framed and verified as a whole.
 
-The command is number ``index - shift`` of its session. All commands that a client sends together
-have the same `shift`, so a batch is framed and checked as a whole.
-
-A membership is canonical JSON, in the payload of a MEMBERSHIP entry, in snapshots and on the wire.
-It is readable in a hex dump, and so rare that its size does not matter.
+A membership is canonical JSON, in MEMBERSHIP entries, in snapshots and on the wire. It is rare
+enough that readability in a hex dump matters more than size.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ from replog.types import Entry, EntryKind, Member, Membership
 
 ENTRY_HEAD: Final = struct.Struct("<QQBQQq")
 ORIGIN: Final = struct.Struct("<QQq")
-"""Its last three fields."""
+"""The last three fields of `ENTRY_HEAD`."""
 ENTRY_HEAD_BYTES: Final = ENTRY_HEAD.size
 _CLUSTER_VERSION: Final = struct.Struct("<BH")
 _RECOVERY: Final = struct.Struct("<BQ")
@@ -39,9 +37,9 @@ class SystemEntry(IntEnum):
 
     OPEN_SESSION = 1
     ACKNOWLEDGE = 2
-    """These two: `replog.replica.sessions.format`."""
+    """This and `OPEN_SESSION` are defined in `replog.replica.sessions.format`."""
     COMMANDS = 3
-    """The rest is for `VersionedStateMachine.announce`."""
+    """The rest of the payload goes to `VersionedStateMachine.announce`."""
     CLUSTER_VERSION = 4
     """A u16 follows: the `replog.cluster_version` of the entries after this one."""
     RECOVERY = 0x10
@@ -52,14 +50,14 @@ _SYSTEM_ENTRIES: Final = frozenset(SystemEntry)
 
 
 class UnknownEntryKind(MalformedMessage):
-    """An entry verifies, and has a kind that this release does not know."""
+    """An entry has a valid checksum, but a kind that this release does not know."""
 
     def __init__(self, entry: str, kind: int) -> None:
         self.kind = kind
         super().__init__(f"{entry} has kind {kind}; known are 1 to {max(EntryKind)}")
 
     def raise_if_newer(self, path: str) -> None:
-        """For an entry on disk, which may be that of a newer release. Raises `FormatUnknown`."""
+        """Raise `FormatUnknown` if a newer release may have written this entry to disk."""
         if self.kind > max(EntryKind):
             raise FormatUnknown(path, self.kind, int(max(EntryKind)), "entry kind") from None
 
@@ -70,7 +68,7 @@ def encode_recovery(floor: int) -> bytes:
 
 
 def decode_recovery(payload: bytes) -> int | None:
-    """The floor that a SYSTEM entry names; None if it is about something else."""
+    """The floor in a RECOVERY entry, or None for other SYSTEM entries."""
     if len(payload) != _RECOVERY.size or payload[0] != SystemEntry.RECOVERY:
         return None
     return int(_RECOVERY.unpack(payload)[1])
@@ -82,7 +80,7 @@ def encode_cluster_version(version: int) -> bytes:
 
 
 def decode_cluster_version(payload: bytes, where: str) -> int | None:
-    """The cluster version that a SYSTEM entry sets; None if it is about something else.
+    """The version in a CLUSTER_VERSION entry, or None for other SYSTEM entries.
 
     Raises `FormatUnknown`, naming `where`, for a SYSTEM entry of a newer release.
     """
@@ -94,9 +92,9 @@ def decode_cluster_version(payload: bytes, where: str) -> int | None:
 
 
 def decode_entry(data: bytes) -> Entry:
-    """The entry in the data of one WAL entry.
+    """Decode the data of one WAL entry.
 
-    Raises `MalformedMessage` when the data are too short or the kind is unknown.
+    Raises `MalformedMessage` if it is too short or its kind is unknown.
     """
     if len(data) < ENTRY_HEAD_BYTES:
         raise MalformedMessage(f"entry data of {len(data)} bytes; at least {ENTRY_HEAD_BYTES} are needed")
@@ -125,7 +123,7 @@ def encode_membership(membership: Membership) -> bytes:
 
 
 def decode_membership(payload: bytes) -> Membership:
-    """The membership in these bytes. Raises `MalformedMessage` naming the field that is wrong."""
+    """Decode a membership. Raises `MalformedMessage`, naming the invalid field."""
     try:
         value = json.loads(payload)
     except (ValueError, RecursionError):

@@ -1,7 +1,6 @@
-"""Configuration: `ClusterConfig` is the same on every node, `NodeConfig` belongs to one.
+"""Settings: `ClusterConfig` is shared by all nodes, and `NodeConfig` is per node.
 
-Both are frozen, and checked when they are made. A wrong value raises `ConfigError` with the field,
-the value and what is allowed.
+Both are immutable and validated on construction. An invalid value raises `ConfigError`.
 """
 
 from __future__ import annotations
@@ -32,23 +31,20 @@ VOTERS_MAX: Final = 7
 
 
 def check_name(field_name: str, value: object) -> None:
-    """Raise `ConfigError` unless `value` may name a node or a cluster."""
+    """Raise `ConfigError` unless `value` is a valid node id or cluster id."""
     if not isinstance(value, str) or not _NAME.fullmatch(value):
         raise ConfigError(field_name, value, _NAME_ALLOWED)
 
 
 def check_address(field_name: str, value: object) -> None:
-    """Raise `ConfigError` unless `value` is ``host:port``, or ``[v6]:port`` for IPv6.
-
-    Port 0 means any free one.
-    """
+    """Raise `ConfigError` unless `value` is `host:port` or `[IPv6]:port`. Port 0 is allowed."""
     host, separator, port = value.rpartition(":") if isinstance(value, str) else ("", "", "")
     if not separator or not _HOST.fullmatch(host) or not re.fullmatch("[0-9]{1,5}", port) or int(port) > 65535:
         raise ConfigError(field_name, value, "host:port with a port from 0 to 65535")
 
 
 def is_loopback(address: str) -> bool:
-    """Whether only this machine reaches ``host:port``."""
+    """Whether the host of `host:port` is a loopback address."""
     host = address.rpartition(":")[0].strip("[]")
     try:
         return host.lower() == "localhost" or ip_address(host).is_loopback
@@ -63,7 +59,7 @@ def check_range(field_name: str, value: object, low: float, high: float) -> None
 
 
 def check_whole(field_name: str, value: object, low: int, high: int) -> None:
-    """Raise `ConfigError` unless `value` is a whole number from `low` to `high`."""
+    """Raise `ConfigError` unless `value` is an integer from `low` to `high`."""
     if type(value) is not int or not low <= value <= high:
         raise ConfigError(field_name, value, f"a whole number from {low} to {high}")
 
@@ -84,17 +80,20 @@ REVOKED_FILE: Final = "revoked.txt"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertificateFiles:
-    """Paths of PEM files: who one is, and whom one believes."""
+    """Paths of the PEM files for mutual TLS (mTLS)."""
 
     certificate: str
-    """One's own, with whatever leads from it to the authority."""
+    """The certificate to present, followed by any intermediate certificates."""
     key: str
     authority: str
-    """Who signs the certificates of the others. There may be several."""
+    """The trusted certificate authority (CA) certificates, one or more."""
 
     @classmethod
     def in_directory(cls, directory: str) -> CertificateFiles:
-        """As `replog cert` names them, and Kubernetes: ``tls.crt``, ``tls.key``, ``ca.crt``."""
+        """The files `tls.crt`, `tls.key` and `ca.crt` in `directory`.
+
+        `replog cert` and Kubernetes TLS secrets use these names.
+        """
         inside = PurePath(directory)
         return cls(
             certificate=str(inside / "tls.crt"), key=str(inside / "tls.key"), authority=str(inside / AUTHORITY_FILE)
@@ -102,52 +101,59 @@ class CertificateFiles:
 
     @property
     def revoked(self) -> str:
-        """Names keys that were stolen. It lies beside the authorities, and need not be there."""
+        """Path of the optional revocation list, `revoked.txt` next to the CA file."""
         return str(PurePath(self.authority).with_name(REVOKED_FILE))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterConfig:
-    """What all nodes of a cluster must agree on. They compare it in every handshake."""
+    """Settings that must be identical on all nodes. Peers compare them in every handshake."""
 
     cluster_id: str = "replog"
-    """Name of the cluster. Nodes and clients of another one are refused."""
+    """Name of the cluster. Nodes and clients that name another cluster are refused."""
     initial_members: Mapping[NodeId, str] = field(default_factory=dict)
-    """The first membership: ``host:port`` by node, the same on each of them.
+    """The voters that bootstrap the cluster, as a mapping from node id to `host:port`.
 
-    Empty on a node that joins later.
+    It must be the same on all of them, and empty on a node that joins later. At most 7 voters.
     """
     length_encoding: str = "uint32"
-    """How the log writes an entry's length: uint16, uint32, uint64 or uvarint."""
+    """Encoding of an entry's length in the log: `uint16`, `uint32`, `uint64` or `uvarint`."""
     checksum_type: str = "crc32"
-    """Checksum of a log entry: crc32 (IEEE) or crc64 (GO-ISO)."""
+    """Checksum of log entries: `crc32` (IEEE) or `crc64` (GO-ISO)."""
     entry_bytes_max: int = 8 * MIB
-    """Largest payload of one proposal, bytes. A larger one would hold up heartbeats."""
-    tick_ms: int = 20
-    """Length of a tick, ms. The protocol counts all times in ticks."""
-    heartbeat_ticks: int = 5
-    """Ticks between heartbeats (100 ms): far below the election timeout."""
-    election_timeout_ticks_min: int = 50
-    """Least election timeout, ticks (1 s).
+    """Maximum size of one command, in bytes. Large commands delay heartbeats.
 
-    For so long after a message of its leader, a follower refuses to vote (leader stickiness).
+    At most 64 MiB, or 32 KiB with the `uint16` length encoding.
+    """
+    tick_ms: int = 20
+    """Duration of a tick in milliseconds. Heartbeat interval and election timeout count ticks."""
+    heartbeat_ticks: int = 5
+    """Heartbeat interval in ticks (100 ms by default). Keep it well below the election timeout."""
+    election_timeout_ticks_min: int = 50
+    """Minimum election timeout in ticks (1 s by default), at least twice `heartbeat_ticks`.
+
+    A follower also refuses to vote for this long after it last heard from its leader (leader
+    stickiness).
     """
     election_timeout_ticks_max: int = 100
-    """Largest election timeout, ticks (2 s). Each node draws its own (paper, section 5.2)."""
+    """Maximum election timeout in ticks (2 s by default).
+
+    Each node picks a random timeout between the minimum and the maximum (Raft paper, section 5.2).
+    """
     lease_drift_percent: int = 10
-    """How much faster one node's clock may run than another's, percent. It shortens leases."""
+    """Maximum clock drift between nodes, in percent. Leader leases are shortened accordingly."""
 
     state_digest_entries: int = 4096
-    """Entries between two comparisons of the nodes' states; 0: never.
+    """Number of entries between comparisons of the nodes' state digests; 0 disables them.
 
-    A node whose state differs from that of the majority repairs itself.
+    A node whose state has diverged from the majority's repairs itself from a snapshot.
     """
 
     def __post_init__(self) -> None:
         check_name("cluster_id", self.cluster_id)
         if not isinstance(self.initial_members, Mapping):
             raise ConfigError("initial_members", self.initial_members, "addresses by node, as {'n1': 'host:port'}")
-        object.__setattr__(self, "initial_members", dict(self.initial_members))  # a copy that nobody else changes
+        object.__setattr__(self, "initial_members", dict(self.initial_members))  # defensive copy
         for node, address in self.initial_members.items():
             check_name("initial_members", node)
             check_address(f"initial_members.{node}", address)
@@ -169,16 +175,16 @@ class ClusterConfig:
         check_whole("state_digest_entries", self.state_digest_entries, 0, 2**31)
 
     def fingerprint(self) -> str:
-        """All that must agree but `initial_members`, as ``name=value name=value``."""
+        """The settings that peers compare, except `initial_members`, as `name=value` pairs."""
         return " ".join(f"{name}={getattr(self, name)}" for name in _AGREED)
 
     def members_fingerprint(self) -> str:
-        """`initial_members` in the same form. Two of them must agree, unless one is empty."""
+        """`initial_members` as `name=value` pairs. Peers must agree on it unless one has none."""
         return " ".join(f"initial_members.{node}={address}" for node, address in sorted(self.initial_members.items()))
 
 
-# A field that is added later may stand here only while it has another value than its default. Else
-# nodes of the version before would refuse those of the next one, and nobody could upgrade.
+# A field that is added later may appear in the fingerprint only when it differs from its default.
+# Otherwise old nodes would refuse new ones, and a rolling upgrade would be impossible.
 _AGREED: Final = (
     "length_encoding",
     "checksum_type",
@@ -193,7 +199,7 @@ _AGREED: Final = (
 
 
 def first_difference(field_name: str, found: str, expected: str) -> tuple[str, str, str]:
-    """Of two fingerprints that differ: the first name whose values do, and both values."""
+    """The first setting in which two fingerprints differ, and its two values."""
     theirs, ours = (dict(pair.partition("=")[::2] for pair in text.split(" ")) for text in (found, expected))
     for name in {**ours, **theirs}:
         if theirs.get(name) != ours.get(name) and "=" in expected:
@@ -204,111 +210,119 @@ def first_difference(field_name: str, found: str, expected: str) -> tuple[str, s
 @old_settings.of_node_config
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """What belongs to one node."""
+    """Settings of one node. They may differ between the nodes of a cluster."""
 
     node_id: NodeId
     """Name of this node, unique in the cluster: 1 to 64 letters, digits, `.`, `_` or `-`."""
     data_dir: str | PurePath
-    """Directory of this node alone. It is made if it is missing."""
+    """The node's data directory, created if missing. It cannot be shared with another node."""
     bind_address: str = "127.0.0.1:0"
-    """``host:port`` on which the node listens, to everybody. Port 0: any free one."""
+    """The `host:port` to listen on, for clients, peers and HTTP. Port 0 picks a free port."""
     advertise_address: str = ""
-    """``host:port`` at which others reach it; empty: the bind address."""
+    """The `host:port` at which others reach this node. If empty, the bind address is used."""
     peer_bind_address: str = ""
-    """``host:port`` for the other nodes alone, where networks are separated.
+    """A separate `host:port` to listen on for peer traffic. If empty, peers use `bind_address`.
 
-    Then they are not served at `bind_address`, and `advertise_address` is this one's. Empty: one
-    address for everybody.
+    If set, peers are not served at `bind_address`, and `advertise_address` refers to this listener.
     """
     certificates: str | PurePath = ""
-    """Directory with what `replog cert node` makes: ``tls.crt``, ``tls.key`` and ``ca.crt``.
+    """Directory with `tls.crt`, `tls.key` and `ca.crt`, as created by `replog cert node`.
 
-    Then the node speaks only TLS. The files are read again when they change. Empty: plain text, on
-    this machine alone.
+    If set, the node accepts only TLS, and reloads the files when they change. Without certificates
+    it uses plaintext, and listens only on a loopback address.
     """
     tls_certificate: str = ""
-    """PEM file with this node's certificate, where it has another name. The next two go with it."""
-    tls_key: str = ""
-    """PEM file with the certificate's key."""
-    tls_authority: str = ""
-    """PEM file with the authorities that sign the certificates of nodes and clients."""
-    insecure_anywhere: bool = False
-    """Speak plain text also at an address that other machines reach.
+    """PEM file with the node's certificate, as an alternative to `certificates`.
 
-    Then whoever reaches it can read and change everything.
+    Requires `tls_key` and `tls_authority`.
+    """
+    tls_key: str = ""
+    """PEM file with the private key of `tls_certificate`."""
+    tls_authority: str = ""
+    """PEM file with the certificate authorities (CAs) trusted to sign node and client
+    certificates.
+    """
+    insecure_anywhere: bool = False
+    """Allow plaintext on a non-loopback address.
+
+    Anyone who can connect can then read and change all data, without authentication.
     """
     segment_bytes_max: int = 64 * MIB
-    """The log rolls over to a new segment at this size, bytes."""
+    """Size in bytes at which the log rolls over to a new segment."""
     preallocate: bool = True
-    """Reserve a segment's blocks when it is made: syncs are faster, and a full disk shows early."""
+    """Preallocate log segments, which speeds up fsync and reveals a full disk early."""
     sync_mode: str = "adaptive"
-    """Where the data sync runs: ``inline`` on the event loop, or in a ``thread``.
+    """Where fsync runs: `inline` on the event loop, in a `thread`, or `adaptive`.
 
-    ``adaptive`` chooses by the time that a sync takes, and the load.
+    `adaptive` switches between the two according to fsync latency and load.
     """
     quickest_majority_after: int = 6
-    """As the leader: after so many small requests in a row within one tick, ask only the quickest
-    majority at once. The other voters get the entries with the next tick. 0: always ask all.
+    """Number of consecutive small requests in a tick after which thrifty replication starts.
+
+    The leader then sends only to the fastest majority, and the other voters catch up at the next
+    tick. 0 disables thrifty replication.
     """
     snapshot_entries: int = 1_000_000
-    """A snapshot is taken after so many entries since the last one; 0: never by count."""
+    """Take a snapshot after this many entries since the last one; 0 disables this trigger."""
     snapshot_bytes: int = 256 * MIB
-    """Or after so many bytes of log since the last one; 0: never by bytes."""
+    """Take a snapshot after this many bytes of log since the last one; 0 disables this trigger."""
     snapshots_retained: int = 2
-    """Snapshots that are kept. The second is the way back if the newest does not verify."""
+    """Number of snapshots to keep. An older one is the fallback if the newest is corrupt."""
     trailing_entries: int = 100_000
-    """Entries kept behind a snapshot for slow followers, so that they need no snapshot."""
+    """Number of entries that log compaction keeps, so that slow followers need no snapshot."""
     trailing_bytes: int = 64 * MIB
-    """Or fewer entries, if they take more than this many bytes. Only whole segments are removed."""
+    """Limit in bytes on the entries kept by `trailing_entries`. Only whole segments are removed."""
     caller_bytes_max: int = CALLER_BYTES_DEFAULT
-    """Most bytes of requests and answers that are kept for all callers over the network.
+    """Memory budget in bytes for the requests and responses of all network clients.
 
-    Each kind has a fixed part (`replog.net.budgets`). Above it, callers get `Busy`.
+    Each kind of buffer gets a fixed share. Requests that exceed it fail with `Busy`.
     """
     cache_bytes: int = 64 * MIB
-    """Most memory for entries that a follower or a reader still needs. The log has the others."""
+    """Size in bytes of the cache of recent entries. Other entries are read from disk."""
     append_bytes_max: int = MIB
-    """Most bytes of entries in one AppendEntries. Slow disks and networks get less."""
+    """Maximum bytes of entries per AppendEntries message. Flow control may lower it."""
     append_entries_max: int = 32_768
-    """Most entries in one AppendEntries."""
+    """Maximum number of entries per AppendEntries message."""
     in_flight_messages_max: int = 64
-    """Appends to one follower without an answer."""
+    """Maximum number of unacknowledged AppendEntries messages per follower (pipelining depth)."""
     in_flight_bytes_max: int = 32 * MIB
-    """Their bytes. Slow disks and networks get less."""
+    """Maximum unacknowledged bytes per follower. Flow control may lower it."""
     uncommitted_bytes_max: int = 64 * MIB
-    """Proposed but not committed bytes above which a proposal raises `Busy`."""
+    """Maximum bytes of uncommitted entries. Further proposals raise `Busy`."""
     unapplied_entries_max: int = 1_000_000
-    """Committed but not applied entries above which a proposal raises `Busy`."""
+    """Maximum number of committed but unapplied entries. Further proposals raise `Busy`."""
     inbox_proposals_max: int = 65_536
-    """Proposals that wait for their turn. Above it, callers wait."""
+    """Maximum number of queued proposals. Further callers wait (backpressure)."""
     turn_bytes_max: int = 8 * MIB
-    """Most bytes of proposals in one turn of the owner task. Slow disks get less."""
+    """Maximum bytes of proposals per write batch (group commit). Lowered on slow disks."""
     reads_waiting_max: int = 65_536
-    """Reads that wait for their index. Above it, a read raises `Busy`."""
+    """Maximum number of reads waiting for a read index. Further reads raise `Busy`."""
     outbox_bytes_max: int = 64 * MIB
-    """Bytes queued for one peer. Above it, the oldest append is dropped, and sent again later."""
+    """Maximum bytes queued per peer. Above it, the oldest append is dropped and resent later."""
     snapshot_chunk_bytes: int = 512 * KIB
-    """Size of a snapshot chunk on the wire."""
+    """Size in bytes of the chunks in which snapshots are sent."""
     snapshot_chunks_in_flight: int = 8
-    """Chunks sent to one receiver without an answer."""
+    """Maximum number of unacknowledged snapshot chunks per receiver."""
     snapshot_bytes_per_second: int = 0
-    """Limit for sending snapshots, bytes/s; 0: none."""
+    """Rate limit for sending snapshots, in bytes per second; 0 means unlimited."""
     promote_lag_entries: int = 1_000
-    """A learner that lacks no more entries than this counts as caught up."""
+    """Maximum lag, in entries, at which a learner counts as caught up."""
     auto_promote: bool = True
-    """As the leader: make a learner that has caught up a voter, unless it is to stay a learner.
+    """Whether this node, as leader, promotes learners to voters once they have caught up.
 
-    False: learners wait for `promote`.
+    Read replicas are never promoted. If false, learners wait for an explicit `promote`.
     """
     cluster_version_max: int = NEWEST_VERSION
-    """The cluster version does not rise above this while the node is a member.
+    """Upper limit on the cluster version while this node is a member.
 
-    Set it to the present version during an upgrade to keep a rollback possible. It lowers nothing.
+    Set it to the current version during an upgrade to keep a rollback possible. It never lowers the
+    cluster version.
     """
     assume_version_2_log: bool = False
     """Start even if the log has a command that builds before cluster version 3 applied differently.
 
-    It is replayed under the rules of version 2. The error at the start says when this is right.
+    The command is replayed under the rules of version 2. The startup error explains when this is
+    safe.
     """
     _deprecated: tuple[tuple[str, object], ...] = field(default=(), repr=False, compare=False)
     """The deprecated settings that were given (`replog.compat.settings`), with their values."""
@@ -372,7 +386,7 @@ class NodeConfig:
                 raise ConfigError(name, path, "nothing, as `certificates` names a directory with all three")
 
     def check_plain_text(self) -> None:
-        """Raise `ConfigError` if other machines would reach the node without certificates."""
+        """Raise `ConfigError` if the node would serve plaintext on a non-loopback address."""
         for name in ("bind_address", "peer_bind_address"):
             address = getattr(self, name)
             if address and not (is_loopback(address) or self.certificate_files or self.insecure_anywhere):
@@ -385,7 +399,7 @@ class NodeConfig:
 
     @property
     def certificate_files(self) -> CertificateFiles | None:
-        """None: the node speaks plain text."""
+        """The configured TLS files, or `None` for plaintext."""
         if self.certificates:
             return CertificateFiles.in_directory(str(self.certificates))
         if self.tls_certificate:
@@ -394,7 +408,7 @@ class NodeConfig:
 
     @property
     def directory(self) -> str:
-        """`data_dir` as text."""
+        """`data_dir` as a string."""
         return str(self.data_dir)
 
 
@@ -413,4 +427,4 @@ TEST_MIN: Final[Mapping[str, int]] = {
     "snapshot_chunks_in_flight": 2,
     "promote_lag_entries": 5,
 }
-"""For tests: ``NodeConfig(..., **TEST_MIN)`` reaches every limit within a few dozen entries."""
+"""Tiny limits for tests: `NodeConfig(..., **TEST_MIN)` reaches them within dozens of entries."""

@@ -1,21 +1,19 @@
-"""The disk boundary: what replog asks of a filesystem, and how the operating system gives it.
+"""The filesystem interface, and its implementation for the operating system.
 
-Nothing above this module touches `os`. The protocols are small on purpose. So a filesystem in
-memory that loses, tears and fails on command (`replog.testing`) can stand in for the disk, and the
-code that is tested is the code that ships.
+The log and the storage do all their I/O through these protocols. They are kept small, so that tests
+can run the production code on an in-memory filesystem that injects faults (`replog.testing`).
 
-This is assumed of a disk, and nothing more:
+The disk model assumes only this:
 
-* **Writes** are with the operating system when `pwrite` returns, and on the disk when `sync` has
-  returned. A power cut in between may leave any subset of the 512-byte sectors that were written,
-  in any order, and any file size between the old and the new one.
-* **Names** (create, rename, remove) are durable when `sync_dir` of their directory has returned.
-  Before that each may or may not have happened, in any order. A `rename` is atomic.
-* **truncate** and **allocate** are durable after `sync`. Before that each has happened or not.
-* A `sync` that failed says nothing about what is on the disk. A later one that succeeds says
-  nothing about what the failed one lost.
+* A write is in the page cache when `pwrite` returns, and durable when `sync` returns. A power
+  failure in between may persist any subset of the written 512-byte sectors, and any file size
+  between the old and the new one.
+* Directory operations (create, rename, remove) are durable when `sync_dir` returns. Until then any
+  subset of them may persist. `rename` is atomic.
+* `truncate` and `allocate` are durable after `sync`. Until then each may or may not persist.
+* After a failed `sync` the contents on disk are unknown, even if a later `sync` succeeds.
 
-Paths are `str` with ``/`` between their parts. Errors are `OSError`; the layers above name them.
+Paths are strings separated by `/`. Errors are `OSError`, which higher layers translate.
 """
 
 from __future__ import annotations
@@ -33,17 +31,17 @@ from replog.system.ownership import adopt
 from replog.system.permissions import exposure
 
 Bytes = bytes | bytearray | memoryview
-"""What can be written without a copy."""
+"""Buffers that can be written without copying."""
 
 SECTOR_BYTES: Final = 512
-"""The unit in which a disk loses what was not synced."""
+"""The unit in which unsynced writes are lost."""
 FILE_MODE: Final = 0o600
-"""What is made is for its user alone: a log has everything in it."""
+"""Files are private, because the log contains all of the application's data."""
 DIRECTORY_MODE: Final = 0o700
 
 
 class LockHeld(OSError):
-    """The lock is taken. `pid` is the process that holds it, None where the system does not say."""
+    """The lock is held by another owner. `pid` is its process, or None if unknown."""
 
     def __init__(self, path: str, pid: int | None) -> None:
         self.pid = pid
@@ -51,16 +49,16 @@ class LockHeld(OSError):
 
 
 class Lock(Protocol):
-    """A lock, held until `release` or the end of the process, whatever ends it."""
+    """A lock that is held until `release`, or until the process exits for any reason."""
 
     def release(self) -> None: ...
 
 
 class File(Protocol):
-    """An open file. Reads and writes name their offset, so there is no position to fall behind.
+    """An open file with positional reads and writes.
 
-    Any thread may call any method. But the caller keeps apart writes that overlap, and `close` from
-    everything else.
+    Any thread may call any method, but the caller must serialize overlapping writes, and must not
+    call `close` concurrently with anything else.
     """
 
     @property
@@ -71,42 +69,40 @@ class File(Protocol):
         ...
 
     def pwrite(self, data: Bytes, offset: int, /) -> int:
-        """Write `data` at `offset`, growing the file as needed. A hole before it reads as zeros.
+        """Write `data` at `offset`, growing the file as needed. Holes read as zeros.
 
-        Returns the number of bytes written. If the device took fewer, the write of the rest raises
-        the reason (see `write_all`).
+        Returns the number of bytes written. After a short write, writing the remainder raises the
+        cause (see `write_all`).
         """
         ...
 
     def sync(self) -> None:
-        """Data sync: when it returns, all that was written before survives a power cut.
-
-        So does the size that is needed to read it.
-        """
+        """Make all earlier writes durable, including the file size (fdatasync)."""
         ...
 
     def truncate(self, size: int) -> None:
-        """Cut the file to `size` bytes, or extend it with a hole, which reads as zeros."""
+        """Shrink the file to `size` bytes, or extend it with a hole."""
         ...
 
     def allocate(self, size: int) -> None:
-        """Give the file real blocks up to `size` bytes, and at least that size. Never shrinks it.
+        """Preallocate blocks and grow the file to `size` bytes. Never shrinks it.
 
-        What was not there before reads as zeros. Raises OSError(ENOSPC) when there is no room.
+        New space reads as zeros. Raises `OSError(ENOSPC)` if the disk is full.
         """
         ...
 
     def drop_cache(self) -> None:
-        """Let the next read come from the disk, and not from the system's memory. Only a hint.
+        """Hint that the file's pages should be evicted from the page cache.
 
-        After a failed sync, Linux still shows what was written, but never writes it to the disk.
+        After a failed sync, Linux still serves the unwritten pages from the cache, but never writes
+        them to disk.
         """
         ...
 
     def size(self) -> int: ...
 
     def close(self) -> None:
-        """Close the file, without a sync. Closing again does nothing."""
+        """Close the file without syncing. Idempotent."""
         ...
 
 
@@ -114,17 +110,13 @@ class FileSystem(Protocol):
     """A directory tree. Every method may raise OSError."""
 
     def create(self, path: str) -> File:
-        """A new, empty file, open for reading and writing.
-
-        Raises FileExistsError when the name is taken.
-        """
+        """Create an empty file for reading and writing. Raises `FileExistsError`."""
         ...
 
     def open(self, path: str, *, writable: bool = False) -> File:
-        """An existing file.
+        """Open an existing file.
 
-        Raises FileNotFoundError; OSError for a symbolic link, or anything else that is no regular
-        file.
+        Raises `FileNotFoundError`, or `OSError` for a symbolic link or other non-regular file.
         """
         ...
 
@@ -140,40 +132,37 @@ class FileSystem(Protocol):
     def size(self, path: str) -> int: ...
 
     def make_dirs(self, path: str) -> None:
-        """Create the directory, and those above it that are missing. Their names are durable."""
+        """Durably create the directory and its missing parents."""
         ...
 
     def sync_dir(self, path: str) -> None:
-        """Make the names in this directory durable."""
+        """Make the directory's entries durable."""
         ...
 
     def exposure(self, directory: str) -> str:
-        """Why another user (root apart) could write in it, in words; empty if none could.
+        """Why another non-root user could write to the directory or its files; empty if none can.
 
-        Its files count, and symbolic links in it.
+        A symbolic link in the directory is also reported.
         """
         ...
 
     def rename(self, source: str, target: str) -> None:
-        """Give the file another name, atomically, in place of a file that had it.
-
-        Open files stay usable.
-        """
+        """Rename atomically, replacing `target` if it exists. Open files stay usable."""
         ...
 
     def remove(self, path: str) -> None: ...
 
     def lock(self, path: str) -> Lock:
-        """Take the exclusive lock of a directory or of a file.
+        """Lock a directory or a file exclusively, without blocking.
 
-        The file is made if it is missing, and gets the pid of the holder. Raises LockHeld at once
-        if the lock is taken, also by this process.
+        A lock file is created if missing, and records the holder's pid. Raises `LockHeld` if the
+        lock is taken, even by this process.
         """
         ...
 
 
 LOCK_NAME: Final = "lock"
-"""The file in a directory by which a process keeps all others out."""
+"""The name of a directory's lock file."""
 
 
 def join(directory: str, name: str) -> str:
@@ -182,7 +171,7 @@ def join(directory: str, name: str) -> str:
 
 
 def write_all(file: File, data: Bytes, offset: int) -> None:
-    """Write all of `data`. Raises OSError; then it is not known what was written."""
+    """Write all of `data`. After an `OSError` it is unknown how much was written."""
     view = memoryview(data)
     stalled = False
     while view:
@@ -194,10 +183,9 @@ def write_all(file: File, data: Bytes, offset: int) -> None:
 
 
 def raw_pwrite(file: File) -> tuple[Callable[[Any, Bytes, int], int], Any]:
-    """``write, handle``, so that ``write(handle, data, offset)`` is ``file.pwrite(data, offset)``.
+    """Return `write, handle` such that `write(handle, data, offset)` equals `file.pwrite`.
 
-    For a file of the operating system this is the bare system call, which is faster. Do not call it
-    once the file is closed.
+    For an `OsFile` this is the bare system call, which is faster. Do not call it after `close`.
     """
     if isinstance(file, OsFile):
         return os.pwrite, file.descriptor
@@ -205,7 +193,7 @@ def raw_pwrite(file: File) -> tuple[Callable[[Any, Bytes, int], int], Any]:
 
 
 def file_number(file: File) -> int:
-    """A number that a copy of the file does not have, and that a rename keeps. 0: there is none."""
+    """A file identity that survives a rename but not a copy, or 0 if there is none."""
     return syscalls.file_number(file.descriptor) if isinstance(file, OsFile) else 0
 
 
@@ -266,7 +254,7 @@ def _closed_write(path: str, data: Bytes, offset: int) -> int:
 
 
 class OsLock:
-    """A flock(2). The system drops it when the process ends."""
+    """A flock(2), which the kernel releases when the process exits."""
 
     __slots__ = ("_fd", "_process")
 
@@ -278,8 +266,8 @@ class OsLock:
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
             if os.getpid() == self._process:
-                # A child that was forked meanwhile has a copy of the descriptor. If we only closed
-                # ours, the child would keep the lock. And the child must not take it from us.
+                # A forked child shares the descriptor, so merely closing ours would leave it
+                # locked. The child itself must not unlock the parent's lock.
                 fcntl.flock(fd, fcntl.LOCK_UN)
             os.close(fd)
 
@@ -299,7 +287,7 @@ class OsFileSystem:
         return sorted(os.listdir(directory))
 
     def exists(self, path: str) -> bool:
-        return os.path.lexists(path)  # a link that leads nowhere takes the name, too
+        return os.path.lexists(path)  # a dangling symbolic link also occupies the name
 
     def size(self, path: str) -> int:
         return os.stat(path).st_size
@@ -361,20 +349,14 @@ class OsFileSystem:
 
 
 def private(path: str, flags: int) -> int:
-    """For ``open(path, mode, opener=private)``: a file that is made is for its user alone.
-
-    A symbolic link is not followed.
-    """
+    """An `opener` for `open()` that creates files with mode 0600 and follows no symbolic link."""
     fd = os.open(path, flags | os.O_NOFOLLOW | os.O_CLOEXEC, FILE_MODE)
     adopt(fd)
     return fd
 
 
 def _open_here(path: str, flags: int) -> int:
-    """Open the regular file of this name.
-
-    A symbolic link is refused: it would have another file read, or overwritten.
-    """
+    """Open a regular file. A symbolic link is refused, as it could redirect reads and writes."""
     try:
         fd = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, FILE_MODE)
     except OSError as error:
@@ -392,7 +374,7 @@ def _open_here(path: str, flags: int) -> int:
 
 
 def _holder(fd: int, *, is_directory: bool) -> int | None:
-    """The process that holds the lock: from the lock file if there is one, else from the system."""
+    """The pid of the lock's holder, from the lock file or else from the kernel."""
     if not is_directory:
         text = os.pread(fd, 32, 0).strip()
         if text.isdigit():
@@ -401,9 +383,9 @@ def _holder(fd: int, *, is_directory: bool) -> int | None:
 
 
 _NO_DIRECTORY_LOCKS: Final = (errno.EBADF, errno.EINVAL, errno.EISDIR, errno.ENOTSUP, errno.EOPNOTSUPP)
-"""What flock says of a directory on a file system that locks only files open for writing (NFS).
+"""Errors of flock on a directory where only writable files can be locked (NFS).
 
-Then a file in it is locked.
+The fallback is a lock file in the directory.
 """
 OS_FILE_SYSTEM: Final[FileSystem] = OsFileSystem()
-"""The only instance that is needed: it has no state."""
+"""The shared, stateless instance."""

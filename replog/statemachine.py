@@ -1,9 +1,4 @@
-"""What an application writes: a deterministic state machine (paper section 2).
-
-The node never makes two calls at once, and applies commands in log order. Equal logs must give
-equal states. So a state machine has no clock and no randomness, and does not depend on hash order
-or on anything else but the entries.
-"""
+"""The interface that an application implements: a deterministic state machine."""
 
 from __future__ import annotations
 
@@ -21,7 +16,7 @@ __all__ = ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine", "b
 
 
 class BytesSnapshot:
-    """A `SnapshotWriter` for a state that is small enough to be frozen as bytes at once."""
+    """A `SnapshotWriter` for a state that is small enough to serialize to bytes immediately."""
 
     __slots__ = ("_body",)
 
@@ -33,11 +28,12 @@ class BytesSnapshot:
 
 
 def beyond_loss(counter: int, floor: int) -> int:
-    """A value for `counter` above all that it has reached in the history that a recovery lost.
+    """A value for `counter` above any that it reached in the history lost by a recovery.
 
-    `floor` is the time of the recovery in microseconds since 1970. No counter grows by a million a
-    second, so the lost values are lower, even those after an earlier recovery from the same backup.
-    A counter that is ahead of the floor, as after a recovery with a wrong clock, makes a long jump.
+    `floor` is the time of the recovery in microseconds since the Unix epoch. No counter grows by a
+    million per second, so all lost values are lower, even after repeated recoveries from one
+    backup. A counter that is already above the floor, as after a recovery with a wrong clock, jumps
+    by 2**40.
     """
     return floor if floor > counter else counter + (1 << 40)
 
@@ -52,138 +48,144 @@ def apply_each(
     seconds: Callable[[], float] = lambda: 0.0,
     until: float = 0.0,
 ) -> list[bytes | CommandError]:
-    """Give the commands to `apply` one after another, until the clock `seconds` has passed `until`.
+    """Call `apply` for each command until the clock `seconds` passes `until`.
 
-    Returns a result for each command that was applied, at least one.
+    Returns the results of the commands that were applied, at least one.
     """
     results: list[bytes | CommandError] = []
     for index, payload in enumerate(payloads, first_index):
         try:
             results.append(apply(Entry(index, term, EntryKind.COMMAND, payload, time)))
-        except BaseException as error:  # noqa: BLE001 - whatever a command raises is its result, and the log goes on
+        except BaseException as error:  # noqa: BLE001 - any exception is the command's result
             pass_on_ctrl_c(error)
             results.append(CommandError.of(error))
-        if index & 1 and seconds() > until:  # each second time is often enough
+        if index & 1 and seconds() > until:  # halves the number of clock reads
             break
     return results
 
 
 class QueryWaiters(Protocol):
-    """Clients' queries that wait on one node for a change of the state. Internal."""
+    """Long-polling queries that wait on one node for a state change. Internal."""
 
     joined: Callable[[], None]
-    """Called when one begins to wait, and `left` when it ends. The node sets both."""
+    """Called when a query starts waiting, and `left` when it stops. The node sets both."""
     left: Callable[[], None]
 
     async def hold_back(self, request: bytes, seconds: float) -> bytes:
-        """Wait until `request` has news, for `seconds` at most. Returns the query to answer."""
+        """Wait up to `seconds` for a change that affects `request`; return the query to run."""
         ...
 
 
 @old_apply_batch.of_state_machine
 class StateMachine(ABC):
-    """Subclass this. `apply`, `snapshot` and `restore` are required; the rest is optional.
+    """Base class of a replicated state machine. Implement `apply`, `snapshot` and `restore`.
 
-    An exception in `apply` becomes the result of that command, on every node. So does a result that
-    is not bytes. The log goes on. Raise before you change anything: the state must be what it was.
+    The state machine must be deterministic: the same log must produce the same state and results on
+    every node. Do not use clocks, randomness, hash order or any input other than the entries. The
+    node applies commands in log order, and never calls two methods concurrently.
 
-    An exception in any other method is logged. One alone ends the node: `apply_batch` may raise
-    `ApplicationOutdated`, if only a newer version of the application can apply the command.
+    An exception in `apply`, or a return value other than bytes, makes that command fail with
+    `CommandFailed`, and the node continues with the next one. There is no rollback, so validate
+    before you modify the state.
+
+    Exceptions in other methods are logged. Only one stops the node: `apply_batch` may raise
+    `ApplicationOutdated` if a command needs a newer version of the application.
     """
 
     @abstractmethod
     def apply(self, entry: Entry) -> bytes:
-        """Apply one committed command and return its result, which the proposer gets.
+        """Apply one committed command, and return the result for its proposer.
 
-        Called once for each index, in order.
+        Called once per command, in log order.
         """
 
     @abstractmethod
     def snapshot(self) -> SnapshotWriter:
-        """The state as it is now, to be written in another thread.
+        """Return a point-in-time view of the state, which is then written in another thread.
 
-        Return quickly. What is written must not change when later commands are applied.
+        This blocks the node, so return quickly. Later commands must not change the view.
         """
 
     @abstractmethod
     def restore(self, source: BinaryIO) -> None:
-        """Replace the state by that of a snapshot, read from `source` to its end.
+        """Replace the state with the snapshot in `source`, reading it to the end.
 
-        Called in another thread than `apply`, and never at the same time. So an object that belongs
-        to one thread cannot be used here, as a sqlite3 connection that was made without
-        ``check_same_thread=False``.
+        Runs in a different thread than `apply`, but never concurrently with it. Thread-bound
+        objects, such as a sqlite3 connection without `check_same_thread=False`, cannot be used
+        here.
         """
 
     def apply_batch(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]
     ) -> list[bytes | CommandError]:
-        """Apply consecutive commands of one term and one time, and return one result for each.
+        """Apply consecutive commands that share a term and a time; return one result for each.
 
-        Override it where one call for many is cheaper than many calls. It must do what `apply` does
-        one by one, however the commands are cut into batches. A command that fails is a
-        `CommandError` among the results.
+        Override this if batching is cheaper. It must be equivalent to calling `apply` for each
+        command, wherever the batch boundaries fall. Report a failed command as a `CommandError` in
+        the results.
 
-        If it raises, it must have changed nothing: the commands are then given to it one by one.
+        If it raises, it must leave the state unchanged; it is then called again for each command
+        separately.
         """
         return apply_each(self.apply, first_index, term, time, payloads)
 
     def advance(self, time: Time) -> None:  # noqa: B027 - optional on purpose
-        """The cluster's clock has moved to `time`. Let go of what has expired by then.
+        """Called when the cluster time advances to `time`, in milliseconds. Use it to expire state.
 
-        Called before the first command of that time is applied, also by `apply_batch`. The clock is
-        the same on every node, in milliseconds. It never goes back, is never faster than real time,
-        and stands still while there is no leader. Default: nothing.
+        It runs before the first command with that time is applied. Cluster time is identical on all
+        nodes and monotonic, never runs faster than real time, and pauses while there is no leader.
+        The default does nothing.
         """
 
     def begin_term(self, term: Term) -> None:  # noqa: B027 - optional on purpose
-        """Another leader has begun, before the first command of its `term`.
+        """Called when a new leader's `term` begins, before its first command.
 
-        While nobody led, nobody could renew anything. So whatever expires may get more time here.
-        Default: nothing.
+        Clients could not renew leases while there was no leader, so this is the place to extend
+        them. The default does nothing.
         """
 
     def set_cluster_version(self, version: int) -> None:  # noqa: B027 - optional on purpose
-        """The entries from here on are applied under this `replog.cluster_version`.
+        """Called with the cluster version under which the following entries are applied.
 
-        Called at the same log index on every node, and before `restore` with the version of the
-        snapshot, which may be lower. Until the first call the version is 2. A state machine that
-        wraps another one must forward this call. Default: nothing.
+        It is called at the same log index on every node, and before `restore` with the snapshot's
+        version, which may be lower. Until the first call the version is 2. A state machine that
+        wraps another must forward this call. The default does nothing.
         """
 
     def after_recovery(self, floor: int) -> None:  # noqa: B027 - optional on purpose
-        """The cluster was recovered from an older state, so commands may have been lost.
+        """Called after the cluster was recovered from an older state, and may have lost commands.
 
-        Numbers that these commands gave out must not be given out again. Move each counter that
-        clients rely on (revisions, fencing tokens) to ``replog.statemachine.beyond_loss(counter,
-        floor)``. Called at the same log index on every node. Default: nothing.
+        Numbers that those commands issued must not be issued again. Set each counter that clients
+        rely on (revisions, fencing tokens) to `replog.statemachine.beyond_loss(counter, floor)`. It
+        is called at the same log index on every node. The default does nothing.
         """
 
     def wakes_at(self) -> Time | None:
-        """When `advance` next has something to do. None: never, as far as is known now.
+        """The cluster time at which `advance` next has work to do, or `None` (the default).
 
-        Then the leader lets the time pass also if nobody sends a command. Default: None.
+        The leader advances the cluster time at that point even if no commands arrive.
         """
         return None
 
     def query(self, request: bytes) -> bytes:
-        """Answer a client's request from the present state, and change nothing.
+        """Answer a read-only request from the current state, without modifying it.
 
-        Default: refuses.
+        The default raises `NotImplementedError`.
         """
         raise NotImplementedError(f"{type(self).__name__} answers no queries: it does not override StateMachine.query")
 
     def query_batch(self, requests: Sequence[bytes]) -> Sequence[bytes | Exception]:
-        """Answer many requests from one state.
+        """Answer several requests from the same state.
 
-        Returns for each its answer, or the exception that `query` would raise. Override it where
-        one call for many is cheaper than many calls.
+        Returns, for each request, the response or the exception that `query` would raise. Override
+        this if batching is cheaper.
         """
         answers: list[bytes | Exception] = []
         query = self.query
         for request in requests:
             try:
                 answers.append(query(request))
-            except BaseException as error:  # noqa: BLE001 - whatever a query raises is its answer
+            except BaseException as error:  # noqa: BLE001 - any exception is the query's result
                 pass_on_ctrl_c(error)
                 answers.append(
                     error if isinstance(error, Exception) else QueryFailed(type(error).__name__, readable(error))
@@ -191,27 +193,28 @@ class StateMachine(ABC):
         return answers
 
     def queries_at_once(self, requests: Sequence[bytes]) -> int:
-        """How many of these may go to `query_batch` in one call, beginning with the first.
+        """How many of the leading `requests` to pass to one call of `query_batch`.
 
-        Between two calls the node does its other work, such as heartbeats. So a request that can
-        take some milliseconds should come alone. Default: each comes alone, or all come together if
-        you override `query_batch`.
+        The node does other work, such as heartbeats, between calls, so a request that takes
+        milliseconds should run alone. The default is 1, or all of them if `query_batch` is
+        overridden.
         """
         return 1 if type(self).query_batch is StateMachine.query_batch else len(requests)
 
     def state_digest(self) -> bytes:
-        """A short digest of the whole state. Equal states have equal digests.
+        """A short digest of the whole state, for divergence detection. Empty by default.
 
-        Nodes compare it every `ClusterConfig.state_digest_entries` commands, beside the results of
-        the commands. So keep it up to date as commands are applied. Default: nothing.
+        Equal states must have equal digests. Nodes compare it, together with the commands' results,
+        every `ClusterConfig.state_digest_entries` entries, so maintain it incrementally.
         """
         return b""
 
     def durable_index(self) -> Index:
-        """For a state machine with a disk of its own: the last index that it holds durably.
+        """For a state machine with its own storage: the last index that it has stored durably.
 
-        The log is replayed behind it. Write the state and this index in one transaction: a crash
-        between the two would apply a command twice, or never. Default: 0, the state is in memory.
+        After a restart, replay begins after this index. Store the state and the index in one
+        transaction, or a crash could apply a command twice or skip it. The default is 0, for
+        in-memory state.
         """
         return 0
 
@@ -224,7 +227,7 @@ class StateMachine(ABC):
 
 
 class BuiltInStateMachine(StateMachine):
-    """One of replog's own, whose rules and formats follow `replog.cluster_version`. Internal."""
+    """A state machine of replog whose rules and formats follow the cluster version. Internal."""
 
     @property
     def _can_pause(self) -> bool:
@@ -239,15 +242,15 @@ class BuiltInStateMachine(StateMachine):
         payloads: Sequence[bytes],
         is_over: Callable[[], bool],  # noqa: ARG002 - for subclasses
     ) -> list[bytes | CommandError]:
-        """As `apply_batch`, but it may stop once `is_over`, and return the first results or none.
+        """Like `apply_batch`, but may stop early once `is_over()`, with fewer results or none.
 
-        The next call continues with the first command that has no result. That one has not changed
-        the state yet.
+        The next call resumes at the first command without a result, which has not changed the
+        state.
         """
         return self.apply_batch(first_index, term, time, payloads)
 
     def _prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:  # noqa: ARG002 - for subclasses
-        """Do long work for `advance` that changes no state, until `is_over`. False: call again."""
+        """Precompute for `advance` without changing state, until `is_over()`. False: call again."""
         return True
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
@@ -264,7 +267,7 @@ class BuiltInStateMachine(StateMachine):
         return ""
 
     def is_of_format_1(self, request: bytes, *, is_query: bool) -> bool:  # noqa: ARG002 - as above
-        """Whether a client of data format 1 may have sent this, and meant something else by it."""
+        """Whether this may be a request of a format 1 client that has another meaning today."""
         return False
 
     def check_snapshot(self, source: BinaryIO) -> None:
@@ -272,24 +275,24 @@ class BuiltInStateMachine(StateMachine):
 
 
 class VersionedStateMachine(BuiltInStateMachine):
-    """One of which several versions can run side by side (`replog.objects.versions`)."""
+    """A state machine that supports rolling application upgrades (`replog.objects.versions`)."""
 
     @property
     @abstractmethod
     def description(self) -> str:
-        """What it is made of, for people and for `replog.objects.versions.are_alike`."""
+        """A description of its schema, for display and for `replog.objects.versions.are_alike`."""
 
     @abstractmethod
     def known_commands(self) -> bytes:
-        """What this node tells the others of its version."""
+        """The commands that this node supports, as advertised to its peers."""
 
     def announcement(self, members: Sequence[NodeId], known: Mapping[NodeId, bytes]) -> bytes | None:  # noqa: ARG002
-        """On the leader: what to log for `announce`; None if the state says it already.
+        """On the leader: the payload to log for `announce`, or None if the state is up to date.
 
-        `known`: the `known_commands` of those members that have connected.
+        `known` holds the `known_commands` of the members that have connected.
         """
         return None
 
     @abstractmethod
     def announce(self, news: bytes) -> None:
-        """A leader has written which versions the members have. It is called as `apply` is."""
+        """Apply the leader's announcement of the members' versions. Called in log order."""

@@ -1,7 +1,7 @@
-"""The vocabulary of replog: plain values that every layer shares.
+"""Value types shared by all layers.
 
-Nothing here does I/O or knows a byte format. Values are frozen, and right once they are made. What
-comes from outside is checked before (`replog.config`, `replog.codec`, the transport, recovery).
+They do no I/O and no validation. External input is validated before they are built, by
+`replog.config`, `replog.codec`, the transport and recovery.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from replog.compat import attributes
 from replog.text.escaping import readable
 
 NodeId = str
-"""Name of a node: 1 to 64 characters of ``[A-Za-z0-9._-]``. Never give it to another node."""
+"""A node's id: 1 to 64 characters of `[A-Za-z0-9._-]`. Never reuse it for another node."""
 Term = int
 """Raft term; 0 before the first election."""
 Index = int
 """Position in the Raft log. The first entry has index 1; 0 means "before the first"."""
 
 Time = int
-"""The cluster's clock: milliseconds since its first entry.
+"""Cluster time: milliseconds since the cluster's first entry.
 
-It never goes back, and never runs faster than real time. It stands still while nobody leads.
+It is monotonic, never runs faster than real time, and pauses while there is no leader.
 """
 
 INDEX_MAX = 2**63 - 1
@@ -35,13 +35,13 @@ TERM_MAX = 2**63 - 1
 
 @attributes.of_entry_kind
 class EntryKind(IntEnum):
-    """What an entry's payload is: the `kind u8` of the byte format."""
+    """The type of a log entry's payload."""
 
     COMMAND = 1
     NO_OP = 2
     MEMBERSHIP = 3
     SYSTEM = 4
-    """What the leader writes of its own (`replog.replica.sessions.format`). No client can."""
+    """An internal entry written by the leader (`replog.codec.SystemEntry`), never by a client."""
     FORMAT_1_COMMAND = 5
     """A command that was proposed under data format 1. Only the migration writes this kind."""
 
@@ -57,44 +57,44 @@ class Role(Enum):
 
 
 class EntryId(NamedTuple):
-    """Two entries with the same id are the same entry (log matching, paper section 5.3)."""
+    """Term and index, which identify an entry uniquely (log matching, paper section 5.3)."""
 
     term: Term
-    index: Index  # type: ignore[assignment]  # the field's word matters more than tuple.index
+    index: Index  # type: ignore[assignment]  # shadows tuple.index
 
 
 class Entry(NamedTuple):
-    """One committed entry as a state machine sees it."""
+    """A committed log entry, as passed to `StateMachine.apply`."""
 
-    index: Index  # type: ignore[assignment]  # the field's word matters more than tuple.index
+    index: Index  # type: ignore[assignment]  # shadows tuple.index
     term: Term
     kind: EntryKind
     payload: bytes
     time: Time = 0
-    """The cluster's clock when a leader appended the entry. It is the same on every node."""
+    """The cluster time in milliseconds when the entry was appended, identical on all nodes."""
 
 
 class Applied(NamedTuple):
-    """A command that was applied once, for those who follow the log."""
+    """An applied command, as delivered by the change feed."""
 
-    index: Index  # type: ignore[assignment]  # as above
+    index: Index  # type: ignore[assignment]  # shadows tuple.index
     time: Time
     payload: bytes
 
 
 class Page(NamedTuple):
-    """Some applied commands that follow each other."""
+    """A page of the change feed: consecutive applied commands."""
 
     commands: list[Applied]
     upto: Index
-    """The next page begins behind this index. Up to there nothing else was applied."""
+    """The page is complete up to this index, and the next one starts after it."""
 
 
 class PageOfEpoch(Page):
-    """A page that says which history it is of. After a recovery an index may be used again."""
+    """A page tagged with the cluster epoch, because indexes can be reused after a recovery."""
 
     epoch: int = 0
-    """That of the membership."""
+    """The membership's epoch."""
 
     @classmethod
     def of(cls, page: Page, epoch: int) -> PageOfEpoch:
@@ -104,30 +104,29 @@ class PageOfEpoch(Page):
 
 
 class Numbers(NamedTuple):
-    """Which commands of which client session these are, so that none is applied twice.
+    """Session and sequence numbers of a batch of commands, for exactly-once application.
 
-    They have the numbers `first`, `first` + 1, and so on. Session 0 is none: its commands have no
-    numbers.
+    The commands are numbered `first`, `first + 1`, and so on. Session 0 means no deduplication.
     """
 
     session: int = 0
     first: int = 0
     opens: bool = False
-    """The session may be new: open it in front of these commands."""
+    """The session may be new, and must be opened before these commands."""
     settled: int = 0
-    """The client will never send a number up to this one again, and has what it wants of them."""
+    """The client will not retry numbers up to this one, and no longer needs their results."""
     drawn: Time = 0
-    """The cluster's clock, as far as the client knew it, when it drew the name of the session."""
+    """The cluster time, as known to the client, when it generated the session id."""
 
 
 NO_NUMBERS: Final = Numbers()
 
 
 class Origin(NamedTuple):
-    """What a run of entries has in common besides the term: when they were appended, and for whom.
+    """The time and session shared by a run of entries, from `first_index` to the next origin.
 
-    It holds from `first_index` to the next origin. The command at `index` has the number `index` -
-    `shift` in its session. So one origin describes a whole batch.
+    The command at `index` has the sequence number `index - shift` in its session, so one origin
+    describes a whole batch.
     """
 
     first_index: Index
@@ -138,39 +137,39 @@ class Origin(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """What the membership knows of a node besides its role."""
+    """A cluster member's address and identity."""
 
     address: str
-    """``host:port`` at which others reach the node. The host is resolved again at each connect."""
+    """The `host:port` at which others reach the node. The host is resolved on every connect."""
     incarnation: int = 0
-    """The number of the node's data directory; 0 while it is not known.
+    """The identifier of the node's data directory, or 0 if not yet known.
 
-    A node that shows another one has lost its promises.
+    A node that presents a different one has lost its votes and acknowledged entries.
     """
     stays_learner: bool = False
-    """The operator wants it as a read replica: it is never promoted automatically."""
+    """The node is a read replica, and is never promoted automatically."""
 
 
 @attributes.of_membership
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Membership:
-    """Who takes part, as of one index of the log.
+    """The cluster's voters and learners as of one log index.
 
-    While `voters_outgoing` is not empty, the membership is joint: decisions need a majority of
-    `voters`, and one of `voters_outgoing`. All tuples are sorted and without repetition. A node is
-    a voter (in either half) or a learner, never both.
+    During joint consensus `voters_outgoing` is not empty, and decisions need a majority of both
+    `voters` and `voters_outgoing`. All tuples are sorted and free of duplicates. No node is both a
+    voter and a learner.
     """
 
     voters: tuple[NodeId, ...] = ()
     voters_outgoing: tuple[NodeId, ...] = ()
     learners: tuple[NodeId, ...] = ()
     learners_next: tuple[NodeId, ...] = ()
-    """Outgoing voters that become learners when the joint membership is left."""
+    """Outgoing voters that become learners when joint consensus ends."""
     auto_leave: bool = False
     members: Mapping[NodeId, Member] = field(default_factory=dict)
-    """Of every node in the tuples above."""
+    """The details of every voter and learner, by node id."""
     epoch: int = 0
-    """Raised only by the recovery of a lost quorum. Messages of an older epoch are refused."""
+    """Incremented only by recovery from quorum loss. Peers with an older epoch are fenced."""
 
     @property
     def is_joint(self) -> bool:
@@ -182,7 +181,7 @@ class Membership:
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
-        """Every node that gets the log: voters of both halves and learners, sorted."""
+        """All voters (incoming and outgoing) and learners, sorted."""
         return tuple(sorted(self.all_voters.union(self.learners, self.learners_next)))
 
     def is_voter(self, node: NodeId) -> bool:
@@ -191,48 +190,48 @@ class Membership:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HardState:
-    """What must be on disk before a message that depends on it leaves (paper, figure 2)."""
+    """Term and vote, which must be durable before any message that depends on them is sent."""
 
     term: Term = 0
     vote: NodeId | None = None
-    """The candidate that got this node's vote in `term`; None: nobody yet."""
+    """The candidate that this node voted for in `term`, if any."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotMeta:
-    """What a snapshot stands for: the state after all entries up to `index`, this one included."""
+    """Metadata of a snapshot, which holds the state up to and including `index`."""
 
     index: Index
     term: Term
     membership: Membership
-    """The newest *committed* membership at `index`."""
+    """The latest committed membership at `index`."""
     size_bytes: int = 0
-    """Length of the state machine's bytes, and of the sessions in front of them."""
+    """Size of the body: the session table followed by the state machine's data."""
     cluster_version: int = VERSION_2
-    """The one in force at `index`."""
+    """The cluster version in effect at `index`."""
 
 
 class SnapshotWriter(Protocol):
-    """A frozen view of the state at one index, made by `StateMachine.snapshot`."""
+    """A point-in-time view of the state, returned by `StateMachine.snapshot`."""
 
     def write(self, sink: BinaryIO) -> None:
         """Write the whole state to `sink`.
 
-        Called once, in a thread, while the state machine goes on applying.
+        Called once, in a worker thread, while the state machine continues to apply commands.
         """
         ...
 
 
 class CommandError:
-    """The result of a command whose `apply` raised, or returned something else than bytes.
+    """The result of a command whose `apply` raised an exception or did not return bytes.
 
-    It is the same on every node. The proposer gets `replog.errors.CommandFailed`.
+    It must be the same on every node. The proposer receives it as `CommandFailed`.
     """
 
     __slots__ = ("cause", "kind", "message")
 
     def __init__(self, kind: str, message: str, cause: BaseException | None = None) -> None:
-        """`cause`: what was raised, for this node's log. Long texts are cut."""
+        """`cause` is the original exception, for this node's log. Long strings are truncated."""
         self.kind = readable(kind)
         self.message = readable(message)
         self.cause = cause
@@ -246,7 +245,7 @@ class CommandError:
 
 
 class Refusal(CommandError):
-    """The log has the command, and it was not applied: the caller gets `error` instead."""
+    """The result of a committed command that was not applied. The proposer receives `error`."""
 
     __slots__ = ("error",)
 
@@ -256,20 +255,17 @@ class Refusal(CommandError):
 
 
 class Declined(CommandError):
-    """The result of a command that cannot be done, which the application has found out by itself.
-
-    Its caller gets the same as for a `CommandError`. But nothing is wrong, so no log has a line.
-    """
+    """A `CommandError` for an expected rejection by the application. It is not logged."""
 
     __slots__ = ()
 
 
 class EntryFrames:
-    """Contiguous entries, encoded once, as they are written and sent.
+    """A batch of contiguous entries, encoded once for both the disk and the network.
 
-    The entry ``first_index + i`` has the WAL frame (length, data, checksum)
-    ``buffer[ends[i-1]:ends[i]]``. The first one begins at 0. Made by `replog.storage.entry_frames`.
-    Nobody changes it. It is a plain class because one is made per batch on the hot path.
+    Entry `first_index + i` has the WAL frame `buffer[ends[i-1]:ends[i]]`; the first frame starts at
+    0. Instances are built by `replog.storage.entry_frames` and never modified. This is a plain
+    class because one is created per batch on the hot path.
     """
 
     __slots__ = (
@@ -297,22 +293,22 @@ class EntryFrames:
     ) -> None:
         self.first_index = first_index
         self.terms = terms
-        """Runs of equal term: (first index of the run, term), ascending from `first_index` on."""
+        """Runs of equal term as (first index, term), ascending from `first_index`."""
         self.origins = origins
-        """Ascending from `first_index` on, as `terms`."""
+        """Ascending from `first_index`, like `terms`."""
         self.kinds = kinds
-        """One `EntryKind` byte an entry."""
+        """One `EntryKind` byte per entry."""
         self.buffer = buffer
         self.ends = ends
         self.payloads = payloads
-        """The payload of each entry, as the state machine gets it."""
+        """Each entry's payload, as passed to the state machine."""
         self.count: Final = len(kinds)
         self.last_index: Final[Index] = first_index + len(kinds) - 1
         """Index of the last entry; `first_index` - 1 when empty."""
         self.size_bytes: Final = len(buffer)
 
     def slice(self, first: Index, last: Index) -> EntryFrames:
-        """The entries `first` to `last`, both included. Both must be in here."""
+        """The entries from `first` to `last` inclusive, which must lie within this batch."""
         if first == self.first_index and last == self.last_index:
             return self
         low, high = first - self.first_index, last - self.first_index + 1
@@ -333,7 +329,7 @@ class EntryFrames:
 
 
 def clip_terms(terms: Sequence[tuple[Index, Term]], first: Index, last: Index) -> tuple[tuple[Index, Term], ...]:
-    """The runs of equal term from `first` to `last`. The first run is made to begin at `first`."""
+    """The runs of equal term, clipped to the range from `first` to `last`."""
     clipped: list[tuple[Index, Term]] = []
     for start, term in terms:
         if start > last:
@@ -346,7 +342,6 @@ def clip_terms(terms: Sequence[tuple[Index, Term]], first: Index, last: Index) -
 
 
 def _clip_origins(origins: Sequence[Origin], first: Index, last: Index) -> tuple[Origin, ...]:
-    """The same for origins."""
     if len(origins) == 1:
         return (origins[0]._replace(first_index=first),)
     clipped: list[Origin] = []

@@ -1,6 +1,4 @@
-"""Every error of replog, grouped by who must act. Each docstring ends with what to do.
-
-::
+"""The exceptions of replog, grouped by who must act.
 
     ReplogError
       TryElsewhere      NotLeader
@@ -13,7 +11,8 @@
           WalError      WalDamaged, WalFailed, ...
       NodeStopped
 
-A message names the file, field, value and limit.
+`TryElsewhere` and `TryLater` mean that the request had no effect, so a retry is safe. After
+`OutcomeUnknown` the command may still take effect.
 """
 
 from replog.errors.operators import (

@@ -1,4 +1,4 @@
-"""Errors for which a person has to look at the machine, the disk or the installation."""
+"""Errors that need an operator: the host, the disk or the installation is at fault."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ from replog.text.escaping import quote
 
 
 class OperatorError(ReplogError):
-    """The machine, the disk or the installation needs a person. Do what the message says."""
+    """Base class of errors that need an operator. The message names the remedy."""
 
 
 class PortTaken(OperatorError):
-    """Another process listens on the address. Stop it, or configure another address."""
+    """The node cannot listen on `address`, usually because another process does.
+
+    Stop that process, or configure another address.
+    """
 
     def __init__(self, address: str, reason: str) -> None:
         self.address = address
@@ -19,19 +22,22 @@ class PortTaken(OperatorError):
 
 
 class ApplicationOutdated(OperatorError):
-    """The log has a command that this version of the application does not know.
+    """The log contains a command that this version of the application does not know.
 
-    The node stops here, because its state would differ from the others'. Start it with the newer
-    version; it goes on where it stopped.
+    The node stops, because skipping the command would make its state diverge. Restart it with the
+    newer version; it resumes at that command.
     """
 
 
 class StorageError(OperatorError):
-    """The data directory or its disk cannot be used. Look at the path in the message."""
+    """Base class of errors of the data directory or its disk. The message names the path."""
 
 
 class DirectoryLocked(StorageError):
-    """Another process has the directory open. Stop it, or use another directory."""
+    """Another process holds the lock on the directory `path`.
+
+    `pid` is that process, or `None` if unknown. Stop it, or use another directory.
+    """
 
     def __init__(self, path: str, pid: int | None) -> None:
         self.path, self.pid = path, pid
@@ -40,10 +46,10 @@ class DirectoryLocked(StorageError):
 
 
 class DirectoryExposed(StorageError):
-    """Another user could change what this node has promised.
+    """The data directory is writable by another user, or contains a symbolic link.
 
-    Give the directory to the node's user alone: ``chown -R``, ``chmod -R go-w``. Put a file in the
-    place of a symbolic link.
+    That user could alter the node's log and votes. Restrict the directory to the node's user with
+    `chown -R` and `chmod -R go-w`, and replace symbolic links with their targets.
     """
 
     def __init__(self, path: str, exposure: str) -> None:
@@ -55,7 +61,11 @@ class DirectoryExposed(StorageError):
 
 
 class IdentityMismatch(StorageError):
-    """The directory is that of another node or cluster. Point the node at its own."""
+    """The data directory belongs to another node or cluster.
+
+    `field` is the setting that differs, `found` the stored value and `expected` the configured one.
+    Point the node at its own directory.
+    """
 
     def __init__(self, path: str, field: str, found: object, expected: object) -> None:
         self.path, self.field, self.found, self.expected = path, field, found, expected
@@ -63,16 +73,17 @@ class IdentityMismatch(StorageError):
 
 
 class HardStateDamaged(StorageError):
-    """The file with term and vote is missing, does not verify, or is older than the log.
+    """The `hard_state` file (term and vote) is missing, corrupt or older than the log.
 
-    Put the directory aside, and let the node rejoin as a learner.
+    Move the data directory aside, and let the node rejoin as a learner.
     """
 
 
 class DirectoryCopied(StorageError):
-    """The directory is a copy of another one, which may have promised more since.
+    """The data directory is a copy, and the original may have voted or acknowledged entries since.
 
-    Say that it was moved (`replog moved`), or let the node rejoin as a learner.
+    If the directory was only moved, confirm that with `replog moved`. Otherwise let the node rejoin
+    as a learner.
     """
 
     def __init__(self, path: str, node_id: str) -> None:
@@ -86,10 +97,13 @@ class DirectoryCopied(StorageError):
 
 
 class FormatUnknown(StorageError):
-    """The data is intact, but another release of replog wrote it. Use that release."""
+    """The data is intact, but its format version is not supported by this release.
+
+    Use the release that wrote it, or a later one.
+    """
 
     def __init__(self, path: str, version: int, known: int, name: str = "format") -> None:
-        """`name`: what `version` is a version of. `known`: the newest one of this release."""
+        """`name` says what is versioned; `known` is the newest version of this release."""
         self.path, self.version, self.known, self.name = path, version, known, name
         if version > known:
             text = f"{name} {version} is newer than this release supports (up to {known}); upgrade replog"
@@ -100,25 +114,29 @@ class FormatUnknown(StorageError):
 
 
 class CommittedEntriesLost(StorageError):
-    """The log ends before entries that were durable.
+    """The log is missing entries that were durable.
 
-    Restore the directory, or put it aside and let the node rejoin as a learner.
+    Restore the data directory, or move it aside and let the node rejoin as a learner.
     """
 
 
 class DiskFull(StorageError):
-    """There is no room; nothing of this write was acknowledged. Make room, then open again."""
+    """The disk is full or the quota is exceeded. The failed write was not acknowledged.
+
+    Free some space, then restart the node or reopen the log.
+    """
 
 
 class StorageFailed(StorageError):
-    """A write or sync failed, and nothing is tried again on that file.
+    """A write or fsync failed. It is not retried, because the file's contents are now unknown.
 
-    Look at the disk, then start the node again.
+    Check the disk, then restart the node.
     """
 
 
 class SnapshotDamaged(StorageError):
-    """A snapshot does not verify. An older one is used, if there is one.
+    """A snapshot is corrupt or missing.
 
-    If there is none, restore it, or let the node rejoin as a learner.
+    The node falls back to an older snapshot if it has one. Otherwise restore the file, or let the
+    node rejoin as a learner.
     """

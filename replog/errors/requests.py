@@ -1,4 +1,4 @@
-"""Errors of a request: go elsewhere, wait, find out, or correct it. And those of peers."""
+"""Errors of client requests and of peer connections."""
 
 from __future__ import annotations
 
@@ -7,15 +7,20 @@ from replog.errors.root import ReplogError
 _FOUND_CHARACTERS_MAX = 500
 
 
-# -- Go elsewhere, wait, or find out --
+# -- Retryable errors and unknown outcomes --
 
 
 class TryElsewhere(ReplogError):
-    """Another node can do it; nothing was done here. Send it there."""
+    """Base class of errors after which the request can safely be retried on another node."""
 
 
 class NotLeader(TryElsewhere):
-    """The node is not the leader, and appended nothing. Send it to `leader` (None: not known)."""
+    """The request needs the leader, and this node is not the leader. Nothing was appended.
+
+    Retry on the node `leader` at `address`. Both are `None` while no leader is known, as during an
+    election or a leadership transfer; retry after a short delay. `ReplogClient` follows these
+    redirects automatically.
+    """
 
     def __init__(self, leader: str | None = None, address: str | None = None) -> None:
         self.leader = leader
@@ -25,11 +30,15 @@ class NotLeader(TryElsewhere):
 
 
 class TryLater(ReplogError):
-    """Nothing was done. Wait, and try again."""
+    """Base class of transient errors. The request had no effect and can safely be retried."""
 
 
 class Busy(TryLater):
-    """Too much work is in progress; nothing was done. Wait, or send less at once."""
+    """Backpressure: the node rejected the request because a limit was reached.
+
+    `what` names the resource, `value` is its usage and `limit` its maximum. Retry with backoff, or
+    reduce concurrency.
+    """
 
     def __init__(self, what: str, value: int, limit: int) -> None:
         self.what, self.value, self.limit = what, value, limit
@@ -37,31 +46,34 @@ class Busy(TryLater):
 
 
 class Unavailable(TryLater):
-    """No leader was reached in time; nothing was appended. Try again, or look at the cluster."""
+    """No leader or quorum was reachable in time, or the node cannot serve the request now.
+
+    Nothing was appended. Retry, and check the cluster's status if the error persists.
+    """
 
 
 class ClientClosed(Unavailable):
-    """This client was closed; nothing was sent. Make another one."""
+    """The client is closed, so the request was not sent. Create a new client."""
 
     def __init__(self) -> None:
         super().__init__("this client is closed; nothing was sent")
 
 
 class DeadlineExceeded(TryLater):
-    """The deadline passed before anything was sent or appended. Try again."""
+    """The timeout expired before the request was sent or appended. It is safe to retry."""
 
 
 class UpgradePending(TryLater):
-    """A member of the cluster does not know this command yet, so no node has applied it.
+    """The command was not applied, because a member of the cluster does not support it yet.
 
-    Upgrade the application on all members, then try again.
+    Upgrade the application on all members, then retry.
     """
 
 
 class LeaseLost(ReplogError):
-    """The lock could not be renewed in time, or was taken away. Another one may hold it now.
+    """The lease of a lock expired or was revoked, so another client may hold the lock now.
 
-    Look at what was left undone, and acquire the lock again.
+    Stop the protected work, and acquire the lock again before you resume it.
     """
 
     def __init__(self, what: str) -> None:
@@ -70,17 +82,18 @@ class LeaseLost(ReplogError):
 
 
 class OutcomeUnknown(ReplogError):
-    """The command may or may not be committed: leader or connection was lost after it was sent.
+    """The command may or may not have been committed.
 
-    Try again only what is idempotent. Otherwise read to find out.
+    The leader or the connection was lost after the command was sent. Retry only if the command is
+    idempotent; otherwise read the state to find out.
     """
 
 
 class HistoryCompacted(ReplogError):
-    """Some commands behind index `since` are not in the log any more: a snapshot stands for them.
+    """The changes after index `since` are no longer available, because the log was compacted.
 
-    Read the state with `read_with_index`, and go on from the index that comes with it. The oldest
-    index from which changes can still be read is `oldest`.
+    `oldest` is the lowest index that can still be followed. Read the state with `read_with_index`,
+    and resume from the index that it returns.
     """
 
     def __init__(self, since: int, oldest: int) -> None:
@@ -92,10 +105,10 @@ class HistoryCompacted(ReplogError):
 
 
 class IndexUnknown(ReplogError):
-    """The log does not go as far as index `since`: it ends at `newest`. So it is not the same log.
+    """Index `since` is not from this log, which ends at `newest`.
 
-    The cluster was made anew or recovered, or this is another one. Read the state with
-    `read_with_index`, and go on from the index that comes with it.
+    The cluster was recreated or recovered, or it is a different cluster. Read the state with
+    `read_with_index`, and resume from the index that it returns.
     """
 
     def __init__(self, since: int, newest: int, *, is_recovered: bool = False) -> None:
@@ -109,26 +122,29 @@ class IndexUnknown(ReplogError):
 
 
 class SessionExpired(ReplogError):
-    """The session of this command was idle for too long, and has ended; nothing was applied.
+    """The client session expired, so this attempt of the command was not applied.
 
-    It may have been applied before, while the session lasted. Read to find out.
+    An earlier attempt may have been applied before the session expired. Read the state to find out.
     """
 
     def __init__(self, message: str = "the session has ended; this command was not applied now", time: int = 0) -> None:
-        """`time`: the cluster's clock. The client's next session is drawn then."""
+        """`time` is the cluster time, which the client uses to open its next session."""
         super().__init__(message)
         self.time = time
 
 
-# -- The caller's fault --
+# -- Invalid requests --
 
 
 class CallerError(ReplogError):
-    """The request can never succeed as it is. Correct it."""
+    """Base class of errors in the request itself. Retrying it unchanged does not help."""
 
 
 class ConfigError(CallerError):
-    """A configuration field has a value that is not allowed. Correct it."""
+    """A setting has an invalid value.
+
+    `field` names the setting, `value` is what was given and `allowed` describes the valid values.
+    """
 
     def __init__(self, field: str, value: object, allowed: str) -> None:
         self.field, self.value, self.allowed = field, value, allowed
@@ -139,9 +155,9 @@ class ConfigError(CallerError):
 
 
 class ProposalTooLarge(CallerError):
-    """A command is over `entry_bytes_max`, or a batch over `uncommitted_bytes_max`.
+    """A command exceeds `entry_bytes_max`, or a batch exceeds `uncommitted_bytes_max`.
 
-    Nothing was appended. Split it, or raise the limit (`field`) on all nodes.
+    Nothing was appended. Split the proposal, or raise the limit on all nodes.
     """
 
     def __init__(self, size_bytes: int, limit_bytes: int, field: str = "entry_bytes_max") -> None:
@@ -150,9 +166,9 @@ class ProposalTooLarge(CallerError):
 
 
 class WalEntryTooLarge(CallerError):
-    """The entry is over `entry_bytes_max` or the length encoding's limit; nothing was written.
+    """The entry exceeds `entry_bytes_max` or the limit of the log's length encoding.
 
-    Split it, or use another encoding.
+    Nothing was written. Split the entry, raise the limit, or use a wider encoding.
     """
 
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
@@ -161,22 +177,25 @@ class WalEntryTooLarge(CallerError):
 
 
 class PermissionDenied(CallerError):
-    """The caller's certificate does not allow this. Nothing was done.
+    """The role in the client's certificate does not permit this request.
 
-    Use a certificate with the role in the message.
+    The request had no effect. Use a certificate with the role that the message names.
     """
 
 
 class MembershipRefused(CallerError):
-    """The change of membership is not allowed now; the message says why. Change it, or wait."""
+    """The membership change is invalid or unsafe now. The message gives the reason."""
 
 
 class MembershipChangePending(MembershipRefused):
-    """Another change is not committed yet, or the leader is new. Wait a moment, and try again."""
+    """Another membership change is in progress, or the leader has not yet committed in its term.
+
+    Retry after a short delay.
+    """
 
 
 class UnknownNode(CallerError):
-    """The node is not in the membership. Use one of those in the message."""
+    """`node` is not a member of the cluster. `known` lists the members."""
 
     def __init__(self, node: str, known: tuple[str, ...]) -> None:
         self.node, self.known = node, known
@@ -184,9 +203,10 @@ class UnknownNode(CallerError):
 
 
 class CommandFailed(CallerError):
-    """The state machine raised while it applied this command.
+    """The state machine raised an exception while applying the command.
 
-    The command is committed, with this result on every node. Correct the command.
+    The command is committed, and fails in the same way on every node. `kind` is the name of the
+    exception's class and `detail` its message.
     """
 
     def __init__(self, kind: str, message: str) -> None:
@@ -195,7 +215,10 @@ class CommandFailed(CallerError):
 
 
 class QueryFailed(CallerError):
-    """The state machine raised while it answered this query. Correct the query."""
+    """The state machine raised an exception while answering the query.
+
+    `kind` is the name of the exception's class and `detail` its message.
+    """
 
     def __init__(self, kind: str, message: str) -> None:
         self.kind, self.detail = kind, message
@@ -203,18 +226,18 @@ class QueryFailed(CallerError):
 
 
 class UnknownCall(CallerError):
-    """The nodes have no such object, command or query. Correct the caller, or upgrade them."""
+    """The cluster has no such object, command or query. Fix the call, or upgrade the nodes."""
 
 
 class WrongClass(CallerError, TypeError):
-    """A replicated class cannot be encoded as it is written. Correct what the message names."""
+    """A `Replicated` class has an invalid definition, such as a type that cannot be encoded."""
 
 
 class StateMachineFailed(CallerError):
-    """A method of the state machine (`hook`) raised or returned something wrong.
+    """The state machine's method `hook` raised an exception or returned an invalid value.
 
-    `index` is that of the state that was asked for, or None. Nothing was changed. Correct the state
-    machine.
+    `index` is the log index of the state concerned, or `None`. Nothing was changed. This is a bug
+    in the state machine.
     """
 
     def __init__(self, hook: str, index: int | None, detail: str) -> None:
@@ -223,29 +246,29 @@ class StateMachineFailed(CallerError):
         super().__init__(f"the state machine failed in {hook}{where}: {detail}")
 
 
-# -- A peer's fault --
+# -- Peer errors --
 
 
 class PeerError(ReplogError):
-    """A peer sent what it must not. Drop its connection, and look at that peer."""
+    """Base class of protocol violations by a peer. The connection is closed; check that peer."""
 
 
 class MalformedMessage(PeerError):
-    """A message from the network breaks a rule of its type. Drop the peer's connection."""
+    """A message from the network is invalid. The receiver should close the connection."""
 
 
 class PeerRefused(PeerError):
-    """The handshake failed: another cluster, configuration, name or incarnation.
+    """The peer handshake failed: cluster id, configuration, node id or incarnation do not match.
 
-    The message has both values. Correct one side's configuration.
+    The message shows both values. Fix the configuration on one side.
     """
 
 
-# -- The node is going or gone --
+# -- Shutdown --
 
 
 class NodeStopped(ReplogError):
-    """The node is stopping or has failed (the cause is chained).
+    """The node is stopping, has stopped or has failed. A failure is chained as `__cause__`.
 
-    Use another node, or start it again.
+    Use another node, or restart this one.
     """

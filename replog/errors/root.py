@@ -1,5 +1,5 @@
-"""What all errors of replog have in common."""
+"""The root of the exception hierarchy."""
 
 
 class ReplogError(Exception):
-    """Root of all errors that replog raises on purpose."""
+    """Base class of replog's exceptions."""

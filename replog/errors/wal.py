@@ -6,33 +6,37 @@ from replog.errors.operators import DirectoryExposed, DirectoryLocked, StorageEr
 
 
 class WalError(StorageError):
-    """Root of the log's own errors. Each of them says what to do."""
+    """Base class of the errors of the write-ahead log."""
 
 
 class WalLocked(WalError, DirectoryLocked):
-    """Another process has the log open for writing. Stop it. (A `Reader` needs no lock.)"""
+    """Another process has the log open for writing. Stop it, or use a `Reader`, which needs no
+    lock.
+    """
 
 
 class WalExposed(WalError, DirectoryExposed):
-    """Another user could change the log. Do as for `DirectoryExposed`."""
+    """The log's directory is writable by another user. See `DirectoryExposed`."""
 
 
 class WalClosed(WalError):
-    """The log was closed. Open it again."""
+    """The log or the reader is closed."""
 
 
 class WalFailed(WalError, StorageFailed):
-    """A write or sync of the log failed. Every waiter and every later call gets this.
+    """An I/O operation on the log failed.
 
-    Look at the disk, then open the log again.
+    After a failed write or fsync, every waiting and later append raises this error. Check the disk,
+    then reopen the log.
     """
 
 
 class WalDamaged(WalError):
-    """The log has bytes that no interrupted write explains; nothing was changed.
+    """The log is corrupt in a way that a torn write cannot explain. Nothing was changed.
 
-    `segment` is the file's path, `offset` the byte in it, `sequence` the first sequence number that
-    cannot be read (None: not known). See `replog wal verify`, then restore, or `replog wal repair`.
+    `segment` is the file's path, `offset` the position in it, and `sequence` the first unreadable
+    sequence number (`None` if unknown). Inspect the log with `replog wal verify`, then restore it
+    from a backup or run `replog wal repair`.
     """
 
     def __init__(self, segment: str, offset: int, sequence: int | None, reason: str) -> None:
@@ -41,55 +45,62 @@ class WalDamaged(WalError):
 
 
 class WalEntryDamaged(WalDamaged):
-    """An entry does not match its checksum. Restore, or `replog wal repair`."""
+    """An entry has a checksum mismatch. Restore the log, or run `replog wal repair`."""
 
 
 class WalLengthDamaged(WalDamaged):
-    """The length of an entry is wrong, or over the limit.
+    """An entry's length field is corrupt or exceeds the limit.
 
-    If it is right, raise `entry_bytes_max`. Else restore, or `replog wal repair`.
+    If the entry really is that large, raise `entry_bytes_max`. Otherwise restore the log, or run
+    `replog wal repair`.
     """
 
 
 class WalSegmentShort(WalDamaged):
-    """A sealed segment ends inside an entry. Restore, or `replog wal repair`."""
+    """A sealed segment is truncated in the middle of an entry.
+
+    Restore the log, or run `replog wal repair`.
+    """
 
 
 class WalTrailingBytes(WalDamaged):
-    """A sealed segment has bytes behind its last entry. Restore, or `replog wal repair`."""
+    """A sealed segment has extra bytes after its last entry.
+
+    Restore the log, or run `replog wal repair`.
+    """
 
 
 class WalSegmentGap(WalDamaged):
-    """Entries are missing between two segments. Restore them, or `replog wal repair`."""
+    """Entries are missing between two segments. Restore them, or run `replog wal repair`."""
 
 
 class WalSegmentOverlap(WalDamaged):
-    """A segment begins before the one in front of it ends.
+    """Two segments contain the same sequence numbers.
 
-    Remove the one that does not belong, or `replog wal repair`.
+    Remove the segment that does not belong, or run `replog wal repair`.
     """
 
 
 class WalHeaderDamaged(WalDamaged):
-    """The header of a segment is missing, has another magic, or does not fit the file's name.
+    """A segment's header is missing, has the wrong magic number, or does not match the file name.
 
-    Restore, or `replog wal repair`.
+    Restore the log, or run `replog wal repair`.
     """
 
 
 class WalFormatUnknown(WalDamaged):
-    """A header names a version, length encoding or checksum type that is not known here.
+    """A segment's header names an unknown version, length encoding or checksum type.
 
-    Use a newer program, or restore.
+    If a newer release wrote it, upgrade. Otherwise restore the log.
     """
 
 
 class WalEntriesLost(WalDamaged):
-    """The log ends before entries that were durable; nothing was changed. Restore the directory."""
+    """The log is missing entries that were durable. Nothing was changed; restore the directory."""
 
 
 class WalMissing(WalError):
-    """There is no log in the directory. Create one, or correct the path."""
+    """The directory contains no log. Create one with `wal.create`, or check the path."""
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
@@ -97,7 +108,7 @@ class WalMissing(WalError):
 
 
 class WalExists(WalError):
-    """There is a log in the directory already. Open it, or use another directory."""
+    """The directory already contains a log. Open it, or use another directory."""
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
@@ -105,7 +116,7 @@ class WalExists(WalError):
 
 
 class WalSequenceUnknown(WalError):
-    """The sequence number is not in the log. Ask for one that the message names, or wait."""
+    """The sequence number is outside the log, which holds `first` to `next_sequence - 1`."""
 
     def __init__(self, sequence: int, first: int, next_sequence: int) -> None:
         self.sequence, self.first, self.next_sequence = sequence, first, next_sequence
@@ -118,9 +129,9 @@ class WalSequenceUnknown(WalError):
 
 
 class WalDiscarded(WalError):
-    """The writer has cut off entries that this reader had returned.
+    """The writer truncated entries that this reader had already returned.
 
-    Make a new reader at a sequence that is still there.
+    Create a new reader at a sequence number that still exists.
     """
 
     def __init__(self, segment: str, sequence: int) -> None:
@@ -129,9 +140,9 @@ class WalDiscarded(WalError):
 
 
 class WalAppendDiscarded(WalError):
-    """The entry was cut off (`truncate_behind`, `reset`) while its append waited for a sync.
+    """`truncate_behind` or `reset` discarded the entry while its append waited for an fsync.
 
-    Append it again if that was not meant.
+    Append it again if it is still needed.
     """
 
     def __init__(self, sequence: int, next_sequence: int) -> None:

@@ -1,7 +1,7 @@
-"""How `NodeConfig.caller_bytes_max` is divided.
+"""The division of `NodeConfig.caller_bytes_max` into memory budgets.
 
-Each kind of thing that a node keeps for callers has a fixed part. So one kind cannot take the room
-of another: answers that nobody reads keep no write out.
+Each kind of client buffer has a fixed share, so that one cannot starve another: unread responses
+never block writes.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from replog.config import CALLER_BYTES_DEFAULT, MIB
 from replog.errors import ConfigError
 
 PARTS: Final = {
-    "unfinished messages": 512 * MIB,  # they have not come whole yet, or have not left
-    "messages": 512 * MIB,  # large ones of sessions, whose requests have not all begun
+    "unfinished messages": 512 * MIB,  # partly received or not yet sent
+    "messages": 512 * MIB,  # large session messages with requests not yet started
     "proposals": 256 * MIB,
-    "reads": 512 * MIB,  # with the requests that wait for changes
+    "reads": 512 * MIB,  # includes long polls
     "answers": 512 * MIB,
     "etcd calls": 256 * MIB,
     "etcd locks": 256 * MIB,
@@ -24,11 +24,11 @@ PARTS: Final = {
     "watched keys": 256 * MIB,
     "history for watches": 64 * MIB,
 }
-"""At the default. Invariant: their sum is `CALLER_BYTES_DEFAULT`."""
+"""The shares at the default setting. They sum to `CALLER_BYTES_DEFAULT`."""
 CONNECTION_PART: Final = 4
-"""One connection may have one in so many of the bytes of unfinished messages."""
+"""One connection may use 1/`CONNECTION_PART` of the budget for unfinished messages."""
 _BESIDE_BYTES: Final = 2 * MIB
-"""For what a connection keeps beside its largest message."""
+"""A connection's buffers in addition to its largest message."""
 
 
 def bytes_for(part: str, caller_bytes_max: int) -> int:
@@ -36,7 +36,7 @@ def bytes_for(part: str, caller_bytes_max: int) -> int:
 
 
 def check_fits(message_bytes_max: int, caller_bytes_max: int) -> None:
-    """Raise `ConfigError` unless one connection has room for the largest message."""
+    """Raise `ConfigError` unless one connection's budget fits the largest message."""
     unfinished_bytes = CONNECTION_PART * (message_bytes_max + _BESIDE_BYTES)
     least = unfinished_bytes * CALLER_BYTES_DEFAULT // PARTS["unfinished messages"]
     if caller_bytes_max < least:

@@ -1,4 +1,4 @@
-"""Runs of a node's process: how a copied or restored data directory is recognised."""
+"""The history of a node's process starts, which reveals a copied or restored data directory."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from replog.types import Index, NodeId, Term
 class Run(NamedTuple):
     """One run of a node's process on its data directory.
 
-    Each run draws a key, and keeps those of the runs before it. So a copy of the directory is
-    recognised: each of the two goes on with a key that the other one does not have.
+    Each run generates a random key and keeps the keys of earlier runs. After a directory is copied,
+    the original and the copy each gain a key that the other lacks.
     """
 
     number: int = 0
-    """How many runs this directory has seen, this one included; 0: not known."""
+    """The number of runs on this directory, including this one; 0 if unknown."""
     keys: tuple[int, ...] = ()
-    """Of this run and those before it, newest first. Only so many are kept."""
+    """The keys of the most recent runs, newest first."""
 
     def follows(self, earlier: Run) -> bool:
         """Whether this is `earlier`, or a later run of the same directory, as far as keys show."""
@@ -31,18 +31,18 @@ NO_RUN: Final = Run()
 
 
 class Met(NamedTuple):
-    """The newest run that a node has shown."""
+    """The latest run that a peer has presented."""
 
     node: NodeId
     incarnation: int
     run: Run
-    """With its own key alone."""
+    """Holds only the run's own key."""
 
 
 class Promises(NamedTuple):
-    """What a node's directory knows of its own past. The node shows it in every handshake."""
+    """A node's durable history, which it presents in every handshake."""
 
     run: Run = Run()
     term: Term = 0
     last_index: Index = 0
-    """Up to here it has entries, or knows that it may have acknowledged them."""
+    """The highest index that it holds or may have acknowledged."""

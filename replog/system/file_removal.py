@@ -1,13 +1,13 @@
-"""Removing a large file without holding anybody up.
+"""Removes large files without stalling fsync.
 
-To free 64 MiB at once takes some 40 ms, and every sync on that disk waits for it. So the name goes
-at once, and a thread gives the blocks back in small steps. If the process ends before, the system
-frees the rest.
+Freeing 64 MiB in one step takes about 40 ms, and blocks every fsync on that disk. So the file is
+unlinked immediately, and a thread truncates it in small steps. If the process exits first, the
+kernel frees the rest.
 
-The steps cut the file. Nobody may see that, so:
+The truncation must never be observable:
 
-* The removal of the name is durable first. No power cut brings a shorter file back.
-* A file that has another name, or that somebody has open, is not cut.
+* The unlink is made durable first, so a power failure cannot bring back a shorter file.
+* A file that has another hard link, or is open elsewhere, is not truncated.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ LARGE_BYTES: Final = 16 << 20
 _STEP_BYTES: Final = 4 << 20
 _PAUSE_SECONDS: Final = 0.02
 _FREE_BYTES_MIN: Final = 1 << 30
-"""With less room on the disk, the blocks may be needed now."""
+"""With less free space than this, blocks are freed immediately."""
 _threads: Final = threading.Semaphore(8)
-"""More files than this at a time are freed at once."""
+"""Bounds the background threads. Further files are freed in one step."""
 
 
 def remove(path: str, sync_directory: Callable[[str], None]) -> None:
@@ -46,12 +46,12 @@ def remove(path: str, sync_directory: Callable[[str], None]) -> None:
         handed = held.pop_all()
         try:
             threading.Thread(target=_free, args=(descriptor, handed), name="replog-remove", daemon=True).start()
-        except RuntimeError:  # no thread is to be had
+        except RuntimeError:  # cannot start a thread
             handed.close()
 
 
 def _open_if_large(path: str) -> int | None:
-    with suppress(OSError):  # then it is removed in the plain way, which says what is wrong
+    with suppress(OSError):  # the plain unlink will report the error
         found = os.lstat(path)
         if stat.S_ISREG(found.st_mode) and found.st_size >= LARGE_BYTES:
             disk = os.statvfs(path)
@@ -61,8 +61,8 @@ def _open_if_large(path: str) -> int | None:
 
 
 def _free(descriptor: int, held: ExitStack) -> None:
-    with suppress(OSError), held:  # whatever goes wrong, closing frees the rest
-        time.sleep(_PAUSE_SECONDS)  # who had found the name has opened the file by now
+    with suppress(OSError), held:  # on any error, closing frees the rest
+        time.sleep(_PAUSE_SECONDS)  # lets an open() that raced with the unlink finish
         if _is_ours_alone(descriptor):
             for size in range(os.fstat(descriptor).st_size - _STEP_BYTES, 0, -_STEP_BYTES):
                 os.ftruncate(descriptor, size)
@@ -70,10 +70,10 @@ def _free(descriptor: int, held: ExitStack) -> None:
 
 
 def _is_ours_alone(descriptor: int) -> bool:
-    """Only Linux can tell: it gives a write lease to nobody but a file's only user."""
+    """Whether nothing else has the file open. Linux grants a write lease only in that case."""
     if sys.platform == "linux" and not os.fstat(descriptor).st_nlink:
         with suppress(OSError):
-            fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # a lease's usual signal would end the process
+            fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # the default, SIGIO, would kill the process
             fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
             fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
             return True

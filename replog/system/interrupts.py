@@ -1,10 +1,9 @@
-"""Ctrl-C, told apart from a `KeyboardInterrupt` that code of the application raises by itself.
+"""Distinguishes Ctrl-C from a `KeyboardInterrupt` raised by application code.
 
-Whatever a command raises is its result, the same on every node. But a person who presses Ctrl-C
-wants the program to end. Python has one exception for both, so this asks where it was raised.
-Signals reach the main thread alone. There, either a handler written in Python has raised it, as
-that of `asyncio.run`, and is among its frames. Or Python itself did so, between two instructions of
-which none is a ``raise``.
+Any exception that a command raises is its result, but Ctrl-C must stop the process. The traceback
+tells them apart. Signals are delivered only to the main thread, where either a Python handler (such
+as that of `asyncio.run`) raised the exception and appears in the traceback, or the interpreter
+raised it at an instruction other than `raise`.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _RAISE: Final = opmap["RAISE_VARARGS"]
 
 
 def pass_on_ctrl_c(error: BaseException) -> None:
-    """Raise `error` again if a person's Ctrl-C has raised it."""
+    """Re-raise `error` if it was caused by SIGINT."""
     if isinstance(error, KeyboardInterrupt) and _is_from_a_person(error):
         raise error
 

@@ -1,7 +1,7 @@
-"""Who else could write in a directory of ours, or lead us out of it by a symbolic link.
+"""Checks for files and directories that other users can write to, and for symbolic links.
 
-What a node has promised is in its files. Who can change them can have it vote twice, or give it
-another state. Root is left out: it can do all of that anyway.
+Anyone who can modify a node's files can make it vote twice or change its state. Root is ignored,
+because it can do so regardless.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ _EFFECTIVE: Final = os.access in os.supports_effective_ids
 
 
 def exposure(directory: str) -> str:
-    """Why another user could write in `directory` or in a file of it, in words; empty: none could.
+    """Why another user could write to `directory` or a file in it; empty if none can.
 
-    A symbolic link in it is named, too. Directories below it are judged by calls of their own.
+    Symbolic links in it are reported too. Subdirectories are not checked.
     """
-    reason = writers(directory)  # it may be reached by a link: the operator named it
+    reason = writers(directory)  # the configured path itself may be a link
     if reason:
         return reason
     with os.scandir(directory) as entries:
@@ -34,19 +34,19 @@ def exposure(directory: str) -> str:
                         "put what it leads to itself there, or mount it"
                     )
             except FileNotFoundError:
-                continue  # a node that runs in the directory has removed it
+                continue  # removed concurrently by a running node
             if stat.S_ISREG(status.st_mode) and (reason := _writers(entry.path, status)):
                 return f"{entry.name}: {reason}"
     return ""
 
 
 def writers(path: str) -> str:
-    """Why another user could write in this file, or directory itself; empty: none could."""
+    """Why another user could write to `path` itself; empty if none can."""
     return _writers(path, os.stat(path))
 
 
 def writers_by_mode(status: os.stat_result) -> str:
-    """As `writers`, whoever the owner is: what an orchestrator mounts may belong to any user."""
+    """Like `writers`, but ignores the owner: an orchestrator's mounts may belong to any user."""
     shown = f"(mode {stat.S_IMODE(status.st_mode):04o})"
     if status.st_mode & stat.S_IWOTH:
         return f"every user may write in it {shown}"
@@ -57,14 +57,14 @@ def writers_by_mode(status: os.stat_result) -> str:
 
 
 def writers_of_open(descriptor: int) -> str:
-    """As `writers_by_mode`. The mode says nothing of a pipe, a device, or a read-only mount."""
+    """Like `writers_by_mode`, but accepts pipes, devices and read-only mounts."""
     status = os.fstat(descriptor)
     reason = writers_by_mode(status) if stat.S_ISREG(status.st_mode) else ""
     return reason if reason and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY else ""
 
 
 def is_public(path: str) -> bool:
-    """Whether every user can read the file at `path`, as far as it and its directory show."""
+    """Whether the modes of the file and its directory make it world-readable."""
     directory = os.path.dirname(os.path.abspath(path))
     return bool(os.stat(path).st_mode & stat.S_IROTH and os.stat(directory).st_mode & stat.S_IXOTH)
 
@@ -73,22 +73,22 @@ def _writers(path: str, status: os.stat_result) -> str:
     owner, user = status.st_uid, os.geteuid()
     if reason := writers_by_mode(status):
         return reason
-    # Root may have been given another user's directory: a volume, say. And a volume may belong to
-    # root, and be open to a group of this process.
+    # Root may run on another user's directory, such as a volume. A volume may also belong to root
+    # and be writable through one of this process's groups.
     if user not in (0, owner) and not (owner == 0 and os.access(path, os.W_OK, effective_ids=_EFFECTIVE)):
         return f"it belongs to user {owner}, and this process runs as user {user}"
     return ""
 
 
 def _others_of_group(group: int) -> list[str]:
-    """Who belongs to it, as far as is known, without root and the user of this process.
+    """The known members of the group, other than root and this process's user.
 
-    Many systems give each user a group, and files are open to it. That exposes nothing.
+    Many systems give each user a private group, whose write access is harmless.
     """
     try:
         members = set(grp.getgrgid(group).gr_mem)
     except KeyError:
-        members = set()  # a number that an orchestrator has chosen for a volume
+        members = set()  # an orchestrator's volume group has no entry
     users = pwd.getpwall()
     members.update(user.pw_name for user in users if user.pw_gid == group)
     return sorted(members.difference(user.pw_name for user in users if user.pw_uid in (0, os.geteuid())))

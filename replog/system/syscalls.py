@@ -1,12 +1,10 @@
-"""What each operating system has another call for: Linux, macOS, other POSIX systems.
+"""System calls that differ between Linux, macOS and other POSIX systems.
 
-macOS has no `fdatasync`. Its `fsync` stops at the disk's own memory, which a power cut empties. So
-`F_FULLFSYNC` is used there. It reserves blocks with `F_PREALLOCATE`, which leaves the file's size
-as it is.
+macOS has no `fdatasync`, and its `fsync` does not flush the drive's volatile cache, so
+`F_FULLFSYNC` is used. Its `F_PREALLOCATE` reserves blocks without changing the file size.
 
-Not every file system takes every one of these calls (network shares, memory sticks). If one says
-that it does not know a call, the next best is tried. Any other error is passed on: a sync that has
-failed is never tried again.
+If a filesystem does not support a call (network shares, USB sticks), the next best one is used. Any
+other error is raised: a failed fsync is never retried.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from typing import Final
 _UNKNOWN_CALL: Final = frozenset(
     getattr(errno, name) for name in ("EINVAL", "ENOTSUP", "EOPNOTSUPP", "ENOSYS", "ENOTTY") if hasattr(errno, name)
 )
-"""What a file system answers to a call that it does not have."""
+"""The errors that mean "not supported by this filesystem"."""
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """None everywhere but on macOS."""
 _PREALLOCATE: Final = 42
@@ -47,15 +45,15 @@ def _full_sync(descriptor: int) -> None:
 
 
 data_sync: Final[Callable[[int], None]] = _full_sync if _FULL_SYNC is not None else getattr(os, "fdatasync", os.fsync)
-"""``data_sync(descriptor)``: what was written to the file survives a power cut."""
+"""`data_sync(descriptor)` makes the file's contents durable."""
 directory_sync: Final[Callable[[int], None]] = _full_sync if _FULL_SYNC is not None else os.fsync
-"""``directory_sync(descriptor)``: the names in the directory survive a power cut."""
+"""`directory_sync(descriptor)` makes the directory's entries durable."""
 
 
 def allocate(descriptor: int, size: int) -> None:
-    """Give the file real blocks up to `size` bytes, and at least that size.
+    """Preallocate blocks and grow the file to at least `size` bytes.
 
-    Raises OSError(ENOSPC). Then the file keeps its size.
+    Raises `OSError(ENOSPC)`, leaving the size unchanged.
     """
     for reserve in (_reserve_posix, _reserve_macos):
         try:
@@ -75,7 +73,7 @@ def _reserve_posix(descriptor: int, size: int) -> bool:
 
 
 def _reserve_macos(descriptor: int, size: int) -> bool:
-    """Reserve all of the missing blocks, or none. So a full disk shows here, not at an append."""
+    """Reserve all missing blocks or none, so that a full disk fails here and not in an append."""
     if _FULL_SYNC is None:
         return False
     missing = size - os.fstat(descriptor).st_size
@@ -86,7 +84,7 @@ def _reserve_macos(descriptor: int, size: int) -> bool:
 
 
 def _write_zeros(descriptor: int, size: int) -> None:
-    """Slower, but it works everywhere."""
+    """The slow, portable fallback."""
     before = offset = os.fstat(descriptor).st_size
     try:
         while offset < size:
@@ -97,20 +95,17 @@ def _write_zeros(descriptor: int, size: int) -> None:
 
 
 def drop_cache(descriptor: int, length: int = 0) -> None:
-    """Let the next read come from the disk. Only a hint. macOS has no call for it.
-
-    `length`: bytes from the beginning; 0: all.
-    """
+    """Hint that the first `length` bytes (0: all) should leave the page cache. No-op on macOS."""
     advise: Callable[[int, int, int, int], None] | None = getattr(os, "posix_fadvise", None)
     if advise is not None:
         advise(descriptor, 0, length, os.POSIX_FADV_DONTNEED)  # type: ignore[attr-defined,unused-ignore]
 
 
 def file_number(descriptor: int) -> int:
-    """The inode of the file together with the inode's generation; 0 where there are no generations.
+    """The file's inode number combined with its generation, or 0 without generations.
 
-    Only ext4, xfs, btrfs and f2fs count generations. Elsewhere an inode's number may be given to
-    another file, or change with a restart.
+    Only ext4, xfs, btrfs and f2fs have them. Elsewhere an inode number may be reused, or change
+    after a reboot.
     """
     try:
         answer = fcntl.ioctl(descriptor, _GET_GENERATION, bytes(8))
@@ -121,7 +116,7 @@ def file_number(descriptor: int) -> int:
 
 
 def lock_holder(descriptor: int) -> int | None:
-    """The process that holds the flock on this file; None where the system does not say."""
+    """The pid that holds the flock on this file, or None if unknown."""
     status = os.fstat(descriptor)
     inode = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}:{status.st_ino}"
     try:
@@ -130,7 +125,7 @@ def lock_holder(descriptor: int) -> int | None:
     except OSError:
         return None
     for line in lines:
-        # "1: FLOCK  ADVISORY  WRITE 4711 08:01:1234 0 EOF". Who waits has "->" behind the number.
+        # "1: FLOCK  ADVISORY  WRITE 4711 08:01:1234 0 EOF". A waiter has "->" after the number.
         fields = line.split()
         if len(fields) >= 6 and fields[1] == "FLOCK" and fields[5] == inode:
             return int(fields[4]) or None

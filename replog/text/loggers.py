@@ -1,12 +1,11 @@
-"""Loggers whose lines nobody can forge, break or blow up from outside.
+"""Loggers that resist log injection and flooding. All of replog's loggers are created here.
 
-Names, addresses and errors come from clients, peers and applications. A newline in one of them
-could begin a line that looks like ours, an escape sequence could rule a terminal, and one of 17 MB
-could fill a disk. So whatever is put into a line is cut, and written as Python writes text that
-cannot be printed. All of replog's loggers are made here.
+Names, addresses and errors come from clients, peers and applications. A newline in one could forge
+a log line, an escape sequence could control a terminal, and a huge value could fill the disk. Every
+argument is therefore truncated and escaped.
 
-And whoever reaches a node can have it write lines, by being refused. So there is a limit to how
-many lines of a kind are written in a time. How many were left out is said.
+Anyone who can connect can also trigger log lines, so each message is rate-limited, and the number
+of suppressed lines is reported.
 """
 
 from __future__ import annotations
@@ -21,22 +20,22 @@ from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import escape, readable
 
 _CHARACTERS_MAX: Final = 1_000
-"""Of each value that is put into a line."""
+"""Per argument."""
 _TRACEBACK_CHARACTERS_MAX: Final = 64 * 1024
 _SAFE: Final = (int, float, type(None))
 LINES_MAX: Final = 100
-"""Of a kind, in `WINDOW_SECONDS`."""
+"""Per message template and `WINDOW_SECONDS`."""
 WINDOW_SECONDS: Final = 10.0
 
 
 class Quota:
-    """Counts lines by their kind."""
+    """A fixed-window rate limiter for log lines, by message template."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._ends = 0.0
         self._lines: dict[str, int] = {}
-        """With those that were left out."""
+        """Includes suppressed lines."""
 
     def take(self, kind: str) -> bool:
         """Whether one more line of this `kind` may be written now."""
@@ -44,7 +43,7 @@ class Quota:
         return count <= LINES_MAX
 
     def left_out(self) -> dict[str, int]:
-        """How many were left out, by kind. It is said once, when the time is over."""
+        """Once per window: the number of suppressed lines by kind."""
         now = self._clock()
         if now < self._ends or not self._lines:
             return {}
@@ -57,27 +56,27 @@ quota: Final = Quota()
 
 
 def named_logger(name: str) -> logging.Logger:
-    """As `logging.getLogger`, for messages of our own with values from anywhere."""
-    logger = logging.getLogger(name)  # noqa: TID251 - here it is made safe
-    logger.addFilter(_judge)  # adding it again does nothing
+    """Like `logging.getLogger`, for trusted message templates with untrusted arguments."""
+    logger = logging.getLogger(name)  # noqa: TID251 - the one permitted call
+    logger.addFilter(_judge)  # idempotent
     return logger
 
 
 def say_left_out() -> None:
-    """Call this now and then, as a flood may end at any time."""
+    """Report suppressed lines. Call it periodically, since a flood may end at any time."""
     for message, count in quota.left_out().items():
         logger.warning("%d more lines were left out, of the kind %r", count, message)
 
 
 def escaped(text: str, characters_max: int = _CHARACTERS_MAX) -> str:
-    """`text` as one line that can be printed, and no longer than that."""
+    """`text` truncated and escaped to a single printable line."""
     if len(text) > characters_max:
         text = f"{text[:characters_max]}... ({len(text)} characters)"
     return escape(text)
 
 
 class _Escaped:
-    """A value that is escaped when a line is made of it."""
+    """An argument that is escaped when the record is formatted."""
 
     __slots__ = ("_value",)
 
@@ -92,7 +91,7 @@ class _Escaped:
 
 
 def _judge(record: logging.LogRecord) -> bool:
-    """Make the record safe; says whether there is room for it."""
+    """Escape the record's arguments, and return whether the rate limit lets it pass."""
     if record.levelno > logging.DEBUG:
         say_left_out()
         if not quota.take(str(record.msg)):
@@ -105,7 +104,7 @@ def _judge(record: logging.LogRecord) -> bool:
 
 
 def _traceback(error: BaseException) -> str:
-    """Indented, so that no line of an error's text looks like one of ours."""
+    """The traceback, indented so that an exception's message cannot forge a log line."""
     try:
         lines = "".join(traceback.format_exception(error))[-_TRACEBACK_CHARACTERS_MAX:].splitlines()
         return "\n".join([f"    {escaped(line)}" for line in lines])

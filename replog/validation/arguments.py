@@ -1,11 +1,9 @@
-"""Checks of what a program hands to replog's public methods.
+"""Validation of the arguments of public methods.
 
-A wrong argument raises at the call that has it. So it harms neither other callers nor what works
-behind the call. On a hot path, ask ``type(value) is not bytes`` first, and call the check only if
-that is so.
+An invalid argument raises in the call that passed it, so it cannot affect other callers or
+background tasks. On a hot path, test `type(value) is not bytes` before calling a check.
 
-Bytes are `bytes` everywhere. `bytearray` and `memoryview` are refused, because they could change
-while a request is under way.
+`bytearray` and `memoryview` are rejected, because they could change while a request is in flight.
 """
 
 from __future__ import annotations
@@ -14,15 +12,15 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 SECONDS_MAX: Final = 1e9
-"""The longest timeout: 31 years. Above it, clocks overflow."""
+"""The longest timeout, about 31 years. Larger values overflow clocks."""
 NUMBER_MAX: Final = 2**63 - 1
-"""Larger ones have no place in files and messages."""
+"""The largest integer that the file and wire formats can hold."""
 
 
 class WrongArgument(TypeError, ValueError):
-    """An argument has a type or a value that is never allowed. Nothing was done. Correct the call.
+    """An argument has an invalid type or value. The call had no effect.
 
-    It is both a `TypeError` and a `ValueError`, because for some numbers either would be right.
+    It is both a `TypeError` and a `ValueError`, because either fits some invalid numbers.
     """
 
     def __init__(self, name: str, value: object, allowed: str) -> None:
@@ -45,9 +43,8 @@ def check_bytes(name: str, value: object) -> None:
 
 
 def check_sequence(name: str, values: object, items: str) -> None:
-    """Raise `WrongArgument` unless `values` is a list, a tuple or the like.
-
-    The message calls what is in it `items`.
+    """Raise `WrongArgument` unless `values` is a non-string sequence. `items` is for the
+    message.
     """
     if isinstance(values, (str, bytes, bytearray, memoryview)) or not isinstance(values, Sequence):
         raise WrongArgument(name, values, f"a list or tuple of {items}")
