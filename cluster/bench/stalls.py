@@ -155,8 +155,8 @@ class _Requests:
         by_revision = ranged(sort_target=pb.RangeRequest.MOD, sort_order=pb.RangeRequest.DESCEND, keys_only=True)
         yield "gRPC: all keys, sorted by revision", partial(self._call, "KV/Range", by_revision)
         yield (
-            "JSON: all keys and values",
-            partial(self._post, "kv/range", {"key": _text(_BEGIN), "range_end": _text(_END)}),
+            "JSON: a fifth of the keys and values",
+            partial(self._post, "kv/range", {"key": _text(_BEGIN), "range_end": _text(_key(self._keys // 5))}),
         )
         exists = pb.Compare(key=_BEGIN, range_end=_END, target=pb.Compare.VERSION, result=pb.Compare.GREATER)
         yield (
