@@ -16,9 +16,9 @@ from replog.client.requests import Consistency
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import NodeStopped
 from replog.node import on_sigterm
+from replog.node.driver.owner import Observer
 from replog.node.node import Node
 from replog.node.status import NodeStatus
-from replog.node.turns.owner import Observer
 from replog.objects.access import ObjectAccess
 from replog.objects.machine import Objects
 from replog.objects.replicated import Replicated

@@ -22,7 +22,7 @@ from replog.errors import (
     Unavailable,
 )
 from replog.net.certificates import HTTP2, Certificates
-from replog.net.dial import Distrust, NoDoor, connect, why_distrusted
+from replog.net.dial import CertificateRejected, ConnectFailed, connect, why_distrusted
 from replog.net.grpc.calling import call_once
 from replog.net.streams import UNAVAILABLE, Refused
 from replog.rpc import admin_pb2 as pb
@@ -204,9 +204,9 @@ class AdminClient:
         try:
             async with asyncio.timeout_at(deadline):
                 transport = await connect(self.address, self._certificates)
-        except Distrust as error:
+        except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
-        except NoDoor as error:
+        except ConnectFailed as error:
             raise Unreachable(str(error)) from None
         except TimeoutError:
             raise Unreachable(f"{self.address}: no answer within {self.timeout:g} s") from None

@@ -22,7 +22,7 @@ from replog.config import MIB
 from replog.errors import PeerRefused, ReplogError
 from replog.net import streams
 from replog.net.certificates import Certificates
-from replog.net.dial import Distrust, NoDoor, dial
+from replog.net.dial import CertificateRejected, ConnectFailed, dial
 from replog.net.frames import Frames, Goodbye
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, OLDEST_VERSION, PROTOCOL_VERSION
@@ -124,9 +124,9 @@ class Connection:
         self._greeted = asyncio.get_running_loop().create_future()
         try:
             await dial(self.address, CLIENT_PROTOCOL, self._frames, self._certificates)
-        except Distrust as error:
+        except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
-        except NoDoor as error:
+        except ConnectFailed as error:
             raise (TurnedAway if error.status == _TOO_MANY_REQUESTS else NotSent)(str(error)) from None
         versions = pb.Hello(version=PROTOCOL_VERSION, oldest_version=OLDEST_VERSION, cluster_id=self._cluster_id)
         hello = pb.Request(id=_HELLO_ID, hello=versions)

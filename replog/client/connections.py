@@ -10,10 +10,10 @@ from typing import Final
 from replog.client.connection import Connection, TooLate
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.retry import NotSent
-from replog.client.turns import Turn
 from replog.config import MIB
 from replog.errors import PeerRefused
 from replog.net.certificates import Certificates
+from replog.net.scheduling import ConnectPermit
 
 MESSAGE_BYTES_MAX: Final = 80 * MIB
 """Of a message from a node; the node's own limit is lower."""
@@ -47,7 +47,7 @@ class Connections:
         """
         self._greeting_seconds = GREETING_SECONDS_MIN
         self._open: dict[str, Connection] = {}
-        self._opening: dict[str, tuple[Turn, asyncio.Task[Connection]]] = {}
+        self._opening: dict[str, tuple[ConnectPermit, asyncio.Task[Connection]]] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._refusals: dict[str, PeerRefused] = {}
         """The errors of those configured addresses where no node of this cluster answers."""
@@ -85,19 +85,19 @@ class Connections:
         if connection is not None:
             return connection
         if address not in self._opening:
-            turn = Turn()
+            turn = ConnectPermit()
             task = asyncio.get_running_loop().create_task(self._connect(address, turn), context=self.context)
             task.add_done_callback(partial(_look_at, turn))
             self._opening[address] = turn, task
         turn, opening = self._opening[address]
-        await turn.has_come.wait()
+        await turn.granted.wait()
         done, _ = await asyncio.wait([opening], timeout=CONNECT_PATIENCE_SECONDS)
         if done:
             return opening.result()
         self._tracker.failed(address)
         raise NotSent(f"no answer from {address} within {CONNECT_PATIENCE_SECONDS} s")
 
-    async def _connect(self, address: str, turn: Turn) -> Connection:
+    async def _connect(self, address: str, turn: ConnectPermit) -> Connection:
         try:
             await turn.wait()
             return await self._connect_now(address)
@@ -164,7 +164,7 @@ class Connections:
         task.add_done_callback(self._closing.discard)
 
 
-def _look_at(turn: Turn, task: asyncio.Task[Connection]) -> None:
+def _look_at(turn: ConnectPermit, task: asyncio.Task[Connection]) -> None:
     """Keep asyncio from logging the error of an attempt that nobody waits for any more."""
     turn.end()
     if not task.cancelled():

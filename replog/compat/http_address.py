@@ -15,7 +15,7 @@ from replog.config import NodeConfig
 from replog.net.certificates import Certificates
 from replog.net.http1 import Response
 from replog.net.listener import Listener
-from replog.net.places import Places
+from replog.net.slots import ConnectionSlots
 from replog.node.pages import Pages, Reason
 from replog.node.services.roles import Roles
 
@@ -43,6 +43,6 @@ def listener(
         upgrades={},
         http2=None,
         certificates=certificates,
-        places=Places(_CONNECTIONS_MAX, config.caller_bytes_max),
+        slots=ConnectionSlots(_CONNECTIONS_MAX, config.caller_bytes_max),
         audit=roles.audit,
     )

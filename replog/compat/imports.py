@@ -13,7 +13,7 @@ from replog.compat.deprecation import warn
 
 MODULES: Final = {
     "replog.arguments": "replog.validation.arguments",
-    "replog.budgets": "replog.net.budgets",
+    "replog.budgets": "replog.net.quotas",
     "replog.client.calls": "replog.client.requests",
     "replog.metrics": "replog.node.metrics.collector",
     "replog.metrics.collector": "replog.node.metrics.collector",

@@ -27,8 +27,7 @@ from replog.config import CALLER_BYTES_DEFAULT
 from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
 from replog.kv.versions import Place, Removal, Version, Versions, written_to
 from replog.kv.watchers import ByKey, Watchers
-from replog.net.budgets import bytes_for
-from replog.node.services.budget import Room
+from replog.net.quotas import RequestQuota, bytes_for
 
 _AT_ONCE: Final = 2048
 """Versions of a round, and watches that end in one step."""
@@ -102,7 +101,7 @@ class WatchHub:
         self._wait_for_round: set[WatchQueue] = set()
         self.watches = 0
         """How many there are, those that are behind included."""
-        self.room = Room("watches", WATCHES_MAX, "watched keys", bytes_for("watched keys", caller_bytes_max))
+        self.room = RequestQuota("watches", WATCHES_MAX, "watched keys", bytes_for("watched keys", caller_bytes_max))
         self.joined: Callable[[], None] = _nothing
         """Called when a watch begins, and `left` when it ends."""
         self.left: Callable[[], None] = _nothing

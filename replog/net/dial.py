@@ -18,10 +18,10 @@ import h11
 
 from replog.errors import ReplogError
 from replog.net.certificates import Certificates
-from replog.net.distrust import distrust, needs_certificate
 from replog.net.frames import Frames
-from replog.net.slices import Handshakes
+from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsProtocol, TlsTransport
+from replog.net.tls_errors import explain_tls_error, needs_certificate
 from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import Credential, Trust, read_shown
 from replog.types import NodeId
@@ -35,13 +35,13 @@ ADDRESS_SECONDS_MAX: Final = 1.0
 CONNECT_SECONDS_MAX: Final = 3.0
 """For the only one. The system itself would try for minutes, with growing pauses."""
 
-_handshakes: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, Handshakes]] = WeakKeyDictionary()
+_handshakes: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, HandshakeQueue]] = WeakKeyDictionary()
 """One for a loop. Many clients in one process would hold it for seconds, and all would be late."""
 _look_ups: Final[dict[tuple[asyncio.AbstractEventLoop, str, int], asyncio.Future[list[Any]]]] = {}
 """Those that are under way."""
 
 
-class NoDoor(ReplogError):
+class ConnectFailed(ReplogError):
     """The other end could not be reached, or it refused. `status` is HTTP's, 0: nobody answered."""
 
     def __init__(self, text: str, status: int = 0) -> None:
@@ -49,7 +49,7 @@ class NoDoor(ReplogError):
         self.status = status
 
 
-class Distrust(NoDoor):
+class CertificateRejected(ConnectFailed):
     """A certificate is missing, or one end does not believe the other. The text says what to do."""
 
 
@@ -66,15 +66,15 @@ async def dial(
     `node`: who has to be there, by its certificate; None: any node. Returns what was shown of that,
     and by which authorities it was believed; None: there is no TLS.
 
-    Raises `NoDoor`. The caller sets the deadline; one that is cancelled leaves nothing open.
+    Raises `ConnectFailed`. The caller sets the deadline; one that is cancelled leaves nothing open.
     """
     transport, credential = await _connected_to(address, certificates, node)
     try:
         await _upgraded(transport, address, protocol_name, frames)
-    except NoDoor as error:
+    except ConnectFailed as error:
         transport.abort()
         if certificates is None and error.status == _FORBIDDEN:
-            raise Distrust(f"{address}: {needs_certificate()}", error.status) from None
+            raise CertificateRejected(f"{address}: {needs_certificate()}", error.status) from None
         raise
     except BaseException:
         transport.abort()
@@ -85,7 +85,7 @@ async def dial(
 async def connect(address: str, certificates: Certificates | None = None) -> asyncio.Transport:
     """A connection to the node at `address`, with TLS if there are `certificates`.
 
-    The caller puts its protocol on it. Raises `NoDoor`; see `dial` for the deadline.
+    The caller puts its protocol on it. Raises `ConnectFailed`; see `dial` for the deadline.
     """
     return (await _connected_to(address, certificates, None))[0]
 
@@ -113,9 +113,9 @@ async def why_distrusted(address: str, certificates: Certificates | None) -> str
     try:
         async with asyncio.timeout(_LOOK_SECONDS_MAX):
             await dial(address, "", None, certificates)
-    except Distrust as error:
+    except CertificateRejected as error:
         return str(error)
-    except (NoDoor, TimeoutError):
+    except (ConnectFailed, TimeoutError):
         pass
     return ""
 
@@ -128,7 +128,7 @@ async def _connected(address: str) -> asyncio.Transport:
     try:
         found = await _look_up(loop, host.strip("[]"), int(port))
     except (OSError, UnicodeError) as error:
-        raise NoDoor(f"{address}: {getattr(error, 'strerror', None) or error}") from None
+        raise ConnectFailed(f"{address}: {getattr(error, 'strerror', None) or error}") from None
     places = [*dict.fromkeys((str(place[0]), int(place[1])) for _, _, _, _, place in found)]
     random.shuffle(places)  # who always begins with the same one never gets past it while it is silent
     seconds = ADDRESS_SECONDS_MAX if len(places) > 1 else CONNECT_SECONDS_MAX
@@ -142,7 +142,7 @@ async def _connected(address: str) -> asyncio.Transport:
             failure = os.strerror(error.errno) if error.errno else str(error)
         else:
             return transport
-    raise NoDoor(f"{address}: {failure}")
+    raise ConnectFailed(f"{address}: {failure}")
 
 
 async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> list[Any]:
@@ -180,7 +180,7 @@ async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: s
 
     layer = TlsProtocol(
         context,
-        _handshakes.setdefault(asyncio.get_running_loop(), Handshakes()),
+        _handshakes.setdefault(asyncio.get_running_loop(), HandshakeQueue()),
         ready,
         failed,
         server_hostname=CERTIFIED_NAME,  # a node is known by its certificate, not by where it is
@@ -192,29 +192,29 @@ async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: s
 
 
 def _checked(transport: TlsTransport, trust: Trust, before: Trust, address: str, node: NodeId | None) -> Credential:
-    """What the other end has shown, if it is for `node`. Raises `Distrust`.
+    """What the other end has shown, if it is for `node`. Raises `CertificateRejected`.
 
     `before`: who was believed when the handshake began.
     """
     try:
         identity, credential = read_shown(transport.get_extra_info("ssl_object").getpeercert(binary_form=True))
     except ValueError as error:
-        raise Distrust(f"{address}: its certificate cannot be read: {error}") from None
+        raise CertificateRejected(f"{address}: its certificate cannot be read: {error}") from None
     if trust.revokes(credential):
-        raise Distrust(f"{address}: its certificate was revoked")
+        raise CertificateRejected(f"{address}: its certificate was revoked")
     if flaw := trust.flaw(credential, before, time.time()):
-        raise Distrust(f"{address}: {flaw}")
+        raise CertificateRejected(f"{address}: {flaw}")
     if identity is None or identity.kind != "node" or node not in (None, identity.name):
         expected = "a node" if node is None else f"node {node}"
         found = f"that of the {identity.kind} {identity.name}" if identity is not None else "another one"
-        raise Distrust(f"{address}: the certificate of {expected} is expected, and it shows {found}")
+        raise CertificateRejected(f"{address}: the certificate of {expected} is expected, and it shows {found}")
     return credential
 
 
-def _no_tls(address: str, error: Exception) -> NoDoor:
-    if reason := distrust(error):
-        return Distrust(f"{address}: {reason}")
-    return NoDoor(f"{address}: no TLS: {(error.reason if isinstance(error, ssl.SSLError) else None) or error}")
+def _no_tls(address: str, error: Exception) -> ConnectFailed:
+    if reason := explain_tls_error(error):
+        return CertificateRejected(f"{address}: {reason}")
+    return ConnectFailed(f"{address}: no TLS: {(error.reason if isinstance(error, ssl.SSLError) else None) or error}")
 
 
 async def _upgraded(transport: asyncio.Transport, address: str, protocol_name: str, frames: Frames | None) -> None:
@@ -290,4 +290,4 @@ class _Asking(asyncio.Protocol):
 
     def _fail(self, reason: str, status: int = 0) -> None:
         if not self.done.done():
-            self.done.set_exception(NoDoor(f"{self._address}: {reason}", status))
+            self.done.set_exception(ConnectFailed(f"{self._address}: {reason}", status))

@@ -8,7 +8,7 @@ from typing import Any, Final
 import h11
 
 from replog.net.certificates import Certificates
-from replog.net.dial import NoDoor, connect
+from replog.net.dial import ConnectFailed, connect
 
 _HEAD_BYTES_MAX: Final = 16 * 1024
 PAGE_BYTES_MAX: Final = 1024 * 1024
@@ -23,7 +23,7 @@ class PageReader:
         self._connection: _Connection | None = None
 
     async def get(self, path: str) -> bytes:
-        """The page. Raises `NoDoor`, also for an answer that is not 200.
+        """The page. Raises `ConnectFailed`, also for an answer that is not 200.
 
         The caller sets the deadline, and asks again only when this has returned.
         """
@@ -32,7 +32,7 @@ class PageReader:
             if kept is not None:
                 try:
                     return await kept.get(path)
-                except NoDoor as refusal:
+                except ConnectFailed as refusal:
                     if refusal.status:
                         raise
                     # The other end may have closed it since the last request: a new one tells.
@@ -64,7 +64,7 @@ class _Connection(asyncio.Protocol):
 
     async def get(self, path: str) -> bytes:
         if self._why_lost:
-            raise NoDoor(f"{self._address}: {self._why_lost}")
+            raise ConnectFailed(f"{self._address}: {self._why_lost}")
         self._answer = asyncio.get_running_loop().create_future()
         self._status, self._body = 0, bytearray()
         request = h11.Request(method="GET", target=path, headers=[("host", self._address)])
@@ -115,7 +115,7 @@ class _Connection(asyncio.Protocol):
                 answer.set_result(bytes(self._body))
             else:
                 reason = " ".join(self._body[:1_000].decode("utf-8", "replace").split())
-                answer.set_exception(NoDoor(f"{self._address}: {reason} (HTTP {self._status})", self._status))
+                answer.set_exception(ConnectFailed(f"{self._address}: {reason} (HTTP {self._status})", self._status))
         if self._http.states == {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
             self._http.start_next_cycle()
         else:
@@ -128,4 +128,4 @@ class _Connection(asyncio.Protocol):
             self._transport.abort()
         answer, self._answer = self._answer, None
         if answer is not None and not answer.done():
-            answer.set_exception(NoDoor(f"{self._address}: {self._why_lost}"))
+            answer.set_exception(ConnectFailed(f"{self._address}: {self._why_lost}"))

@@ -20,9 +20,9 @@ from collections.abc import Callable, Sequence
 from typing import Final, cast
 
 from replog.errors import Busy, MalformedMessage
-from replog.net.farewell import close_gently
-from replog.net.places import Place
+from replog.net.graceful_close import close_gracefully
 from replog.net.progress import SendProgress, abort_when_stalled
+from replog.net.slots import ConnectionSlot
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -83,7 +83,7 @@ class Frames(asyncio.Protocol):
         writable: Callable[[], None] = lambda: None,
         is_waiting: Callable[[], bool] = lambda: False,
         gives_up: Callable[[], bool] = lambda: True,
-        place: Place | None = None,
+        slot: ConnectionSlot | None = None,
     ) -> None:
         assert payload_bytes_max < CONTROL_MIN
         self._payload_bytes_max = payload_bytes_max
@@ -93,7 +93,7 @@ class Frames(asyncio.Protocol):
         self._writable = writable
         self._is_waiting = is_waiting
         self._gives_up = gives_up
-        self._place = place
+        self._slot = slot
         self._counted_bytes = 0
         """Of `_partial`, by `place`."""
         self._transport: asyncio.Transport | None = None
@@ -157,7 +157,7 @@ class Frames(asyncio.Protocol):
             told = text.encode(errors="replace")[:_TEXT_BYTES_MAX]
             transport.write(_GOODBYE.pack(CONTROL_MIN, status, len(told)) + told)
             self._transport = None
-            close_gently(transport, _CLOSE_SECONDS_MAX, self._place)
+            close_gracefully(transport, _CLOSE_SECONDS_MAX, self._slot)
             loop.call_soon(self.connection_lost, None)
             return
         transport.close()
@@ -281,10 +281,10 @@ class Frames(asyncio.Protocol):
     def _count(self) -> None:
         """Have `place` know how much of a frame is kept here."""
         change = len(self._partial) - self._counted_bytes
-        if not change or self._place is None:
+        if not change or self._slot is None:
             return
         try:
-            self._place.grow(change)
+            self._slot.grow(change)
         except Busy as busy:
             self._error = busy
             self.close(RESOURCE_EXHAUSTED, str(busy))
@@ -380,8 +380,8 @@ class Frames(asyncio.Protocol):
             self._silent_looks += 1
             if self._silent_looks >= _LOOKS - 1 and self._gives_up():
                 unread = f"; {waiting} bytes wait for it" if waiting else ""
-                if self._place is not None:
-                    self._place.was_late()
+                if self._slot is not None:
+                    self._slot.count_timeout()
                 self.abort(TimeoutError(f"no sign of life for {self.silence_seconds_max:g} s{unread}"))
                 return
         if is_owed and not self.is_blocked:

@@ -18,12 +18,12 @@ from functools import partial
 from typing import Any, Final, cast
 
 from replog.errors import PortTaken
-from replog.net.admission import Admission
 from replog.net.certificates import HTTP1, HTTP2, Certificates
+from replog.net.client_auth import ClientAuthenticator
 from replog.net.http1 import Handle, Http1, Upgrade
 from replog.net.http2.wire import PREFACE
-from replog.net.places import Place, Places
-from replog.net.slices import Handshakes
+from replog.net.scheduling import HandshakeQueue
+from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER, TRUSTED
@@ -42,7 +42,7 @@ _ACCEPTED_AT_ONCE: Final = 16
 """So many asyncio takes in one iteration of the loop, when thousands come back at once."""
 _PORT_TRIES: Final = 16
 
-MakeHttp2 = Callable[[Place], asyncio.Protocol]
+MakeHttp2 = Callable[[ConnectionSlot], asyncio.Protocol]
 """The protocol of one HTTP/2 connection."""
 
 _LAST_STEPS: Final = 4
@@ -59,7 +59,7 @@ class Listener:
         upgrades: Mapping[str, Upgrade],
         http2: MakeHttp2 | None,
         certificates: Certificates | None = None,
-        places: Places | None = None,
+        slots: ConnectionSlots | None = None,
         audit: AuditLog | None = None,
     ) -> None:
         """`http2` None: such connections are refused.
@@ -67,14 +67,16 @@ class Listener:
         With `certificates`, plain text gets HTTP/1.1 alone. Who somebody is (`Place.caller`) is
         known before the first request; what it may do is the business of who answers that.
         """
-        self.places = places if places is not None else Places()
+        self.slots = slots if slots is not None else ConnectionSlots()
         self._handle = handle
         self._upgrades = upgrades
         self._http2 = http2
         self._certificates = certificates
-        self._audit = self.places.audit = audit if audit is not None else AuditLog()
-        self._admission = Admission(certificates, self.places, self._audit) if certificates is not None else None
-        self._handshakes = Handshakes()
+        self._audit = self.slots.audit = audit if audit is not None else AuditLog()
+        self._authenticator = (
+            ClientAuthenticator(certificates, self.slots, self._audit) if certificates is not None else None
+        )
+        self._handshakes = HandshakeQueue()
         self._servers: list[asyncio.Server] = []
         self.is_stopping = False
         self.caller = TRUSTED if certificates is None else STRANGER
@@ -120,8 +122,8 @@ class Listener:
 
         `removed`: nodes that have left the cluster since the last call.
         """
-        if self._admission is not None:
-            self._admission.look(removed)
+        if self._authenticator is not None:
+            self._authenticator.look(removed)
 
     async def stop(self, grace_seconds: float = 0.5) -> None:
         """Take no more connections, and let the open ones end when they have answered.
@@ -138,10 +140,10 @@ class Listener:
         finally:
             self._close_servers()
         until = loop.time() + grace_seconds
-        self.places.drain()
-        while len(self.places) and loop.time() < until:  # noqa: ASYNC110 - each has its own protocol
+        self.slots.drain()
+        while len(self.slots) and loop.time() < until:  # noqa: ASYNC110 - each has its own protocol
             await asyncio.sleep(0.01)
-        self.places.abort_all()
+        self.slots.abort_all()
         await asyncio.sleep(0)  # each of them hears that it is over
 
     def _sockets(self) -> list[Any]:
@@ -155,74 +157,74 @@ class Listener:
 
     # -- for its connections ----------------------------------------------------------------------
 
-    def protocol_for(self, first: bytes, place: Place, *, is_secure: bool) -> asyncio.Protocol | None:
+    def protocol_for(self, first: bytes, slot: ConnectionSlot, *, is_secure: bool) -> asyncio.Protocol | None:
         """What a connection speaks that begins with `first`; None: more must come to tell."""
         certificates = self._certificates
         if certificates is not None and not is_secure:
             if first[0] != _TLS_HANDSHAKE:
-                self.places.keep_stranger(place)
-                return Http1(self._handle, self._upgrades, place)
+                self.slots.mark_anonymous(slot)
+                return Http1(self._handle, self._upgrades, slot)
             context = certificates.for_server()
-            ready, failed = partial(self._secured, place, certificates.trust), partial(self._not_secured, place)
+            ready, failed = partial(self._secured, slot, certificates.trust), partial(self._not_secured, slot)
             return TlsProtocol(context, self._handshakes, ready, failed)
         if self._http2 is not None and PREFACE.startswith(first[: len(PREFACE)]):
-            return self._http2(place) if len(first) >= len(PREFACE) else None
-        return Http1(self._handle, self._upgrades, place)
+            return self._http2(slot) if len(first) >= len(PREFACE) else None
+        return Http1(self._handle, self._upgrades, slot)
 
-    def _secured(self, place: Place, before: Trust, transport: TlsTransport) -> None:
+    def _secured(self, slot: ConnectionSlot, before: Trust, transport: TlsTransport) -> None:
         """The handshake is done, and may have agreed on a protocol."""
         tls = transport.get_extra_info("ssl_object")
         certificate = tls.getpeercert(binary_form=True)
-        if certificate and self._admission is not None:
-            self._admission.admit(place, certificate, before)
-        if place.caller.identity is None:
-            self.places.keep_stranger(place)
+        if certificate and self._authenticator is not None:
+            self._authenticator.admit(slot, certificate, before)
+        if slot.caller.identity is None:
+            self.slots.mark_anonymous(slot)
         agreed = tls.selected_alpn_protocol()
         if agreed == HTTP2 and self._http2 is not None:
-            _hand_over(transport, self._http2(place), b"")
+            _hand_over(transport, self._http2(slot), b"")
         elif agreed == HTTP1:
-            _hand_over(transport, Http1(self._handle, self._upgrades, place), b"")
+            _hand_over(transport, Http1(self._handle, self._upgrades, slot), b"")
         else:
-            _hand_over(transport, _Greeter(self, place), b"")
+            _hand_over(transport, _Greeter(self, slot), b"")
 
-    def _not_secured(self, place: Place, error: Exception) -> None:
-        logger.debug("%s: no TLS: %s", place.peer, error)
+    def _not_secured(self, slot: ConnectionSlot, error: Exception) -> None:
+        logger.debug("%s: no TLS: %s", slot.peer, error)
         if isinstance(error, ssl.SSLError):
-            self._audit.refused(place.peer, place.caller, "connect", f"no TLS: {error}")
+            self._audit.refused(slot.peer, slot.caller, "connect", f"no TLS: {error}")
         elif isinstance(error, TimeoutError):
-            place.was_late()
+            slot.count_timeout()
 
 
 class _Greeter(asyncio.Protocol):
     """Holds a connection until its first bytes tell what it speaks."""
 
-    def __init__(self, listener: Listener, place: Place | None = None) -> None:
+    def __init__(self, listener: Listener, slot: ConnectionSlot | None = None) -> None:
         """`place`: it has one, as it has come through a TLS handshake."""
         self._listener = listener
-        self._place = place
-        self._is_secure = place is not None
+        self._slot = slot
+        self._is_secure = slot is not None
         self._first = b""
         self._transport: asyncio.Transport | None = None
         self._deadline: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's own are none by type
-        if self._place is None:
+        if self._slot is None:
             if self._listener.is_stopping:
                 self._transport.abort()  # it was taken just before
                 return
             peer = _shown(transport.get_extra_info("peername"))
-            self._place = self._listener.places.take(self._transport, peer, self._listener.caller)
-            if self._place is None:
+            self._slot = self._listener.slots.take(self._transport, peer, self._listener.caller)
+            if self._slot is None:
                 self._transport.abort()
                 return
-        self._deadline = asyncio.get_running_loop().call_later(GREETING_SECONDS_MAX, self._place.cut_as_late)
+        self._deadline = asyncio.get_running_loop().call_later(GREETING_SECONDS_MAX, self._slot.abort_on_timeout)
 
     def data_received(self, data: bytes) -> None:
-        if self._place is None or self._transport is None:
+        if self._slot is None or self._transport is None:
             return
         self._first += data
-        protocol = self._listener.protocol_for(self._first, self._place, is_secure=self._is_secure)
+        protocol = self._listener.protocol_for(self._first, self._slot, is_secure=self._is_secure)
         if protocol is not None:
             transport = self._transport
             self._leave()

@@ -14,7 +14,7 @@ _PLACES_OF_ONE: Final = 0.75
 """The part of all places that one client may hold."""
 _BYTES_OF_ONE: Final = 0.5
 """... and of the bytes of unfinished messages."""
-STRANGERS_BYTES_MAX: Final = 32 * MIB
+ANONYMOUS_BYTES_MAX: Final = 32 * MIB
 """Of unfinished messages of all who show no certificate. They have nothing to say but a probe."""
 
 
@@ -35,7 +35,7 @@ class Share:
         self.unfinished_bytes = 0
         self.unfinished_bytes_max = int(unfinished_bytes_max * _BYTES_OF_ONE)
         if is_stranger:
-            self.unfinished_bytes_max = min(self.unfinished_bytes_max, STRANGERS_BYTES_MAX)
+            self.unfinished_bytes_max = min(self.unfinished_bytes_max, ANONYMOUS_BYTES_MAX)
 
 
 class Shares:

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from replog.errors import Busy, MalformedMessage
 from replog.net.frames import INVALID_ARGUMENT, RESOURCE_EXHAUSTED, Frames, Goodbye
-from replog.net.places import Place
+from replog.net.slots import ConnectionSlot
 from replog.security.callers import STRANGER, Caller
 
 OK: Final = 0
@@ -82,10 +82,10 @@ class FrameStream:
     """`Stream` over replog's frames: `frames` is the protocol to put on the connection."""
 
     def __init__(
-        self, peer: str, *, payload_bytes_max: int, silence_seconds_max: float, place: Place | None = None
+        self, peer: str, *, payload_bytes_max: int, silence_seconds_max: float, slot: ConnectionSlot | None = None
     ) -> None:
         self.peer = peer
-        self.caller = place.caller if place is not None else STRANGER
+        self.caller = slot.caller if slot is not None else STRANGER
         self.fields: Mapping[str, str] = {}
         self.frames = Frames(
             payload_bytes_max=payload_bytes_max,
@@ -93,8 +93,8 @@ class FrameStream:
             deliver=self._deliver,
             ended=self._end,
             writable=self._wake_writer,
-            is_waiting=lambda: place is not None,  # a caller that is gone holds no place here
-            place=place,
+            is_waiting=lambda: slot is not None,  # a caller that is gone holds no place here
+            slot=slot,
         )
         self.take_at_once: Callable[[bytes], bool] = lambda _: False
         """Gets a payload that came alone while somebody waits for it in `read`.
@@ -103,7 +103,7 @@ class FrameStream:
         """
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
-        self._place = place
+        self._slot = slot
         self._counted_bytes = 0
         """Of the queue, by `place`: what it had when it became full."""
         self._is_paused = False
@@ -184,10 +184,10 @@ class FrameStream:
 
     def _count(self, size: int) -> None:
         """Have the place know that `size` bytes are kept here. Without room the connection ends."""
-        if self._place is None:
+        if self._slot is None:
             return
         try:
-            self._place.grow(size - self._counted_bytes)
+            self._slot.grow(size - self._counted_bytes)
         except Busy as busy:
             self._queue.clear()
             self._queued_bytes = 0
@@ -205,7 +205,7 @@ class FrameStream:
         _wake(self._writer)
 
 
-def forget_frames(error: Refused | StreamBroken) -> None:
+def drop_traceback(error: Refused | StreamBroken) -> None:
     """`error` has ended a stream. Its frames refer to tasks, and those to `error`.
 
     Only the garbage collector frees such a cycle. For thousands of streams it holds up heartbeats.
@@ -240,5 +240,5 @@ __all__ = [
     "Refused",
     "Stream",
     "StreamBroken",
-    "forget_frames",
+    "drop_traceback",
 ]

@@ -6,7 +6,7 @@ handshakes, and does not run on the simulator's network. This one feeds an `ssl.
     TCP transport  <-->  TlsProtocol (SSLObject)  <-->  TlsTransport  <-->  the protocol above
 
 A handshake costs 0.3 to 2 ms of the loop that also sends heartbeats. So only a few are worked on in
-one iteration (`Handshakes`); when a thousand clients come back at once, they wait in turn.
+one iteration (`HandshakeQueue`); when a thousand clients come back at once, they wait in turn.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final, cast
 
-from replog.net.farewell import close_gently, has_left
-from replog.net.slices import Handshakes
+from replog.net.graceful_close import close_gracefully, peer_has_closed
+from replog.net.scheduling import HandshakeQueue
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 """So long we wait for the other end within one handshake, all in all. It may wait longer for us."""
@@ -110,7 +110,7 @@ class TlsProtocol(asyncio.Protocol):
     def __init__(
         self,
         context: ssl.SSLContext,
-        handshakes: Handshakes,
+        handshakes: HandshakeQueue,
         ready: Callable[[TlsTransport], None],
         failed: Callable[[Exception], None],
         *,
@@ -217,7 +217,7 @@ class TlsProtocol(asyncio.Protocol):
         self._is_waiting = False
         if self._below is None or self._below.is_closing():
             return
-        if not self._is_greeted and has_left(self._below):
+        if not self._is_greeted and peer_has_closed(self._below):
             self._below.abort()  # work for those who gave up would make the others late, until they give up too
             return
         self._is_greeted = True
@@ -234,7 +234,7 @@ class TlsProtocol(asyncio.Protocol):
         except (ssl.SSLError, OSError) as error:  # CertificateError is an SSLError
             self._flush()  # the alert, which tells the other end why
             self._fail(error)
-            close_gently(self._below, _CLOSE_SECONDS_MAX)
+            close_gracefully(self._below, _CLOSE_SECONDS_MAX)
             self._below = None
             return
         self._is_open = True

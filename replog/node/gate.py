@@ -29,7 +29,7 @@ from replog.errors import NodeStopped, ReplogError
 from replog.types import Index
 
 if TYPE_CHECKING:
-    from replog.node.turns.owner import Owner
+    from replog.node.driver.owner import Owner
 
 
 class Gate:

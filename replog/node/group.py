@@ -32,15 +32,15 @@ from replog.errors import (
     Unavailable,
 )
 from replog.node.deadlines import within
+from replog.node.driver.inbox import Inbox
+from replog.node.driver.owner import Observer, Owner
+from replog.node.driver.persist_thread import Persister
+from replog.node.driver.read_batches import Queries
 from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.host import Host
-from replog.node.own_loop import OwnLoop
-from replog.node.second_attempts import SecondAttempts
+from replog.node.loop_affinity import LoopAffinity
+from replog.node.reproposals import Reproposer
 from replog.node.status import machine_name
-from replog.node.turns.inbox import Inbox
-from replog.node.turns.owner import Observer, Owner
-from replog.node.turns.persist_thread import Persister
-from replog.node.turns.read_batches import Queries
 from replog.replica.application import Application, Failures, guarded
 from replog.replica.effects import Result, Waiter
 from replog.replica.inputs import Inputs
@@ -88,14 +88,14 @@ class Group:
         self._storage: Storage | None = None
         self._task: asyncio.Task[None] | None = None
         self._client: ReplogClient | None = None
-        self.second_attempts = SecondAttempts(self.propose_numbered, self.forwarder)
+        self.reproposer = Reproposer(self.propose_numbered, self.forwarder)
         self._context = copy_context()
         """That of the node's start. Its connections belong to the node, and to no caller."""
         self.reads_here = 0
         """Reads that had to wait for nothing."""
         self._threads = ThreadPoolExecutor(max_workers=2, thread_name_prefix=f"replog-{config.node_id}")
         """For what takes long on the disk. The loop's own threads may all wait for this node."""
-        self.own_loop = OwnLoop(config.node_id)
+        self.loop_affinity = LoopAffinity(config.node_id)
 
     # -- from start to end ------------------------------------------------------------------------
 
@@ -167,7 +167,7 @@ class Group:
             (*own, *(guarded(each, self._failures) for each in observers)),
             self._threads,
         )
-        self.owner.propose_again = self.second_attempts.begin
+        self.owner.propose_again = self.reproposer.begin
         return self.owner
 
     def start(self) -> None:
@@ -212,7 +212,7 @@ class Group:
                 self.owner.close()
             if self._client is not None:  # it may have been made meanwhile
                 await self._client.close()
-            await self.second_attempts.settle()
+            await self.reproposer.settle()
 
     async def close(self) -> None:
         """Close the disk and the state machine. Each step is done, also when another one fails."""
@@ -273,9 +273,9 @@ class Group:
 
     def running(self) -> Owner:
         """As `serving`, for who calls the node. Raises `RuntimeError` on another event loop."""
-        own_loop = self.own_loop
-        if get_ident() != own_loop.thread or not own_loop.is_running():  # this is asked for each command
-            own_loop.check()
+        loop_affinity = self.loop_affinity
+        if get_ident() != loop_affinity.thread or not loop_affinity.is_running():  # this is asked for each command
+            loop_affinity.check()
         return self.serving()
 
     def serving(self) -> Owner:

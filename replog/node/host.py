@@ -18,7 +18,9 @@ from replog.net.certificates import Certificates
 from replog.net.grpc import GrpcMethods, UnaryCall
 from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
-from replog.net.places import Places, places_allowed
+from replog.net.slots import ConnectionSlots, slots_allowed
+from replog.node.driver.owner import Owner
+from replog.node.driver.ticker import Ticker
 from replog.node.event_log import RepairLog
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
@@ -30,8 +32,6 @@ from replog.node.services.log import ClientService
 from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page import StatusPage
-from replog.node.turns.owner import Owner
-from replog.node.turns.ticker import Ticker
 from replog.objects.versions import are_alike
 from replog.replica.effects import Observe
 from replog.replica.events import MessageRejected
@@ -173,7 +173,7 @@ class Host:
         for_peers = roles.guard({PEER_PROTOCOL: self.transport.upgrade})
         for_clients = roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade})
         self._peer_listener: Listener | None = None
-        allowed = places_allowed()
+        allowed = slots_allowed()
         of_peers = allowed // _PEERS_PART if config.peer_bind_address else 0
         if config.peer_bind_address:
             self._peer_listener = Listener(
@@ -181,15 +181,15 @@ class Host:
                 upgrades=for_peers,
                 http2=None,
                 certificates=certificates,
-                places=Places(of_peers, config.caller_bytes_max),
+                slots=ConnectionSlots(of_peers, config.caller_bytes_max),
                 audit=audit,
             )
         self._listener = Listener(
             handle=pages.answer,
             upgrades=for_clients if config.peer_bind_address else {**for_peers, **for_clients},
-            http2=lambda place: Http2(methods.serve, place, methods.find_small),
+            http2=lambda slot: Http2(methods.serve, slot, methods.find_small),
             certificates=certificates,
-            places=Places(allowed - of_peers, config.caller_bytes_max),
+            slots=ConnectionSlots(allowed - of_peers, config.caller_bytes_max),
             audit=audit,
         )
         self._http_listener = http_address.listener(
@@ -319,9 +319,9 @@ class Host:
         if owner is None:
             raise NodeStopped("the node has not been started")
         seen = node._observations
-        places = [listener.places for listener in self._listeners]
+        slots = [listener.slots for listener in self._listeners]
         refused_for_room = (
-            sum(each.requests_refused for each in places)
+            sum(each.requests_refused for each in slots)
             + self._client_service.refused_for_room
             + self._admin_service.refused_for_room
             + self._status_page.refused_for_room
@@ -348,12 +348,12 @@ class Host:
             bytes_sent=counters.bytes_sent,
             bytes_received=counters.bytes_received,
             connects=counters.connects,
-            connections=sum(map(len, places)),
-            connections_closed_for_room=sum(each.refused for each in places),
-            unfinished_bytes=sum(each.unfinished_bytes for each in places),
+            connections=sum(map(len, slots)),
+            connections_closed_for_room=sum(each.refused for each in slots),
+            unfinished_bytes=sum(each.unfinished_bytes for each in slots),
             requests_refused_for_room=refused_for_room,
             requests_refused_for_backlog=owner.inbox.refused,
-            deadlines_missed=sum(each.deadlines_missed for each in places) + self._client_service.deadlines_missed,
+            deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,
             status_pages=self._status_page.watchers,
             divergences=replica.state_repair.divergences,
             state_repairs=replica.state_repair.repaired,

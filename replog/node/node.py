@@ -23,15 +23,15 @@ from replog.errors import ConfigError, NodeStopped, NotLeader
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.node import on_sigterm
 from replog.node.deadlines import within
+from replog.node.driver.owner import Observer
 from replog.node.event_log import Observations
 from replog.node.follow.feed import WithChanges
 from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.objects import NodeObjects
-from replog.node.operating import ForOperators, hand_over
+from replog.node.operations import ForOperators, hand_over
 from replog.node.reading import first_query, has_newest_state, lease_read, query, read_for
 from replog.node.services.interfaces import MoreServices, WaitsFor, WaitsForResults
-from replog.node.turns.owner import Observer
 from replog.objects.machine import ObjectMachine, Objects
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
@@ -121,7 +121,7 @@ class Node(WithChanges, ForOperators):
         if self._stop is not None:
             raise NodeStopped(f"{self.config.node_id} was stopped before it was started; make a new Node")
         self._start_is_over = asyncio.Event()
-        self._group.own_loop.begin()
+        self._group.loop_affinity.begin()
         try:
             await self._start()
             self._start_is_over.set()
@@ -145,12 +145,12 @@ class Node(WithChanges, ForOperators):
         self._host = host = Host(self, replica, repair_log, self.registry, self._group.clock, services)
         owner = self._group.connect(replica, host, self._observers)
         if (waiters := self._query_waiters) is not None:
-            waiters.joined, waiters.left = owner.audience.join, owner.audience.leave
+            waiters.joined, waiters.left = owner.commit_waiters.join, owner.commit_waiters.leave
         await host.start(owner)
         self._group.start()
         if self._objects is not None:
             self._objects.start(self._group)
-        on_sigterm.stop_on_sigterm(self.stop, self._group.own_loop.leave_to_parent)
+        on_sigterm.stop_on_sigterm(self.stop, self._group.loop_affinity.leave_to_parent)
 
     async def stop(self) -> None:
         """Hand leadership over, finish what is under way, close everything.
@@ -158,7 +158,7 @@ class Node(WithChanges, ForOperators):
         May be called twice. It goes on to its end also when the caller is cancelled.
         """
         if self._stop is None:
-            self._group.own_loop.check()
+            self._group.loop_affinity.check()
             self._stop = asyncio.get_running_loop().create_task(
                 self._stop_once(), name=f"replog-stop-{self.config.node_id}"
             )
@@ -215,9 +215,9 @@ class Node(WithChanges, ForOperators):
             if owner.inbox.is_full:
                 await owner.inbox.room()
                 if self._group.running().disk.stalls:
-                    return await self._group.second_attempts.elsewhere(command)
+                    return await self._group.reproposer.elsewhere(command)
             return await owner.inbox.add(command)
-        return await self._group.second_attempts.elsewhere(command)
+        return await self._group.reproposer.elsewhere(command)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
         """As `propose`, but begins at once and returns a future. Also the errors are its.
@@ -230,7 +230,7 @@ class Node(WithChanges, ForOperators):
             inbox is not None
             and type(command) is bytes
             and len(command) <= inbox.command_bytes_max
-            and get_ident() == self._group.own_loop.thread
+            and get_ident() == self._group.loop_affinity.thread
         ):
             return inbox.add(command)
         return asyncio.get_running_loop().create_task(self.propose(command))
@@ -264,7 +264,7 @@ class Node(WithChanges, ForOperators):
         self, commands: Sequence[bytes], interrupted: Interrupted, waiter: WaitsForResults
     ) -> list[Result]:
         """Finish what `_propose_local` or `_propose_for` has begun: `waiter` got `interrupted`."""
-        return await self._group.second_attempts.many_again(commands, interrupted, interrupted.numbers_of(waiter))
+        return await self._group.reproposer.many_again(commands, interrupted, interrupted.numbers_of(waiter))
 
     async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
         """Replicate commands that have numbers, here or through the leader."""

@@ -11,11 +11,11 @@ from functools import cached_property
 from typing import Final, ParamSpec
 
 from replog.errors import NodeStopped, UnknownCall
+from replog.net.scheduling import BackgroundBudget
 from replog.node.deadlines import within
 from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.node.idle_workers import OFFER_SECONDS, IdleWorkers
-from replog.node.turns.loop_share import LoopShare
 from replog.objects.access import ObjectAccess, query_of
 from replog.objects.machine import ObjectMachine, no_object
 from replog.objects.recipes.queue import Queue
@@ -58,7 +58,7 @@ class NodeObjects:
             if isinstance(each.instance, Queue)
         }
         self._offers_again: asyncio.TimerHandle | None = None
-        self._beginning = LoopShare()
+        self._beginning = BackgroundBudget()
         self._left: dict[asyncio.Future[object], None] = {}
         """Those who have not looked yet in this round, the next one last."""
         self._has_changed = False
@@ -121,7 +121,7 @@ class NodeObjects:
         peers[future] = None
         try:
             owner = group.running()
-            with owner.audience:
+            with owner.commit_waiters:
                 if not _may_look(owner.gate):
                     self._notify(key)
                     self._look()

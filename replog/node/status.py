@@ -10,7 +10,7 @@ from typing import Final
 
 from replog.cluster_version import VERSION_2
 from replog.compat import attributes
-from replog.node.turns.owner import Owner
+from replog.node.driver.owner import Owner
 from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
 from replog.rpc.methods import STATUS_FORMAT

@@ -42,7 +42,7 @@ STATUS_FORMAT: Final = 1
 FOLLOW_VERSION: Final = 2
 """From here on nodes answer `Follow`, and `Query.wants_index`."""
 SHORT_VERSION: Final = 3
-"""From here on peers read the short form of messages (`replog.transport.short`)."""
+"""From here on peers read the short form of messages (`replog.transport.compact`)."""
 
 
 def is_understood(version: int, oldest: int) -> bool:

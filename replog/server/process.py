@@ -190,7 +190,7 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
 def _allow_descriptors() -> None:
     """Take all that the system allows. By default that is a small part, for old programs' sake.
 
-    How many clients a node lets in follows from it (`replog.net.places`).
+    How many clients a node lets in follows from it (`replog.net.slots`).
     """
     now, allowed = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _DESCRIPTORS_MAX if allowed == resource.RLIM_INFINITY else min(allowed, _DESCRIPTORS_MAX)

@@ -39,6 +39,7 @@ from replog.replica.messages import (
     StateDigest,
 )
 from replog.rpc import raft_pb2 as pb
+from replog.transport.compact import SHORT_KINDS, CompactGateway
 from replog.transport.fields import (
     check_position,
     check_term,
@@ -46,8 +47,7 @@ from replog.transport.fields import (
     checked_membership,
     checked_term,
 )
-from replog.transport.reach import bad
-from replog.transport.short import SHORT_KINDS, ShortGateway
+from replog.transport.progress_bounds import bad
 from replog.types import Index, SnapshotMeta, Term
 
 STATE_DIGEST_BYTES: Final = 8
@@ -61,7 +61,7 @@ def parse_envelope(data: bytes) -> pb.Envelope:
         raise MalformedMessage(f"envelope of {len(data)} bytes does not parse as protobuf") from None
 
 
-class Gateway(ShortGateway):
+class Gateway(CompactGateway):
     """Turns the messages of one stream into the core's, checking all of them."""
 
     def decode(self, data: bytes) -> list[Message]:

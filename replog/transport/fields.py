@@ -12,7 +12,7 @@ from replog.codec import decode_membership
 from replog.config import check_name
 from replog.errors import ConfigError, MalformedMessage
 from replog.raft.messages import EntryRange
-from replog.transport.reach import bad
+from replog.transport.progress_bounds import bad
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryKind, Index, Membership, NodeId, Term
 
 _MEMBERSHIP_KIND: Final = bytes((EntryKind.MEMBERSHIP,))

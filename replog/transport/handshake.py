@@ -31,7 +31,7 @@ from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION, describe_versions, is_understood
 from replog.storage.process_runs import Promises, Run
 from replog.transport.fields import check_peer_name
-from replog.transport.reach import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
+from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
 from replog.types import INDEX_MAX, TERM_MAX, Index, NodeId, Term
 
 

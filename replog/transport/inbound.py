@@ -89,8 +89,8 @@ class InboundConnections:
             text = f"{len(self._open)} connections from peers are open, the limit is {CONNECTIONS_INBOUND_MAX}\n"
             self._audit.refused(request.peer, request.caller, PEER_PROTOCOL, text.strip())
             return Response(503, text.encode())
-        if request.place is not None:
-            request.place.carries_raft = True
+        if request.slot is not None:
+            request.slot.carries_raft = True
         inbound = _Inbound(self, request)
         self._open[inbound] = None
         return inbound.frames
@@ -135,7 +135,7 @@ class _Inbound:
         self._all = all_of_them
         self._where = request.peer
         self._caller = request.caller
-        self._place = request.place
+        self._slot = request.slot
         self._source: NodeId | None = None
         self._gateway: Gateway | None = None
         """Of a peer that was accepted."""
@@ -145,7 +145,7 @@ class _Inbound:
             deliver=self._deliver,
             ended=self._ended,
             is_waiting=lambda: True,  # for the next heartbeat: a peer that is gone holds no place here
-            place=request.place,
+            slot=request.slot,
         )
         self._deadline = asyncio.get_running_loop().call_later(HELLO_SECONDS_MAX, self._too_late)
 
@@ -155,8 +155,8 @@ class _Inbound:
         self.frames.close(status, text)
 
     def _too_late(self) -> None:
-        if self._place is not None:
-            self._place.was_late()
+        if self._slot is not None:
+            self._slot.count_timeout()
         self.close(streams.DEADLINE_EXCEEDED, f"no hello within {HELLO_SECONDS_MAX} s")
 
     def _ended(self, error: Exception | None) -> None:

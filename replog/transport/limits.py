@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from replog.config import KIB, MIB, ClusterConfig, NodeConfig, check_range
-from replog.net.budgets import check_fits
+from replog.net.quotas import check_fits
 
 ENVELOPE_BYTES_TARGET: Final = 2 * MIB
 """Messages are put together until they reach this: enough to pay for an envelope, little enough for

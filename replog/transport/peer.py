@@ -26,7 +26,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 
 from replog.errors import PeerError, PeerRefused, ReplogError
 from replog.net.certificates import Certificates
-from replog.net.dial import NoDoor, dial
+from replog.net.dial import ConnectFailed, dial
 from replog.net.frames import Frames, Goodbye
 from replog.net.streams import UNAVAILABLE
 from replog.replica.messages import Message
@@ -34,6 +34,7 @@ from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
 from replog.security.trust import Credential, Trust
 from replog.text.loggers import named_logger
+from replog.transport.compact import encode_many, encode_one
 from replog.transport.counters import Counters
 from replog.transport.encode import encode_envelope
 from replog.transport.handshake import Identity, describe
@@ -44,7 +45,6 @@ from replog.transport.limits import (
     WireLimits,
 )
 from replog.transport.outbox import Outbox
-from replog.transport.short import encode_many, encode_one
 from replog.types import NodeId
 
 logger = named_logger("replog.transport")
@@ -109,7 +109,7 @@ class Peer:
         self._outbox_bytes_max = outbox_bytes_max
         self._counters = counters
         self._reads_short = False
-        """The peer has said that it knows `replog.transport.short`."""
+        """The peer has said that it knows `replog.transport.compact`."""
         self._certificates = certificates
         self._on_lost = on_lost
         self._outbox = Outbox()
@@ -245,7 +245,7 @@ class Peer:
             raise ConnectionEnded(
                 f"no handshake with {self._where} in time (at most {CONNECT_SECONDS_MAX} s)"
             ) from None
-        except NoDoor as error:
+        except ConnectFailed as error:
             raise ConnectionEnded(f"{self.node} at {error}") from None
         finally:
             self._handshake_deadline = None

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from replog.config import ClusterConfig, NodeConfig
+from replog.node.driver.owner import Observer
 from replog.node.node import Node
 from replog.node.services.interfaces import MoreServices
-from replog.node.turns.owner import Observer
 from replog.server.local_files import free_ports
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage

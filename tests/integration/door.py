@@ -13,7 +13,7 @@ from replog.net.grpc import Answer, Converse, GrpcMethods
 from replog.net.http1 import Handle, Request, Response, Upgrade
 from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
-from replog.net.places import Place
+from replog.net.slots import ConnectionSlot
 from replog.net.streams import FrameStream, StreamBroken
 
 MIB = 1024 * 1024
@@ -38,14 +38,14 @@ class Door(Listener):
         super().__init__(
             handle=handle,
             upgrades=upgrades or {},
-            http2=lambda place: Http2(methods.serve, place, methods.find_small),
+            http2=lambda slot: Http2(methods.serve, slot, methods.find_small),
         )
         self._asleep: list[asyncio.Transport] | None = None
 
     def sleep(self) -> None:
         self._asleep = []
-        for place in [*self.places]:
-            self._hold(place)
+        for slot in [*self.slots]:
+            self._hold(slot)
 
     def wake(self) -> None:
         asleep, self._asleep = self._asleep or [], None
@@ -53,17 +53,17 @@ class Door(Listener):
             if not transport.is_closing():
                 transport.resume_reading()
 
-    def _hold(self, place: Place) -> None:
+    def _hold(self, slot: ConnectionSlot) -> None:
         assert self._asleep is not None
-        if not place.transport.is_closing():
-            place.transport.pause_reading()
-            self._asleep.append(place.transport)
+        if not slot.transport.is_closing():
+            slot.transport.pause_reading()
+            self._asleep.append(slot.transport)
 
-    def protocol_for(self, first: bytes, place: Place, *, is_secure: bool) -> asyncio.Protocol | None:
+    def protocol_for(self, first: bytes, slot: ConnectionSlot, *, is_secure: bool) -> asyncio.Protocol | None:
         if self._asleep is not None:
-            self._hold(place)
+            self._hold(slot)
             return None
-        return super().protocol_for(first, place, is_secure=is_secure)
+        return super().protocol_for(first, slot, is_secure=is_secure)
 
 
 class RawFrames(FrameStream):

@@ -10,7 +10,7 @@ import pytest
 from replog.client.call import Call
 from replog.client.sessions import NumberedBatch
 from replog.net.frames import Frames
-from replog.node.turns.read_batches import Queries, QueryBatch
+from replog.node.driver.read_batches import Queries, QueryBatch
 from replog.replica.sessions.ranges import Ranges
 from tests.hunting import fresh_seeds, sweep
 from tests.simulation.shell_storm.ledger import Broken

@@ -33,11 +33,10 @@ from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
 from replog.kv.watch import WatchHub
 from replog.net import streams
-from replog.net.budgets import bytes_for
 from replog.net.grpc import Answer, Converse, UnaryCall, seconds_of
 from replog.net.http1 import Request, Response
+from replog.net.quotas import Quota, RequestQuota, bytes_for
 from replog.net.streams import Refused, Stream
-from replog.node.services.budget import Budget, Room
 from replog.node.services.queries import QueryTime
 from replog.node.services.roles import in_session, missing_role
 from replog.rpc.etcd import api_pb2 as pb
@@ -91,13 +90,13 @@ class EtcdApi:
         ).SerializeToString()
         """What all headers of answers have in common, encoded."""
         self.query_time = QueryTime()
-        self.answers = Budget("answers that are put together", bytes_for("etcd answers", bytes_max))
+        self.answers = Quota("answers that are put together", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
         self._tasks: set[asyncio.Task[None]] = set()
         self._streams: set[asyncio.Task[None]] = set()
         self._is_closing = False
         self.rooms = {
-            waits: Room("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
+            waits: RequestQuota("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
             for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
         }
         """By `Method.waits`. Locks that wait must not keep out the call that unlocks."""

@@ -21,8 +21,8 @@ from msgspec import Struct
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.methods import NEEDS_LEADER, Method
 from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
-from replog.net.budgets import bytes_for
 from replog.net.grpc import UnaryCall
+from replog.net.quotas import bytes_for
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
 from replog.text.loggers import named_logger

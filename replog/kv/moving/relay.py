@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from replog.net.certificates import Certificates
-from replog.net.dial import NoDoor, connect
+from replog.net.dial import ConnectFailed, connect
 from replog.rpc.channel import open_channel
 
 
@@ -51,7 +51,7 @@ class _FromGrpc(asyncio.Protocol):
     async def _join(self, near: asyncio.Transport) -> None:
         try:
             far = await connect(self._address, self._certificates)
-        except NoDoor as error:
+        except ConnectFailed as error:
             self._tell(str(error))
             near.abort()
             return

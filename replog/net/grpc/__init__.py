@@ -7,9 +7,9 @@ An answer is headers, messages, and trailers with the status
 (https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md).
 """
 
-from replog.net.grpc.conversation import Converse
 from replog.net.grpc.methods import GrpcMethods
 from replog.net.grpc.status import seconds_of
+from replog.net.grpc.streaming import Converse
 from replog.net.grpc.unary import Answer, UnaryCall
 
 __all__ = ["Answer", "Converse", "GrpcMethods", "UnaryCall", "seconds_of"]

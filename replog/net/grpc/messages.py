@@ -9,7 +9,7 @@ from typing import Final
 
 from replog.errors import Busy
 from replog.net import streams
-from replog.net.places import Place
+from replog.net.slots import ConnectionSlot
 from replog.net.streams import Refused
 
 PREFIX: Final = struct.Struct(">BI")
@@ -24,9 +24,9 @@ _QUICK_BYTES_MAX: Final = 16 * 1024
 class Messages:
     """What has come of them is counted by the connection's place until it is taken."""
 
-    __slots__ = ("_buffer", "_bytes_max", "_counted_bytes", "_encoding", "_needed", "_place", "_whole", "whole_bytes")
+    __slots__ = ("_buffer", "_bytes_max", "_counted_bytes", "_encoding", "_needed", "_slot", "_whole", "whole_bytes")
 
-    def __init__(self, place: Place, encoding: str, bytes_max: int) -> None:
+    def __init__(self, slot: ConnectionSlot, encoding: str, bytes_max: int) -> None:
         """`encoding`: the call's ``grpc-encoding``."""
         self.whole_bytes = 0
         """Of messages that are whole and were not taken yet, with what it takes to keep them."""
@@ -38,7 +38,7 @@ class Messages:
         """So many bytes `_buffer` must have before it is looked at again."""
         self._encoding = encoding
         self._bytes_max = bytes_max
-        self._place = place
+        self._slot = slot
         self._counted_bytes = 0
 
     def __len__(self) -> int:
@@ -71,7 +71,7 @@ class Messages:
             if length > self._bytes_max:
                 self._count()  # those in front of it are kept
                 text = f"a message of {length} bytes; the limit is {self._bytes_max} bytes"
-                self._place.refused("gRPC", text)
+                self._slot.refused("gRPC", text)
                 raise Refused(streams.RESOURCE_EXHAUSTED, text)
             begin = at + PREFIX_BYTES
             if begin + length > size:
@@ -102,7 +102,7 @@ class Messages:
         """Have the connection's place know how much is kept here. Raises `Refused`."""
         change = len(self._buffer) + self.whole_bytes - self._counted_bytes
         try:
-            self._place.grow(change)
+            self._slot.grow(change)
         except Busy as busy:
             self.clear()  # what is not counted is not kept
             raise Refused(streams.RESOURCE_EXHAUSTED, str(busy)) from None
@@ -122,7 +122,7 @@ class Messages:
             raise Refused(streams.INTERNAL, f"a message that is no {self._encoding}: {error}") from None
         if len(data) > bytes_max:
             text = f"a message of more than {bytes_max} bytes when it is unpacked"
-            self._place.refused("gRPC", text)
+            self._slot.refused("gRPC", text)
             raise Refused(streams.RESOURCE_EXHAUSTED, text)
         if not inflater.eof:
             raise Refused(streams.INTERNAL, f"a message whose {self._encoding} ends too early")

@@ -7,14 +7,14 @@ from collections.abc import Mapping
 from typing import Final
 
 from replog.net import streams
-from replog.net.grpc.conversation import Conversation, Converse
 from replog.net.grpc.status import POST_ONLY, status_block
+from replog.net.grpc.streaming import Converse, StreamingCall
 from replog.net.grpc.unary import Answer, PartialCall, Refusal, SmallCall, status_for
 from replog.net.http1 import Handle
 from replog.net.http1.messages import FROM_WEB_PAGE
+from replog.net.http2.fast_path import MakeSmall
 from replog.net.http2.headers import Head
 from replog.net.http2.pages import PageRequest
-from replog.net.http2.small import MakeSmall
 from replog.net.http2.streams import Receiver, Stream
 from replog.security.callers import Caller
 
@@ -55,10 +55,10 @@ class GrpcMethods:
         if not _is_grpc(head.fields.get("content-type", "")):
             return PageRequest(stream, self._otherwise)
         if head.method != "POST":
-            stream.place.refused("gRPC", f"a call with the HTTP method {head.method[:20]!r}")
+            stream.slot.refused("gRPC", f"a call with the HTTP method {head.method[:20]!r}")
             return _Refused(stream, POST_ONLY)
         if "origin" in head.fields:
-            stream.place.refused(head.path, FROM_WEB_PAGE)
+            stream.slot.refused(head.path, FROM_WEB_PAGE)
             return _Refused(stream, status_block(streams.PERMISSION_DENIED, FROM_WEB_PAGE, with_head=True))
         reason = self._refusal(stream.caller, stream.peer, head.path)
         if reason:
@@ -68,7 +68,7 @@ class GrpcMethods:
             return PartialCall(stream, answer, self._message_bytes_max)
         converse = self.streaming.get(head.path)
         if converse is not None:
-            return Conversation(stream, converse, self._message_bytes_max)
+            return StreamingCall(stream, converse, self._message_bytes_max)
         return _Refused(
             stream, status_block(streams.UNIMPLEMENTED, f"unknown method {head.path[:100]}", with_head=True)
         )
@@ -88,7 +88,7 @@ def _is_grpc(content_type: str) -> bool:
 class _Refused:
     """A call that nobody answers."""
 
-    is_patient = False
+    is_streaming = False
 
     def __init__(self, stream: Stream, block: bytes) -> None:
         self._stream = stream

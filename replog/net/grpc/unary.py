@@ -9,8 +9,8 @@ from typing import ClassVar, Final, Protocol
 from replog.net import streams
 from replog.net.grpc.messages import PREFIX, PREFIX_BYTES, Messages
 from replog.net.grpc.status import DONE, HEAD, status_block
+from replog.net.http2.fast_path import ResponseTemplate, SmallRequest
 from replog.net.http2.headers import Head
-from replog.net.http2.small import Envelope, SmallRequest
 from replog.net.http2.streams import Stream
 from replog.net.streams import Refused
 from replog.security.callers import Caller
@@ -66,7 +66,7 @@ Refusal = Callable[[Caller, str, str], str]
 class SmallCall(SmallRequest):
     """A call whose request comes in one piece. `method`: its answer, and who may not have it."""
 
-    envelope: ClassVar[Envelope] = Envelope(HEAD, partial(PREFIX.pack, 0), DONE)
+    envelope: ClassVar[ResponseTemplate] = ResponseTemplate(HEAD, partial(PREFIX.pack, 0), DONE)
     method: tuple[Answer, Refusal]
 
     def take(self, data: bytes, begin: int, end: int) -> bool:
@@ -79,7 +79,7 @@ class SmallCall(SmallRequest):
             return False
         self.is_received = True
         answer, refusal = self.method
-        caller = self.connection.place.caller
+        caller = self.connection.slot.caller
         if not caller.is_trusted:
             reason = refusal(caller, self.peer, self.head.path)
             if reason:
@@ -130,7 +130,7 @@ class PartialCall:
 
     __slots__ = ("_answer", "_message_bytes_max", "_messages", "_request", "is_over", "on_cancelled", "stream")
 
-    is_patient = False
+    is_streaming = False
 
     def __init__(self, stream: Stream, answer: Answer, message_bytes_max: int) -> None:
         self.stream = stream
@@ -184,7 +184,7 @@ class PartialCall:
                 self._request = data[PREFIX_BYTES:]
                 return
             encoding = stream.head.fields.get("grpc-encoding", "")
-            messages = self._messages = Messages(stream.place, encoding, self._message_bytes_max)
+            messages = self._messages = Messages(stream.slot, encoding, self._message_bytes_max)
         try:
             messages.feed(data)
         except Refused as refused:

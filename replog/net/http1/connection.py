@@ -18,10 +18,10 @@ from typing import Final, cast
 import h11
 
 from replog.errors import Busy
-from replog.net.farewell import close_gently
+from replog.net.graceful_close import close_gracefully
 from replog.net.http1.messages import Handle, Request, Response, Upgrade, path_of, until_time_for
-from replog.net.places import Place
 from replog.net.progress import SendProgress
+from replog.net.slots import ConnectionSlot
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -47,10 +47,10 @@ _FAILED: Final = Response(500, b"a mistake of this node's; its log has more\n")
 class Http1(asyncio.Protocol):
     """One connection. It holds its place while it has a whole request."""
 
-    def __init__(self, handle: Handle, upgrades: Mapping[str, Upgrade], place: Place) -> None:
+    def __init__(self, handle: Handle, upgrades: Mapping[str, Upgrade], slot: ConnectionSlot) -> None:
         self._handle = handle
         self._upgrades = upgrades
-        self._place = place
+        self._slot = slot
         self._connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
         """None: not connected yet, or not any more."""
@@ -80,12 +80,12 @@ class Http1(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's own are none by type
-        self._place.drain = self._drain
+        self._slot.drain = self._drain
         self._end_within(REQUEST_SECONDS_MAX)
 
     def connection_lost(self, error: Exception | None) -> None:  # noqa: ARG002 - asyncio's interface
         self._transport = None
-        self._place.drained()
+        self._slot.drained()
         self._end_within(None)
         self._forget_body()
         if self._answering is not None:
@@ -131,14 +131,14 @@ class Http1(asyncio.Protocol):
 
         A client that does not read its answers gets no further ones.
         """
-        clock, slices = asyncio.get_running_loop().time, self._place.slices
+        clock, decode_budget = asyncio.get_running_loop().time, self._slot.decode_budget
         while self._transport is not None and self._answering is None and not (self._is_blocked or self._is_in_line):
             if self._is_idle and not self._has_ended:
                 return
-            if not slices.is_left:
+            if not decode_budget.is_left:
                 self._is_in_line = True
                 self._read_or_not()
-                self._place.line_up(len(self._received) + len(self._connection.trailing_data[0]), self._take_turn)
+                self._slot.enqueue(len(self._received) + len(self._connection.trailing_data[0]), self._take_turn)
                 return
             began = clock()
             try:
@@ -147,7 +147,7 @@ class Http1(asyncio.Protocol):
             except h11.RemoteProtocolError as error:
                 self._refuse(error.error_status_hint, str(error))
             finally:
-                slices.spend(clock() - began)
+                decode_budget.spend(clock() - began)
 
     def _take_turn(self) -> None:
         self._is_in_line = False
@@ -188,19 +188,19 @@ class Http1(asyncio.Protocol):
             self._refuse(413, _TOO_LARGE)
             return
         try:
-            self._place.grow(len(data))
+            self._slot.grow(len(data))
         except Busy as busy:
             self._refuse(503, str(busy))
             return
         self._body += data
 
     def _forget_body(self) -> None:
-        self._place.grow(-len(self._body))
+        self._slot.grow(-len(self._body))
         self._body = bytearray()
 
     def _begin_answer(self) -> None:
         assert self._head is not None
-        self._place.hold()
+        self._slot.hold()
         target, _, query = self._head.target.decode("ascii", "replace").partition("?")
         request = Request(
             method=self._head.method.decode("ascii"),
@@ -208,9 +208,9 @@ class Http1(asyncio.Protocol):
             query=query,
             headers={name.decode("ascii"): value.decode("latin-1") for name, value in self._head.headers},
             body=bytes(self._body),
-            peer=self._place.peer,
-            place=self._place,
-            caller=self._place.caller,
+            peer=self._slot.peer,
+            slot=self._slot,
+            caller=self._slot.caller,
         )
         wanted = request.headers.get("upgrade", "")
         upgrade = self._upgrades.get(wanted)
@@ -234,7 +234,7 @@ class Http1(asyncio.Protocol):
             self._answer(answer)
 
     async def _make_answer(self, request: Request) -> None:
-        await until_time_for(request.path, self._place)
+        await until_time_for(request.path, self._slot)
         self._forget_body()
         try:
             response = await self._handle(request)
@@ -269,7 +269,7 @@ class Http1(asyncio.Protocol):
                     if self._is_blocked:
                         await self._until_unblocked()
         except Exception:
-            logger.exception("a mistake of ours in a stream to %s", self._place.peer)
+            logger.exception("a mistake of ours in a stream to %s", self._slot.peer)
             transport.abort()  # so that nobody takes what has come for the whole
             self._transport = None
         self._is_streaming = False
@@ -319,7 +319,7 @@ class Http1(asyncio.Protocol):
         if self._is_blocked:
             self._end_within(ANSWER_SECONDS_MAX)
         elif self._is_idle:
-            self._place.release()
+            self._slot.release()
             self._end_within(IDLE_SECONDS_MAX)
         else:
             self._end_within(REQUEST_SECONDS_MAX)
@@ -334,7 +334,7 @@ class Http1(asyncio.Protocol):
     def _refuse(self, status: int, reason: str) -> None:
         """Answer what is no request, and close."""
         if self._transport is not None:
-            self._place.refused("HTTP/1.1", reason)
+            self._slot.refused("HTTP/1.1", reason)
             self._answer(Response(status, reason.encode("ascii", "replace") + b"\n"))
             self._close()
 
@@ -356,7 +356,7 @@ class Http1(asyncio.Protocol):
         if self._has_ended and not is_sending:
             transport.close()
         else:
-            close_gently(transport, ANSWER_SECONDS_MAX if is_sending else _CLOSE_SECONDS_MAX, self._place)
+            close_gracefully(transport, ANSWER_SECONDS_MAX if is_sending else _CLOSE_SECONDS_MAX, self._slot)
 
     def _switch(self, name: str, protocol: asyncio.Protocol) -> None:
         """`protocol` has the connection from now on, and what came behind the request."""
@@ -367,7 +367,7 @@ class Http1(asyncio.Protocol):
         rest = self._connection.trailing_data[0] + self._received
         self._end_within(None)
         self._transport = None
-        self._place.drain = None
+        self._slot.drain = None
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         if rest:
@@ -395,7 +395,7 @@ class Http1(asyncio.Protocol):
             self._end_within(self._deadline_seconds)
             return
         if self._is_blocked or not self._is_idle:  # an idle one owes nothing
-            self._place.was_late()
+            self._slot.count_timeout()
         if self._answering is None and not self._is_idle and not self._is_blocked:
             self._refuse(408, f"request timeout: incomplete after waiting {REQUEST_SECONDS_MAX:g} s for more")
         else:

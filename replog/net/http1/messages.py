@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from replog.net.places import Place
+from replog.net.slots import ConnectionSlot
 from replog.security.callers import STRANGER, Caller
 
 FROM_WEB_PAGE: Final = "web pages may not send this: the request has the header Origin"
@@ -26,7 +26,7 @@ class Request:
     peer: str = ""
     """Address of the caller, for people."""
     caller: Caller = STRANGER
-    place: Place | None = None
+    slot: ConnectionSlot | None = None
     """Of the connection that it came on."""
 
 
@@ -61,7 +61,7 @@ def path_of(target: str) -> str:
     return "/" + target.partition("://")[2].partition("/")[2]
 
 
-async def until_time_for(path: str, place: Place) -> None:
+async def until_time_for(path: str, slot: ConnectionSlot) -> None:
     """Wait until the loop has time to make the page at `path`. A probe does not wait."""
     if path not in _PROBES:
-        await place.task_time.wait()
+        await slot.task_budget.wait()

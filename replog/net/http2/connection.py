@@ -13,15 +13,15 @@ from typing import Final
 from hpack.exceptions import HPACKError
 
 from replog.net.http2 import settings, wire
-from replog.net.http2.allowance import STREAMS_MAX, Allowance
+from replog.net.http2.fast_path import FindSmall, MakeSmall, SmallRequest
 from replog.net.http2.framing import FRAME_BYTES_MAX
 from replog.net.http2.headers import HEADERS_BYTES_MAX, NO_TABLE, TABLE_BYTES_FIRST, BadHeaders, Head, HeaderReader
-from replog.net.http2.small import FindSmall, MakeSmall, SmallRequest
+from replog.net.http2.limits import STREAMS_MAX, StreamLimit
 from replog.net.http2.streams import STREAM_WINDOW, Serve, Stream
 from replog.net.http2.watch import Watch
 from replog.net.http2.windows import CONNECTION_WINDOW, Windows
 from replog.net.http2.wire import Code, ConnectionFault, StreamFault, frame
-from replog.net.places import Place
+from replog.net.slots import ConnectionSlot
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -52,16 +52,16 @@ _OURS: Final = settings.write(
 class Http2(Windows):
     """It holds its place while a request is worked on."""
 
-    def __init__(self, serve: Serve, place: Place, find_small: FindSmall | None = None) -> None:
+    def __init__(self, serve: Serve, slot: ConnectionSlot, find_small: FindSmall | None = None) -> None:
         """`find_small`: for requests that may be small; None: `serve` gets everything."""
-        super().__init__(place)
+        super().__init__(slot)
         self.frame_bytes_max = wire.FRAME_BYTES_FIRST
         self._serve = serve
         self._find_small = find_small
         self._newest: tuple[bytes, MakeSmall, Head, str] | None = None
         """The newest request that began as small. Many clients send the same headers again."""
         self._reader = HeaderReader()
-        self._allowance = Allowance(place)
+        self._allowance = StreamLimit(slot)
         self._block: tuple[int, int, bytearray] | None = None
         """Stream, flags and bytes of a header block that goes on in the next frame."""
         self._is_set = False
@@ -80,7 +80,7 @@ class Http2(Windows):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self._deadline = asyncio.get_running_loop().call_later(_PREFACE_SECONDS_MAX, self._preface_is_late)
-        self.place.drain = self.drain
+        self.slot.drain = self.drain
         widened = wire.U32.pack(CONNECTION_WINDOW - wire.WINDOW_FIRST)
         self.send(frame(wire.SETTINGS, 0, 0, _OURS) + frame(wire.WINDOW_UPDATE, 0, 0, widened))
 
@@ -88,13 +88,13 @@ class Http2(Windows):
         if self.is_postponed:  # the delay is ours
             self._deadline = asyncio.get_running_loop().call_later(_PREFACE_SECONDS_MAX, self._preface_is_late)
         else:
-            self.place.cut_as_late()
+            self.slot.abort_on_timeout()
 
     def connection_lost(self, error: Exception | None) -> None:
         super().connection_lost(error)
         if self._deadline is not None:
             self._deadline.cancel()
-        self.place.drained()
+        self.slot.drained()
         self._watch.end()
         self._turns.clear()
         self._allowance.give_back()
@@ -181,7 +181,7 @@ class Http2(Windows):
             self._reader.skip(block)
         except BadHeaders as error:
             if error.code is Code.ENHANCE_YOUR_CALM:
-                self.place.refused("HTTP/2", str(error))
+                self.slot.refused("HTTP/2", str(error))
             raise StreamFault(number, error.code, str(error)) from None
         except HPACKError as error:
             raise ConnectionFault(Code.COMPRESSION_ERROR, f"{type(error).__name__}: {error}") from None
@@ -195,7 +195,7 @@ class Http2(Windows):
             self._allowance.grow(number)
         stream = Stream(self, number, head, timeout)
         if not self.streams:
-            self.place.hold()
+            self.slot.hold()
             self._watch.begin()
         self.streams[number] = stream
         stream.receiver = self._serve(stream)
@@ -226,7 +226,7 @@ class Http2(Windows):
                 if newest is None or (len(streams) >= self._allowance.streams and not self._allowance.can_grow()):
                     break
                 if not streams:
-                    self.place.hold()
+                    self.slot.hold()
                     self._watch.begin()
                 _, (make, method), head, timeout = newest
                 numbers.next = number + 2
@@ -376,7 +376,7 @@ class Http2(Windows):
     def _rest(self) -> None:
         """No request is open. So nothing more comes that the last answers could leave with."""
         self.flush()
-        self.place.release()
+        self.slot.release()
         self._allowance.give_back()
         if self._is_draining:
             self.end(Code.NO_ERROR, "")

@@ -4,7 +4,7 @@ What frames mean is told in `connection`. Here is what keeps a client from holdi
 
 * Frames are taken for a few milliseconds at a time. The rest waits for the next iteration of the
   loop, and nothing is read meanwhile.
-* That time is shared by all connections (`replog.net.slices`). Small calls are apart from that,
+* That time is shared by all connections (`replog.net.scheduling`). Small calls are apart from that,
   unless they are a stranger's, or very many connections bring some at once.
 * Nothing is read from a client that does not read, so answers cannot pile up.
 * A frame that has not come whole is counted by the connection's place.
@@ -16,11 +16,11 @@ import asyncio
 from typing import Final, cast
 
 from replog.errors import Busy
-from replog.net.farewell import close_gently
+from replog.net.graceful_close import close_gracefully
 from replog.net.http2 import wire
 from replog.net.http2.wire import PREFACE, Code, ConnectionFault, StreamFault
-from replog.net.places import Place
-from replog.net.slices import SHORT_BYTES_MAX
+from replog.net.scheduling import SHORT_BYTES_MAX
+from replog.net.slots import ConnectionSlot
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -43,8 +43,8 @@ _STALL_SECONDS_MAX: Final = 30.0
 class Framing(asyncio.Protocol):
     """`Http2` without the meaning of frames."""
 
-    def __init__(self, place: Place) -> None:
-        self.place = place
+    def __init__(self, slot: ConnectionSlot) -> None:
+        self.slot = slot
         self._loop = asyncio.get_running_loop()
         """Kept, because asking which loop runs is a system call (Python 3.11)."""
         self.is_blocked = False
@@ -59,8 +59,8 @@ class Framing(asyncio.Protocol):
         """Of `_received`, by `place`."""
         self._needed = len(PREFACE)
         """So many bytes it must have before it is looked at."""
-        self._is_stranger = place.caller.identity is None and not place.caller.is_trusted
-        self._uncounted_bytes = 0 if self._is_stranger else place.slices.join(place)
+        self._is_stranger = slot.caller.identity is None and not slot.caller.is_trusted
+        self._uncounted_bytes = 0 if self._is_stranger else slot.decode_budget.join(slot)
         self._is_greeted = False
         self._is_working_later = False
         self._is_reading = True
@@ -132,7 +132,7 @@ class Framing(asyncio.Protocol):
             self.end(fault.code, str(fault))
             return
         except Exception:
-            logger.exception("%s: a mistake of ours ended an HTTP/2 connection", self.place.peer)
+            logger.exception("%s: a mistake of ours ended an HTTP/2 connection", self.slot.peer)
             self.end(Code.INTERNAL_ERROR, "a mistake of this node's")
             return
         if self.transport is None:
@@ -154,14 +154,16 @@ class Framing(asyncio.Protocol):
         clock, unpack = self._loop.time, wire.HEAD.unpack_from
         self.read_at = clock()
         until, count = self.read_at + _SLICE_SECONDS_MAX, 0
-        shares_all = self._is_stranger or (size > self._uncounted_bytes and not self.place.slices.allows(self, size))
+        shares_all = self._is_stranger or (
+            size > self._uncounted_bytes and not self.slot.decode_budget.allows(self, size)
+        )
         while size - at >= wire.HEAD_BYTES:
             if shares_all:
                 if self._lines_up(size - at):
                     break
                 began = clock()
                 begin, at = at, self.take_small(data, at)
-                self.place.slices.spend(clock() - began)
+                self.slot.decode_budget.spend(clock() - began)
             else:
                 begin, at = at, self.take_small(data, at)
             if at != begin:
@@ -189,17 +191,17 @@ class Framing(asyncio.Protocol):
                 self.blame(fault)
             finally:
                 if is_shared:
-                    self.place.slices.spend(clock() - began)
+                    self.slot.decode_budget.spend(clock() - began)
         self._needed = wire.HEAD_BYTES
         return at
 
     def _lines_up(self, waiting_bytes: int) -> bool:
         """Wait for a turn if the shared time is used up. False: there is some left."""
-        if self.place.slices.is_left:
+        if self.slot.decode_budget.is_left:
             return False
         self._is_working_later = True
         self._read_or_not()
-        self.place.line_up(waiting_bytes, self._work_on)
+        self.slot.enqueue(waiting_bytes, self._work_on)
         return True
 
     def _work_later(self) -> None:
@@ -230,7 +232,7 @@ class Framing(asyncio.Protocol):
         change = size - self._counted_bytes
         if change:
             try:
-                self.place.grow(change)
+                self.slot.grow(change)
             except Busy as busy:
                 self.end(Code.ENHANCE_YOUR_CALM, str(busy))
             else:
@@ -299,10 +301,10 @@ class Framing(asyncio.Protocol):
         if transport is None:
             return
         if code:
-            logger.debug("%s: ended its HTTP/2 connection: %s: %s", self.place.peer, code.name, text)
-            self.place.refused("HTTP/2", f"{code.name}: {text}")
+            logger.debug("%s: ended its HTTP/2 connection: %s: %s", self.slot.peer, code.name, text)
+            self.slot.refused("HTTP/2", f"{code.name}: {text}")
             self._out.append(self.goodbye(code, text))
         self.flush()
         self.transport = None
-        close_gently(transport, _CLOSE_SECONDS_MAX if code else _STALL_SECONDS_MAX, self.place)
+        close_gracefully(transport, _CLOSE_SECONDS_MAX if code else _STALL_SECONDS_MAX, self.slot)
         self.connection_lost(None)

@@ -23,7 +23,7 @@ logger = named_logger("replog.net")
 class PageRequest:
     """One request. Its body is counted by the connection's place."""
 
-    is_patient = False
+    is_streaming = False
 
     def __init__(self, stream: Stream, handle: Handle) -> None:
         self._stream = stream
@@ -40,11 +40,11 @@ class PageRequest:
         if self._refusal is not None:
             return
         if len(self._body) + len(data) > BODY_BYTES_MAX:
-            self._stream.place.refused("HTTP/2", f"a body of more than {BODY_BYTES_MAX} bytes")
+            self._stream.slot.refused("HTTP/2", f"a body of more than {BODY_BYTES_MAX} bytes")
             self._refuse(413, f"a body has at most {BODY_BYTES_MAX} bytes\n")
             return
         try:
-            self._stream.place.grow(len(data))
+            self._stream.slot.grow(len(data))
         except Busy as busy:
             self._refuse(503, f"{busy}\n")
             return
@@ -63,7 +63,7 @@ class PageRequest:
     async def _answer(self) -> None:
         stream = self._stream
         path, _, query = stream.head.path.partition("?")
-        await until_time_for(path, stream.place)
+        await until_time_for(path, stream.slot)
         request = Request(
             method=stream.head.method,
             path=path,
@@ -111,7 +111,7 @@ class PageRequest:
             self._stream.answer(head, response.body, None)
 
     def _forget_body(self) -> None:
-        self._stream.place.grow(-len(self._body))
+        self._stream.slot.grow(-len(self._body))
         self._body = bytearray()
 
     def late(self) -> None:

@@ -10,7 +10,7 @@ from replog.errors import Busy
 from replog.net.http2 import wire
 from replog.net.http2.headers import Head
 from replog.net.http2.wire import Code, StreamFault, frame
-from replog.net.places import Place
+from replog.net.slots import ConnectionSlot
 from replog.security.callers import Caller
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ _SMALL_BYTES: Final = 4 * 1024
 class Receiver(Protocol):
     """Who answers a request. Nothing here may block or raise."""
 
-    is_patient: bool
+    is_streaming: bool
     """The request may take as long as the client likes: a conversation."""
 
     def data(self, data: bytes) -> None:
@@ -54,7 +54,7 @@ class Receiver(Protocol):
 class _Nobody:
     """The receiver of what was received before, or given up."""
 
-    is_patient = False
+    is_streaming = False
 
     def data(self, data: bytes) -> None:
         """Nothing more comes."""
@@ -130,18 +130,18 @@ class Stream:
         """The frame that ends the answer, once all data has left."""
 
     @property
-    def place(self) -> Place:
+    def slot(self) -> ConnectionSlot:
         """Of the connection."""
-        return self._connection.place
+        return self._connection.slot
 
     @property
     def peer(self) -> str:
         """Address of the caller, for people."""
-        return self._connection.place.peer
+        return self._connection.slot.peer
 
     @property
     def caller(self) -> Caller:
-        return self._connection.place.caller
+        return self._connection.slot.caller
 
     # -- what comes in, said by the connection ----------------------------------------------------
 
@@ -156,7 +156,7 @@ class Stream:
         if size > len(data):
             self.consumed(size - len(data))
         if data:
-            if not self.is_received and not self.receiver.is_patient:
+            if not self.is_received and not self.receiver.is_streaming:
                 self._connection.bulk_bytes += len(data)
             self.receiver.data(data)
 
@@ -202,13 +202,13 @@ class Stream:
         moved bulk data since the last check; `is_sending`: it has sent a part of any response.
         """
         is_unsent = self._trailers is not None
-        is_owed = is_unsent or not (self.is_received or self.receiver.is_patient)
+        is_owed = is_unsent or not (self.is_received or self.receiver.is_streaming)
         if not is_owed or is_busy or (is_sending and self.can_send()):
             self._stalled_checks = 0
             return
         self._stalled_checks += 1
         if self._stalled_checks > checks_max:
-            self.place.was_late()
+            self.slot.count_timeout()
             if is_unsent:
                 self.reset(Code.CANCEL)
             else:
@@ -354,7 +354,7 @@ class Stream:
         change = self._waiting_bytes - self._counted_bytes
         if change:
             try:
-                self.place.grow(change)
+                self.slot.grow(change)
             except Busy:
                 return False
             self._counted_bytes += change

@@ -9,7 +9,7 @@ import asyncio
 import weakref
 from typing import TYPE_CHECKING, Final
 
-from replog.net.http2.small import SmallRequest
+from replog.net.http2.fast_path import SmallRequest
 from replog.net.http2.streams import Stream
 
 if TYPE_CHECKING:

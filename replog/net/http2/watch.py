@@ -63,9 +63,9 @@ class Watch:
             self._silent_looks += 1
             if self._silent_looks >= _SILENT_LOOKS_MAX:
                 logger.debug(
-                    "%s: keepalive timeout, %d bytes unsent", connection.place.peer, self._progress.backlog_bytes
+                    "%s: keepalive timeout, %d bytes unsent", connection.slot.peer, self._progress.backlog_bytes
                 )
-                connection.place.was_late()
+                connection.slot.count_timeout()
                 transport.abort()
                 return
             if not connection.is_blocked:

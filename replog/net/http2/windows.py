@@ -8,14 +8,14 @@ from __future__ import annotations
 from typing import Final
 
 from replog.net.http2 import wire
-from replog.net.http2.ended import StreamNumbers
-from replog.net.http2.floods import FloodBudget
+from replog.net.http2.fast_path import SmallRequest
 from replog.net.http2.framing import Framing
-from replog.net.http2.small import SmallRequest
+from replog.net.http2.limits import FloodBudget
+from replog.net.http2.stream_ids import StreamIds
 from replog.net.http2.streams import Stream
 from replog.net.http2.turns import Turns
 from replog.net.http2.wire import Code, ConnectionFault, StreamFault, frame
-from replog.net.places import Place
+from replog.net.slots import ConnectionSlot
 
 CONNECTION_WINDOW: Final = 16 * 1024 * 1024
 """Bytes of all its requests that may come before somebody has taken them."""
@@ -26,15 +26,15 @@ _WIDENED_BYTES: Final = 1024 * 1024
 class Windows(Framing):
     """A connection as far as its streams and their windows go. `connection` has the rest."""
 
-    def __init__(self, place: Place) -> None:
-        super().__init__(place)
+    def __init__(self, slot: ConnectionSlot) -> None:
+        super().__init__(slot)
         self.send_window = wire.WINDOW_FIRST
         """What the client takes on the connection; each stream has its own besides."""
         self.stream_window = wire.WINDOW_FIRST
         """... and what it takes on a new stream."""
         self.streams: dict[int, Stream | SmallRequest] = {}
         """Those that are open."""
-        self._numbers = StreamNumbers()
+        self._numbers = StreamIds()
         """Of these and of the ones before."""
         self._room = CONNECTION_WINDOW
         """Bytes of data that the client may still send."""

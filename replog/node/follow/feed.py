@@ -14,11 +14,11 @@ from functools import cached_property
 from typing import Final
 
 from replog.errors import IndexUnknown, TryLater
+from replog.net.scheduling import BackgroundBudget
+from replog.node.driver.commit_waiters import CommitWaiters
+from replog.node.driver.owner import Owner
 from replog.node.group import Group
 from replog.node.objects import WithObjects
-from replog.node.turns.audience import Audience
-from replog.node.turns.loop_share import LoopShare
-from replog.node.turns.owner import Owner
 from replog.objects.replicated import Replicated
 from replog.replica.application import answers_of
 from replog.types import Index, Page, PageOfEpoch
@@ -36,7 +36,7 @@ class Feed:
 
     def __init__(self, group: Group) -> None:
         self._group = group
-        self._share = LoopShare()
+        self._share = BackgroundBudget()
         self._pages: dict[Index, Page] = {}
         """Pages that were read lately, by the index that they follow. The newest is the last."""
         self._disk = asyncio.Lock()
@@ -134,7 +134,7 @@ class Feed:
             owner.after_turn = self._look
         self._waiting += 1
         try:
-            with owner.audience:
+            with owner.commit_waiters:
                 await self._news.wait()
         finally:
             self._waiting -= 1
@@ -168,9 +168,9 @@ class WithChanges(WithObjects):
         return Feed(self._group)
 
     @property
-    def _audience(self) -> Audience:
+    def _audience(self) -> CommitWaiters:
         """For services whose callers wait for changes. Raises `NodeStopped` before the start."""
-        return self._group.started().audience
+        return self._group.started().commit_waiters
 
     @property
     def applied_index(self) -> Index:

@@ -19,11 +19,10 @@ from typing import Final
 
 from replog.errors import MalformedMessage
 from replog.net import streams
-from replog.net.budgets import bytes_for
 from replog.net.http1 import Request, Response
-from replog.net.places import Place
+from replog.net.quotas import Quota, bytes_for
+from replog.net.slots import ConnectionSlot
 from replog.net.streams import FrameStream, Refused, Stream, StreamBroken
-from replog.node.services.budget import Budget
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.roles import Roles
 from replog.node.services.session import Session, Shared
@@ -48,8 +47,8 @@ class ClientService:
     def __init__(self, node: ServedForClients, roles: Roles | None = None) -> None:
         self.node_id = node.config.node_id
         bytes_max = node.config.caller_bytes_max
-        self.proposals = Budget("bytes of proposals", bytes_for("proposals", bytes_max))
-        self.answers = Budget("bytes of answers that were not taken", bytes_for("answers", bytes_max))
+        self.proposals = Quota("bytes of proposals", bytes_for("proposals", bytes_max))
+        self.answers = Quota("bytes of answers that were not taken", bytes_for("answers", bytes_max))
         self.malformed = 0
         self.deadlines_missed = 0
         self._sessions_refused = 0
@@ -84,28 +83,28 @@ class ClientService:
             request.peer,
             payload_bytes_max=self.message_bytes_max,
             silence_seconds_max=SILENCE_SECONDS_MAX,
-            place=request.place,
+            slot=request.slot,
         )
-        task = asyncio.get_running_loop().create_task(self._converse_in_frames(stream, request.place))
+        task = asyncio.get_running_loop().create_task(self._converse_in_frames(stream, request.slot))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return stream.frames
 
-    async def _converse_in_frames(self, stream: FrameStream, place: Place | None) -> None:
+    async def _converse_in_frames(self, stream: FrameStream, slot: ConnectionSlot | None) -> None:
         try:
-            await self.converse(stream, place)
+            await self.converse(stream, slot)
         except Refused as refused:
             stream.close(refused.status, refused.text)
-            streams.forget_frames(refused)
+            streams.drop_traceback(refused)
         except StreamBroken as error:
             if isinstance(error.__cause__, MalformedMessage):
                 self._shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
             logger.debug("session of %s: %s", stream.peer, error)
-            streams.forget_frames(error)
+            streams.drop_traceback(error)
         finally:
             stream.close()
 
-    async def converse(self, stream: Stream, place: Place | None = None) -> None:
+    async def converse(self, stream: Stream, slot: ConnectionSlot | None = None) -> None:
         """Serve a session until the client ends it. Raises `Refused`.
 
         `place`: of a connection that the session has for itself.
@@ -116,8 +115,8 @@ class ClientService:
             self._make_room()
         session = Session(self._shared, stream)
         self._sessions[session] = None
-        if place is not None:
-            place.drain = session.stop_reading
+        if slot is not None:
+            slot.drain = session.stop_reading
         try:
             await session.run()
         except Refused as refused:
@@ -130,8 +129,8 @@ class ClientService:
             raise Refused(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}") from None
         finally:
             self._sessions.pop(session, None)
-            if place is not None:
-                place.drained()
+            if slot is not None:
+                slot.drained()
 
     def _make_room(self) -> None:
         """End the oldest session that has nothing under way. Raises `Refused` where all have."""

@@ -21,9 +21,9 @@ from replog.errors import (
     SessionExpired,
     Unavailable,
 )
+from replog.net.quotas import Quota
 from replog.net.streams import Stream
 from replog.node.deadlines import within
-from replog.node.services.budget import Budget
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.replies import Results
 from replog.node.services.reply_writer import ReplyWriter
@@ -52,7 +52,7 @@ class Proposals:
     """`begin` each of them; `tasks` has those that wait for another node, or have many answers."""
 
     def __init__(
-        self, node: ServedForClients, budget: Budget, roles: Roles, stream: Stream, replies: ReplyWriter
+        self, node: ServedForClients, budget: Quota, roles: Roles, stream: Stream, replies: ReplyWriter
     ) -> None:
         """`budget`: where the bytes of commands are counted, for the caller of `stream`."""
         self._node = node

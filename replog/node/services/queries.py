@@ -16,7 +16,7 @@ from typing import Final
 
 from replog.config import KIB, MIB
 from replog.errors import DeadlineExceeded
-from replog.net.slices import TaskTime
+from replog.net.scheduling import TaskBudget
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
@@ -31,7 +31,7 @@ _ERROR_BYTES: Final = 8 * KIB
 """An answer that is an error counts as so large, because it takes as long to write."""
 
 
-class QueryTime(TaskTime):
+class QueryTime(TaskBudget):
     """The time that the queries of all sessions have in one iteration of the loop."""
 
 

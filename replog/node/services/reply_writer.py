@@ -11,9 +11,9 @@ from functools import partial
 from typing import NamedTuple
 
 from replog.errors import Busy, ReplogError
+from replog.net.quotas import Quota
 from replog.net.streams import FrameStream, Stream
 from replog.node.services import replies
-from replog.node.services.budget import Budget
 from replog.node.services.replies import REPLIES_BYTES_TARGET, ErrorClass, Fill, Results
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import failure_of
@@ -39,7 +39,7 @@ class ReplyWriter:
     yet.
     """
 
-    def __init__(self, stream: Stream, client: str, answers: Budget, *, reply_bytes_max: int, node_id: NodeId) -> None:
+    def __init__(self, stream: Stream, client: str, answers: Quota, *, reply_bytes_max: int, node_id: NodeId) -> None:
         """`answers`: where the bytes of answers are counted, for `client`."""
         self.requests_open = 0
         self.bytes_open = 0

@@ -21,14 +21,13 @@ from replog.errors import (
     PermissionDenied,
     QueryFailed,
 )
-from replog.net.budgets import bytes_for
-from replog.net.slices import TaskTime
+from replog.net.quotas import Quota, bytes_for
+from replog.net.scheduling import TaskBudget
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream
 from replog.node.services import replies
-from replog.node.services.budget import Budget
+from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.following import WAITING_BYTES_MAX, Followers
 from replog.node.services.interfaces import ServedForClients
-from replog.node.services.pieces import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.proposals import Proposals
 from replog.node.services.queries import GATE_SECONDS_MAX, Queries, QueryTime
 from replog.node.services.replies import REPLIES_BYTES_TARGET
@@ -71,17 +70,17 @@ READ_SECONDS_MAX: Final = 30.0
 class Shared:
     """What all sessions of a node share."""
 
-    def __init__(self, node: ServedForClients, roles: Roles, proposals: Budget, answers: Budget) -> None:
+    def __init__(self, node: ServedForClients, roles: Roles, proposals: Quota, answers: Quota) -> None:
         cluster, limits = node.cluster, WireLimits.of(node.cluster)
         self.node = node
         self.roles = roles
         self.proposals = proposals
         self.answers = answers
         self.query_time = QueryTime()
-        self.reading_time = TaskTime()
+        self.reading_time = TaskBudget()
         bytes_max = node.config.caller_bytes_max
-        self.messages = Budget("bytes of requests that have not begun", bytes_for("messages", bytes_max))
-        self.reads = Budget("bytes of reads that wait", bytes_for("reads", bytes_max))
+        self.messages = Quota("bytes of requests that have not begun", bytes_for("messages", bytes_max))
+        self.reads = Quota("bytes of reads that wait", bytes_for("reads", bytes_max))
         self.node_id = node.config.node_id
         self.cluster_id = cluster.cluster_id
         self.entry_bytes_max = cluster.entry_bytes_max

@@ -15,9 +15,9 @@ from replog.raft.messages import AppendEntries
 from replog.replica.messages import Message
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.properties.ledger import PropertyBroken
+from replog.transport.compact import encode_one
 from replog.transport.decode import Gateway
 from replog.transport.limits import WireLimits
-from replog.transport.short import encode_one
 from replog.types import EntryKind
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)

@@ -33,8 +33,8 @@ async def test_a_thief_gains_nothing_by_passing_the_first_connection_on(tmp_path
         with pytest.raises(Unreachable):  # it is believed, but has no such service
             await admin.status()
         real.for_server = lambda: thief  # type: ignore[method-assign]
-        for place in [*site.places]:
-            place.transport.abort()
+        for slot in [*site.slots]:
+            slot.transport.abort()
 
         with pytest.raises(PeerRefused, match="revoked"):
             await admin.status()

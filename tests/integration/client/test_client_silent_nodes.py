@@ -13,8 +13,9 @@ from contextlib import suppress
 
 import pytest
 
-from replog.client import ReplogClient, connection, connections, turns
+from replog.client import ReplogClient, connection, connections
 from replog.errors import PeerRefused, ReplogError, Unavailable
+from replog.net import scheduling
 from replog.net.frames import Frames
 from replog.net.http1 import Request
 from replog.rpc.methods import CLIENT_PROTOCOL
@@ -331,7 +332,7 @@ async def test_of_many_clients_that_come_at_once_a_few_connect_and_the_others_so
 ) -> None:
     """All at once would be late, give up and come back, for ever."""
     monkeypatch.setattr(connections, "CONNECT_PATIENCE_SECONDS", 60.0)  # who is late makes room for others
-    now, most, count = 0, 0, 2 * turns.CONNECTING_MAX
+    now, most, count = 0, 0, 2 * scheduling.CONNECTING_MAX
     node = ServedNode("a")
 
     async def slow_door(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -350,7 +351,7 @@ async def test_of_many_clients_that_come_at_once_a_few_connect_and_the_others_so
 
         await asyncio.gather(*(write(number) for number in range(count)))
 
-    assert most == turns.CONNECTING_MAX
+    assert most == scheduling.CONNECTING_MAX
     assert len(node.appended) == count
 
 

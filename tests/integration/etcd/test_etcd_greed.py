@@ -17,8 +17,7 @@ from replog.kv.commands import OPERATIONS_MAX, encode_put
 from replog.kv.commands.auth import AddUser, GrantRole, SetAuth
 from replog.kv.etcd.services import auth, keys
 from replog.kv.watch import WatchQueue
-from replog.net.budgets import PARTS
-from replog.node.services.budget import Budget, Room
+from replog.net.quotas import PARTS, Quota, RequestQuota
 from replog.node.services.health import CHECK
 from replog.rpc import methods
 from replog.rpc.etcd import api_pb2 as pb
@@ -29,7 +28,7 @@ from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
 
 async def test_answers_that_are_put_together_at_a_time_have_a_limit(etcd: EtcdCaller) -> None:
     """One alone may be as large as it likes."""
-    etcd.api.answers = Budget("answers", 2_000)
+    etcd.api.answers = Quota("answers", 2_000)
     for key in (b"a", b"b", b"c"):
         await etcd.put(key, bytes(900))
     assert len((await etcd.range(b"a", b"z")).kvs) == 3
@@ -43,7 +42,7 @@ async def test_answers_that_are_put_together_at_a_time_have_a_limit(etcd: EtcdCa
 
 async def test_large_answers_to_watches_at_a_time_have_a_limit(etcd: EtcdCaller) -> None:
     """One alone may be as large as it likes."""
-    etcd.api.answers = Budget("answers", 100_000)
+    etcd.api.answers = Quota("answers", 100_000)
     await etcd.put(b"a", bytes(200_000))
     alone, greedy = etcd.watch(), etcd.watch()
 
@@ -176,7 +175,7 @@ async def test_locks_that_wait_have_room_of_their_own_and_one_client_has_half(et
         return (await etcd.call("v3lockpb.Lock/Lock", pb.LockRequest(name=b"name"), pb.LockResponse)).key
 
     api, waits = etcd.api, asyncio.Event()
-    api.rooms = {each: Room("calls", 2, "requests", 1_000) for each in api.rooms}
+    api.rooms = {each: RequestQuota("calls", 2, "requests", 1_000) for each in api.rooms}
     api.hub.room.take("readers", PARTS["watched keys"])
     api.hub.joined, api.hub.left = waits.set, waits.clear
     held, second = await lock(), asyncio.ensure_future(lock())

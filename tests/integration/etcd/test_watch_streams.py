@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from replog.kv.watch import WatchQueue
-from replog.net.budgets import PARTS
+from replog.net.quotas import PARTS
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.callers import STRANGER
 from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes

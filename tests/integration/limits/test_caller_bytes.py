@@ -10,7 +10,7 @@ import pytest
 
 from replog.config import MIB, ClusterConfig, NodeConfig
 from replog.errors import ConfigError
-from replog.net.budgets import PARTS
+from replog.net.quotas import PARTS
 from replog.rpc.methods import CLIENT_PROTOCOL
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT

@@ -16,7 +16,7 @@ from replog.kv.commands import encode_put
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
-from replog.net.budgets import PARTS
+from replog.net.quotas import PARTS
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.methods import ADMIN_SERVICE, CLIENT_PROTOCOL, PEER_PROTOCOL
 from replog.testing.shell import VirtualCluster, run
@@ -54,7 +54,7 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
         NO_ROOM,
     ),
     "bytes of calls of etcd's": (
-        {"budgets.PARTS": {**PARTS, "etcd calls": 1}},
+        {"net.quotas.PARTS": {**PARTS, "etcd calls": 1}},
         TWO_CALLS,
         b"too many requests",
         NO_ROOM,
@@ -67,7 +67,7 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
         NO_ROOM,
     ),
     "streams": (
-        {"net.http2.allowance.STREAMS_MAX": 16},
+        {"net.http2.limits.STREAMS_MAX": 16},
         HELLO + b"".join(grpc("/etcdserverpb.KV/Txn", b"\0", stream, 0) for stream in range(1, 35, 2)),
         frame(RST, 0, 33, u32(7)),
         NO_ROOM,

@@ -18,7 +18,7 @@ from replog.client.admin import add_voter, remove
 from replog.config import CertificateFiles
 from replog.errors import PeerRefused, PermissionDenied, ReplogError
 from replog.net.certificates import Certificates
-from replog.net.dial import NoDoor
+from replog.net.dial import ConnectFailed
 from replog.net.streams import StreamBroken
 from replog.node.node import Node
 from replog.rpc import raft_pb2 as pb
@@ -69,7 +69,7 @@ async def sent_as_peer(node: Node, files: CertificateFiles | None, source: str) 
             notice = pb.Notice.FromString(await call.read() or b"")
             assert not notice.HasField("accepted")
             return f"{notice.refused.field}: {notice.refused.expected}"
-    except (NoDoor, StreamBroken) as refused:
+    except (ConnectFailed, StreamBroken) as refused:
         return str(refused)
 
 
@@ -147,7 +147,7 @@ async def test_only_clients_and_members_get_a_session(authority: Authority, tmp_
             authority.client("anna", days=EXPIRED),
             authority.node("n9"),
         ):
-            with pytest.raises(NoDoor):
+            with pytest.raises(ConnectFailed):
                 async with frames_to(node.bound_address, CLIENT_PROTOCOL, Certificates(files) if files else None):
                     pass
 

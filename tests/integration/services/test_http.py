@@ -142,11 +142,11 @@ async def test_a_slow_request_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_who_says_nothing_makes_room_for_who_asks(monkeypatch: pytest.MonkeyPatch) -> None:
     """A thousand silent connections keep no probe out."""
     async with serving() as site:
-        site.door.places.count_max = 3
+        site.door.slots.count_max = 3
         silent = [await asyncio.open_connection("127.0.0.1", site.port) for _ in range(10)]
 
         assert [(await site.get("/livez"))[0] for _ in range(5)] == [200] * 5
-        assert len(site.door.places) <= 3
+        assert len(site.door.slots) <= 3
         monkeypatch.setattr(listener, "GREETING_SECONDS_MAX", 0.05)
         late, writer = await asyncio.open_connection("127.0.0.1", site.port)
         async with asyncio.timeout(5):
@@ -168,9 +168,9 @@ async def test_a_reader_that_never_reads_is_let_go(monkeypatch: pytest.MonkeyPat
         greedy.pause_reading()
         writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         async with asyncio.timeout(10):
-            while not len(site.door.places):
+            while not len(site.door.slots):
                 await asyncio.sleep(0.005)
-            while len(site.door.places):
+            while len(site.door.slots):
                 await asyncio.sleep(0.005)
         writer.close()
 
@@ -206,7 +206,7 @@ async def test_stopping_ends_open_connections() -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
         writer.write(b"GET")
         async with asyncio.timeout(5):
-            while not len(site.door.places):
+            while not len(site.door.slots):
                 await asyncio.sleep(0.005)
             await site.door.stop()
             with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):

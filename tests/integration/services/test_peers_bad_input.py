@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.kv.store import KeyValueStore
-from replog.net.dial import NoDoor
+from replog.net.dial import ConnectFailed
 from replog.node.node import Node
 from replog.rpc import raft_pb2 as rpb
 from replog.rpc.methods import PEER_PROTOCOL
@@ -110,7 +110,7 @@ async def test_connections_beyond_the_limit_are_refused_and_peers_still_get_thro
     a, b = Endpoint("a"), Endpoint("b")
     async with running(a, b), AsyncExitStack() as stack:
         calls = [await stack.enter_async_context(frames_to(b.address, PEER_PROTOCOL)) for _ in range(5)]
-        with pytest.raises(NoDoor, match="the limit is 5"):
+        with pytest.raises(ConnectFailed, match="the limit is 5"):
             await stack.enter_async_context(frames_to(b.address, PEER_PROTOCOL))
         ends = await asyncio.gather(*(end_of(call) for call in calls))
 

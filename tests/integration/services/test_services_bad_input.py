@@ -15,7 +15,7 @@ import grpc.aio
 import pytest
 
 from replog.errors import Busy
-from replog.net.budgets import PARTS
+from replog.net.quotas import PARTS
 from replog.node.services import log, session
 from replog.rpc import client_pb2 as cpb
 from replog.rpc import methods

@@ -251,10 +251,10 @@ async def test_a_peer_that_is_no_longer_one_is_let_go() -> None:
         b.transport.set_peers({"a": a.address})
         await until(lambda: a.transport.connected and b.transport.connected)
         a.transport.set_peers({})
-        await until(lambda: not a.transport.connected and not len(b.listener.places))
+        await until(lambda: not a.transport.connected and not len(b.listener.slots))
         b.transport.set_peers({})
 
-        await until(lambda: not b.transport.connected and not len(a.listener.places))
+        await until(lambda: not b.transport.connected and not len(a.listener.slots))
 
 
 async def test_who_is_answered_without_being_a_peer_is_let_go_with_its_stream() -> None:

@@ -17,10 +17,10 @@ from replog.client.admin import add_learner, add_voter, remove
 from replog.config import CertificateFiles
 from replog.errors import PeerRefused
 from replog.kv.commands import Command
-from replog.net import admission, certificates
+from replog.net import certificates, client_auth
 from replog.net.certificates import Certificates
-from replog.net.dial import Distrust, connect
-from replog.net.places import Place
+from replog.net.dial import CertificateRejected, connect
+from replog.net.slots import ConnectionSlot
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL
 from replog.security import authority as signing
@@ -114,7 +114,7 @@ async def test_nor_does_one_that_the_called_end_holds_back(authority: Authority)
 
     stolen.for_server().sni_callback = meanwhile
     async with serving(stolen) as site:
-        with pytest.raises(Distrust, match="counts no more"):
+        with pytest.raises(CertificateRejected, match="counts no more"):
             (await connect(site.address, own)).abort()
 
 
@@ -123,8 +123,8 @@ async def test_only_a_stolen_key_gets_no_time_for_what_is_under_way(authority: A
     node, files = authority.node("n1"), authority.client("eve")
     own = Certificates(node)
     async with serving(own) as site, asked(site.port, "GET /", files=files):
-        place: Place = next(iter(site.places))
-        place.drain = lambda: None  # as with a stream that goes on
+        slot: ConnectionSlot = next(iter(site.slots))
+        slot.drain = lambda: None  # as with a stream that goes on
         if is_stolen:
             revoke(files, known_to=node)
         for _ in range(3):
@@ -133,7 +133,7 @@ async def test_only_a_stolen_key_gets_no_time_for_what_is_under_way(authority: A
         own.look()
         site.listener.look()
 
-        assert place.transport.is_closing() == is_stolen
+        assert slot.transport.is_closing() == is_stolen
 
 
 async def test_a_client_with_the_name_of_nodes_passes_for_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,7 +142,7 @@ async def test_a_client_with_the_name_of_nodes_passes_for_none(tmp_path: Path, m
     files = made.certify_client(str(tmp_path / "db"), "db", Role.READER, hosts=["replog"])
 
     async with serving(Certificates(files)) as site:
-        with pytest.raises(Distrust, match="that of the client db"):
+        with pytest.raises(CertificateRejected, match="that of the client db"):
             (await connect(site.address, Certificates(files))).abort()
 
 
@@ -163,7 +163,7 @@ async def test_an_operators_client_asks_no_node_that_was_revoked(authority: Auth
 async def test_a_removed_node_loses_its_watch_and_raft_decides_about_its_own_connection(
     authority: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(admission, "GRACE_SECONDS", 0.0)
+    monkeypatch.setattr(client_auth, "GRACE_SECONDS", 0.0)
     files, watch = authority.node("n2"), '{"create_request":{"key":"eA=="}}'
     async with (
         etcd_nodes(authority=authority) as (cluster, _),

@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 import pytest
 from grpc_health.v1 import health_pb2
 
-from replog.net.budgets import PARTS
+from replog.net.quotas import PARTS
 from replog.net.streams import Refused, Stream
 from replog.node.services import log, session
+from replog.node.services.chunked_parsing import pieces_of
 from replog.node.services.health import HealthService
-from replog.node.services.pieces import pieces_of
 from replog.rpc import client_pb2 as pb
 from replog.security.callers import TRUSTED
 from tests.integration.served_node import ServedNode

@@ -10,8 +10,8 @@ from replog.config import TEST_MIN
 from replog.kv.commands import encode_put
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
-from replog.node import operating
-from replog.node.turns.snapshot_threads import SnapshotThreads
+from replog.node import operations
+from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.objects.binding import named
 from replog.objects.recipes.collections import Counter
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
@@ -231,7 +231,7 @@ async def stopping(scene):
         await scene.released.wait()
 
     await scene.cluster.nodes[scene.leader].transfer_leadership(scene.victim)
-    scene.patch(operating, "_transfer_leadership", slow_transfer)
+    scene.patch(operations, "_transfer_leadership", slow_transfer)
     scene.tasks.append(asyncio.create_task(scene.cluster.stop(scene.victim)))
 
 

@@ -28,7 +28,7 @@ from replog.kv.errors import RevisionCompacted
 from replog.kv.store import KeyValueStore
 from replog.kv.versions import KEPT_MS, LARGE_MIN, Version
 from replog.kv.watch import QUEUED_BYTES_MAX, Watch, WatchHub, WatchQueue, in_parts
-from replog.net.budgets import PARTS
+from replog.net.quotas import PARTS
 
 from .operations import ends, keys, payloads
 from .steps import tiny_steps

@@ -34,9 +34,9 @@ async def serving(
     site.listener = Listener(
         handle=site.page,
         upgrades=upgrades or {},
-        http2=lambda place: Http2(methods.serve, place, methods.find_small),
+        http2=lambda slot: Http2(methods.serve, slot, methods.find_small),
         certificates=certificates,
-        places=site.places,
+        slots=site.slots,
     )
     site.address = await site.listener.bind(address)
     await site.listener.start()

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from replog.net.dial import NoDoor, connect
+from replog.net.dial import ConnectFailed, connect
 from replog.net.fetch import PageReader
 
 
@@ -46,10 +46,10 @@ def test_a_name_that_gets_no_answer_takes_one_thread_however_many_ask(monkeypatc
         await asyncio.sleep(0)
         impatient.cancel()
         gate.set()
-        with pytest.raises(NoDoor, match="no answer"):
+        with pytest.raises(ConnectFailed, match="no answer"):
             await patient
         assert len(asked) == 1
-        with pytest.raises(NoDoor):
+        with pytest.raises(ConnectFailed):
             await connect("silent.example:7000")
         assert len(asked) == 2, "no answer is kept"
 

@@ -9,7 +9,7 @@ import pytest
 
 from replog.errors import Busy, MalformedMessage
 from replog.net.frames import LENGTH, Frames, Goodbye
-from replog.net.places import Places
+from replog.net.slots import ConnectionSlots
 from tests.unit.net.wire import MIB, Wire
 
 pytestmark = pytest.mark.usefixtures("own_clock")
@@ -25,20 +25,20 @@ class End:
         *,
         silence_seconds_max: float = 100.0,
         is_waiting: bool = False,
-        places: Places | None = None,
+        slots: ConnectionSlots | None = None,
         machine: str = "other",
     ):
         self.wire = Wire()
         self.received: list[bytes] = []
         self.ends: list[Exception | None] = []
-        place = (Places(10) if places is None else places).take(self.wire, f"{machine}:1")
+        slot = (ConnectionSlots(10) if slots is None else slots).take(self.wire, f"{machine}:1")
         self.frames = Frames(
             payload_bytes_max=4 * MIB,
             silence_seconds_max=silence_seconds_max,
             deliver=self.received.extend,
             ended=self.ends.append,
             is_waiting=lambda: is_waiting,
-            place=place,
+            slot=slot,
         )
         self.wire.set_protocol(self.frames)
         self.frames.connection_made(self.wire)
@@ -137,9 +137,9 @@ async def test_pings_of_who_does_not_read_are_not_answered() -> None:
 
 
 async def test_unfinished_frames_are_counted() -> None:
-    places = Places(10)
-    places.unfinished_bytes_max = 5 * MIB
-    ends = [End(places=places, machine=f"client{number}") for number in range(3)]
+    slots = ConnectionSlots(10)
+    slots.unfinished_bytes_max = 5 * MIB
+    ends = [End(slots=slots, machine=f"client{number}") for number in range(3)]
 
     for end in ends:
         end.send(framed(bytes(2 * MIB))[:-1])
@@ -152,7 +152,7 @@ async def test_unfinished_frames_are_counted() -> None:
     ends[1].wire.abort()
     await settle()
     assert ends[0].received == [bytes(2 * MIB)]
-    assert not places.unfinished_bytes
+    assert not slots.unfinished_bytes
 
 
 async def until_over(end: End, each: bytes = b"", seconds: float = 5.0) -> None:

@@ -25,11 +25,11 @@ class Client:
 
     def __init__(self, site: Site, upgrades: dict[str, http1.Upgrade] | None = None) -> None:
         self.wire = Wire()
-        place = site.places.take(self.wire, "client:1")
-        assert place is not None
+        slot = site.slots.take(self.wire, "client:1")
+        assert slot is not None
         self.requests: list[Request] = []
         self.site = site
-        self.http1 = http1.Http1(self._page, upgrades or {}, place)
+        self.http1 = http1.Http1(self._page, upgrades or {}, slot)
         self.wire.set_protocol(self.http1)
         self.http1.connection_made(self.wire)
 
@@ -91,16 +91,16 @@ async def test_a_whole_url_names_a_path(client: Client) -> None:
 @pytest.mark.usefixtures("own_clock")
 async def test_a_body_is_counted_and_forgotten() -> None:
     site = Site()
-    site.places.unfinished_bytes_of_one_max = MIB
+    site.slots.unfinished_bytes_of_one_max = MIB
     client = Client(site)
 
     await client.send(CHUNKED + b"f0000\r\n" + bytes(0xF0000) + b"\r\n")
-    assert site.places.unfinished_bytes == 0xF0000
+    assert site.slots.unfinished_bytes == 0xF0000
     answer = await client.send(b"f0000\r\n" + bytes(0xF0000) + b"\r\n")
 
     assert b"HTTP/1.1 503 " in answer
     assert client.wire.has_said_eof
-    assert not site.places.unfinished_bytes
+    assert not site.slots.unfinished_bytes
 
 
 @pytest.mark.usefixtures("own_clock")

@@ -38,7 +38,7 @@ BODY_BYTES = STEPS * STEP_BYTES
 
 def http1_client(site):
     wire = Wire()
-    protocol = Http1(site.page, {}, site.places.take(wire, "client:1"))
+    protocol = Http1(site.page, {}, site.slots.take(wire, "client:1"))
     wire.set_protocol(protocol)
     protocol.connection_made(wire)
     return wire

@@ -17,7 +17,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from replog.net import slices, tls
+from replog.net import scheduling, tls
 from replog.net.certificates import Certificates
 from replog.net.dial import why_distrusted
 from tests.certificates import EXPIRED, Authority
@@ -204,7 +204,7 @@ async def test_a_handshake_that_takes_too_long_is_counted(
             await reader.read()
         writer.close()
 
-        assert site.places.deadlines_missed == 1
+        assert site.slots.deadlines_missed == 1
 
 
 async def test_nobody_keeps_a_handshake_open_by_sending_it_byte_by_byte(
@@ -288,8 +288,8 @@ async def test_who_ends_its_half_still_gets_the_answer(authority: Authority, cer
 
 
 async def test_a_probe_passes_a_crowd_whether_it_comes_before_or_behind_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(slices, "HANDSHAKES_SECONDS_MAX", 0.0)  # one step in each iteration
-    handshakes, done = slices.Handshakes(), list[str]()
+    monkeypatch.setattr(scheduling, "HANDSHAKES_SECONDS_MAX", 0.0)  # one step in each iteration
+    handshakes, done = scheduling.HandshakeQueue(), list[str]()
     for name in ("before", *["crowd"] * 1_000, "behind"):
         handshakes.add(partial(done.append, name))
     while len(done) < 4:
@@ -322,7 +322,7 @@ async def test_a_crowd_that_gave_up_before_its_turn_costs_no_handshakes(
 async def test_clients_that_come_all_at_once_do_not_hold_the_loop(
     authority: Authority, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(slices, "HANDSHAKES_SECONDS_MAX", 0.0)  # one step in each iteration
+    monkeypatch.setattr(scheduling, "HANDSHAKES_SECONDS_MAX", 0.0)  # one step in each iteration
     begun: list[object] = []
     certificates.for_server().sni_callback = lambda connection, *_: begun.append(connection)
     context, count, most = client_context(authority), 50, 0

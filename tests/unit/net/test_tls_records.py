@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.hashes import SHA384
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from replog.net.certificates import Certificates
-from replog.net.slices import Handshakes
+from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsProtocol, TlsTransport
 from tests.certificates import Authority
 
@@ -55,7 +55,7 @@ class Connection(asyncio.Protocol):
         incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.other = certificates.for_client().wrap_bio(incoming, self.outgoing, server_hostname="localhost")
         self.wire = Wire(incoming)
-        self.layer = TlsProtocol(certificates.for_server(), Handshakes(), self._ready, self._failed)
+        self.layer = TlsProtocol(certificates.for_server(), HandshakeQueue(), self._ready, self._failed)
         self.transport: TlsTransport
         self.received = b""
         self.ends: list[object] = []

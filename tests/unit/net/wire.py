@@ -11,7 +11,7 @@ from hyperframe.frame import Frame
 from replog.net.grpc import GrpcMethods, UnaryCall
 from replog.net.http1 import Request, Response
 from replog.net.http2.connection import Http2
-from replog.net.places import Place, Places
+from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.net.streams import Stream
 from replog.security.callers import TRUSTED, Caller
 
@@ -126,7 +126,7 @@ class Site:
         self.parts = 0
         self.streams = 0
         """Open now."""
-        self.places = Places(100)
+        self.slots = ConnectionSlots(100)
 
     async def page(self, request: Request) -> Response:
         if request.path == "/slow":
@@ -189,11 +189,11 @@ class RawClient:
     def __init__(self, site: Site, first: bytes = b"", *, machine: str = "client", caller: Caller = TRUSTED) -> None:
         self.site = site
         self.wire = Wire()
-        place = site.places.take(self.wire, f"{machine}:1", caller)
-        assert place is not None
-        self.place: Place = place
+        slot = site.slots.take(self.wire, f"{machine}:1", caller)
+        assert slot is not None
+        self.slot: ConnectionSlot = slot
         methods = site.methods()
-        self.http2 = Http2(methods.serve, place, methods.find_small)
+        self.http2 = Http2(methods.serve, slot, methods.find_small)
         self._read = 0
         self.wire.set_protocol(self.http2)
         self.http2.connection_made(self.wire)
@@ -223,5 +223,5 @@ class RawClient:
         """Let the server do what it has to do."""
         for _ in range(turns):
             await asyncio.sleep(0)
-            while not self.place.slices.is_left:
+            while not self.slot.decode_budget.is_left:
                 await asyncio.sleep(0)

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from replog.errors import Busy
-from replog.node.turns.inbox import Inbox
+from replog.node.driver.inbox import Inbox
 
 
 def make_inbox(proposals_max: int = 100, turn_bytes_max: int = 1000) -> Inbox:

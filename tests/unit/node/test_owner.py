@@ -13,10 +13,10 @@ from contextvars import ContextVar
 import pytest
 
 from replog.errors import DiskFull
-from replog.node.turns.inbox import Inbox
-from replog.node.turns.owner import Owner
-from replog.node.turns.persist_thread import Persister
-from replog.node.turns.ticker import Ticker
+from replog.node.driver.inbox import Inbox
+from replog.node.driver.owner import Owner
+from replog.node.driver.persist_thread import Persister
+from replog.node.driver.ticker import Ticker
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
 from replog.replica.messages import Message, SnapshotChunk
 from replog.storage.interface import Write

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.node.turns.persist_thread import Persister
+from replog.node.driver.persist_thread import Persister
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage

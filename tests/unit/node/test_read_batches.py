@@ -8,8 +8,8 @@ from collections.abc import Sequence
 import pytest
 
 from replog.errors import QueryFailed, Unavailable
-from replog.node.turns.inbox import Inbox
-from replog.node.turns.read_batches import ANSWERED_AT_ONCE_MIN, Queries, QueryBatch
+from replog.node.driver.inbox import Inbox
+from replog.node.driver.read_batches import ANSWERED_AT_ONCE_MIN, Queries, QueryBatch
 from replog.statemachine import StateMachine
 from tests.unit.replica.harness import Register
 

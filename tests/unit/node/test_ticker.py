@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from replog.node.turns.ticker import Ticker
+from replog.node.driver.ticker import Ticker
 
 
 class _Loop(asyncio.SelectorEventLoop):

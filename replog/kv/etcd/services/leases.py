@@ -16,7 +16,7 @@ from replog.kv.leases import Lease
 from replog.kv.sorting import draining, merge_sort
 from replog.net import streams
 from replog.net.streams import Refused, Stream
-from replog.node.turns.callers import error_of
+from replog.node.driver.waiters import error_of
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 

@@ -22,7 +22,7 @@ from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 
 if TYPE_CHECKING:
-    from replog.node.services.budget import Budget
+    from replog.net.quotas import Quota
 
 _SMALL_BYTES: Final = 64 * 1024
 """Answers up to this size are not counted."""
@@ -33,7 +33,7 @@ _GOES_ON: Final = pb.WatchResponse(fragment=True).SerializeToString()
 class Telling:
     """Use it as a context: what was not sent then is forgotten."""
 
-    def __init__(self, stream: Stream, answers: Budget, client: str) -> None:
+    def __init__(self, stream: Stream, answers: Quota, client: str) -> None:
         """`answers`: the bytes of those that are under way. `client`: whose these are."""
         self._stream = stream
         self._answers = answers

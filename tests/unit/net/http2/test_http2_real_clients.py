@@ -37,8 +37,8 @@ A_PING = frame(PING, 0, 0, bytes(8))
 
 @pytest.fixture
 def low_flood_limit(monkeypatch):
-    monkeypatch.setattr("replog.net.http2.floods.COST_MAX", 100)
-    monkeypatch.setattr("replog.net.http2.floods.REFILL_PER_SECOND", 1)
+    monkeypatch.setattr("replog.net.http2.limits.COST_MAX", 100)
+    monkeypatch.setattr("replog.net.http2.limits.REFILL_PER_SECOND", 1)
 
 
 def unary(number, method="Echo"):
@@ -143,7 +143,7 @@ async def test_a_smaller_table_of_the_client_is_confirmed_in_the_next_header_blo
 
 async def test_a_second_goaway_never_names_a_later_stream():
     client = RawClient(Site(), HELLO + request(1, SLOW))
-    client.site.places.drain()
+    client.site.slots.drain()
 
     client.send(request(3) + frame(PING, ACK, 1, bytes(8)))
     await client.settle()

@@ -52,7 +52,7 @@ async def until(condition: Callable[[], bool]) -> None:
 async def test_a_request_has_its_time(begin: bytes, told: bytes) -> None:
     client = RawClient(Site(), HELLO)
     client.send(begin)
-    assert client.place not in client.site.places.idle
+    assert client.slot not in client.site.slots.idle
     found: list[Any] = []
 
     while not any(told in getattr(frame, "data", b"") for frame in found):
@@ -60,7 +60,7 @@ async def test_a_request_has_its_time(begin: bytes, told: bytes) -> None:
         await asyncio.sleep(0.002)
         found += client.frames()
 
-    assert client.place in client.site.places.idle, "it may be closed to make room"
+    assert client.slot in client.site.slots.idle, "it may be closed to make room"
 
 
 @pytest.mark.usefixtures("short_looks")
@@ -74,7 +74,7 @@ async def test_an_answer_without_a_window_is_given_up() -> None:
         await asyncio.sleep(0.002)
         found += client.frames()
 
-    assert client.place in client.site.places.idle
+    assert client.slot in client.site.slots.idle
 
 
 @pytest.mark.usefixtures("short_looks")
@@ -118,4 +118,4 @@ async def test_a_client_that_never_reads_is_let_go() -> None:
     await client.settle()
 
     assert client.wire.unread_bytes < 2 * MIB
-    assert not site.places.unfinished_bytes
+    assert not site.slots.unfinished_bytes

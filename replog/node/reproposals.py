@@ -13,7 +13,7 @@ from typing import Any
 
 from replog.client.client import ReplogClient
 from replog.errors import Busy, NodeStopped, Unavailable
-from replog.node.turns.callers import error_of
+from replog.node.driver.waiters import error_of
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
 from replog.types import CommandError, Numbers, Refusal
@@ -22,7 +22,7 @@ ProposeNumbered = Callable[[Sequence[bytes], Numbers], Awaitable[list[Result]]]
 Forwarder = Callable[[], Awaitable[ReplogClient | None]]
 
 
-class SecondAttempts:
+class Reproposer:
     def __init__(self, propose_numbered: ProposeNumbered, forwarder: Forwarder) -> None:
         """`forwarder`: a client of the other members; None where there are none."""
         self._propose_numbered = propose_numbered

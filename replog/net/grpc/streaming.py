@@ -10,7 +10,7 @@ from replog.net import streams
 from replog.net.grpc.messages import PREFIX, Messages
 from replog.net.grpc.status import HEAD, seconds_of, status_block
 from replog.net.http2.streams import Stream
-from replog.net.streams import Refused, StreamBroken, forget_frames
+from replog.net.streams import Refused, StreamBroken, drop_traceback
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -24,17 +24,17 @@ _QUEUED_BYTES_MAX: Final = 256 * 1024
 """Of messages that nobody has read. Up to here the client may send on."""
 
 
-class Conversation:
+class StreamingCall:
     """One call, as `replog.net.streams.Stream`."""
 
-    is_patient = True
+    is_streaming = True
 
     def __init__(self, stream: Stream, converse: Converse, message_bytes_max: int) -> None:
         self.peer = stream.peer
         self.caller = stream.caller
         self.fields = stream.head.fields
         self._stream = stream
-        self._messages = Messages(stream.place, stream.head.fields.get("grpc-encoding", ""), message_bytes_max)
+        self._messages = Messages(stream.slot, stream.head.fields.get("grpc-encoding", ""), message_bytes_max)
         self._kept_bytes = 0
         """Of data that the client may not replace yet, because too much of it waits to be read."""
         self._is_received = False
@@ -53,9 +53,9 @@ class Conversation:
                 await converse(self)
         except Refused as refused:
             status, text = refused.status, refused.text
-            forget_frames(refused)
+            drop_traceback(refused)
         except StreamBroken as broken:
-            forget_frames(broken)
+            drop_traceback(broken)
             return
         except Exception:
             if deadline.expired():
@@ -80,7 +80,7 @@ class Conversation:
         messages = self._messages
         while True:
             if messages.may_take_long:
-                await self._stream.place.task_time.wait()
+                await self._stream.slot.task_budget.wait()
             if len(messages):
                 break
             if self._refused is not None:
@@ -149,7 +149,7 @@ class Conversation:
         self._is_gone = True
         self._messages.clear()
         if self._task is not None:
-            self._stream.place.cancel(self._task)  # it may wait for something else than the client
+            self._stream.slot.cancel(self._task)  # it may wait for something else than the client
             self._task = None
 
     def writable(self) -> None:

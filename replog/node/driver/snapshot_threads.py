@@ -6,7 +6,7 @@ import asyncio
 from concurrent.futures import Executor
 
 from replog.errors import ReplogError, StateMachineFailed
-from replog.node.turns.inbox import Inbox
+from replog.node.driver.inbox import Inbox
 from replog.replica.effects import TakeSnapshot
 from replog.replica.replica import Replica
 from replog.text.loggers import named_logger

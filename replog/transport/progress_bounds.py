@@ -26,7 +26,7 @@ def anywhere() -> tuple[Term, Index]:
     return TERM_MAX, INDEX_MAX
 
 
-class Reach:
+class ProgressBounds:
     """Compares with what was reached when it was asked last, and asks again where that is less."""
 
     __slots__ = ("_ask", "index_max", "term_max")

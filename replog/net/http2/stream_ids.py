@@ -13,7 +13,7 @@ from replog.net.http2.wire import Code, ConnectionFault, StreamFault
 RESETS_REMEMBERED_MAX: Final = 4_096
 
 
-class StreamNumbers:
+class StreamIds:
     """Streams of one connection by number. The client's are odd; we open none."""
 
     def __init__(self) -> None:

@@ -52,7 +52,7 @@ def needs_certificate() -> str:
     )
 
 
-def distrust(error: BaseException | None) -> str:
+def explain_tls_error(error: BaseException | None) -> str:
     """What `error` means for the end that has connected; empty: it is about something else."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return _THEIRS.get(error.verify_code, _THEIRS_UNKNOWN)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from replog.net.certificates import Certificates
-from replog.net.places import Place, Places
+from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.security.audit import AuditLog
 from replog.security.callers import Caller
 from replog.security.trust import Trust, read_shown
@@ -22,12 +22,16 @@ GRACE_SECONDS: Final = 5.0
 """For requests that are under way when the certificate ends. A stolen key gets none."""
 
 
-class Admission:
+class ClientAuthenticator:
     def __init__(
-        self, certificates: Certificates, places: Places, audit: AuditLog, clock: Callable[[], float] = time.time
+        self,
+        certificates: Certificates,
+        slots: ConnectionSlots,
+        audit: AuditLog,
+        clock: Callable[[], float] = time.time,
     ) -> None:
         self._certificates = certificates
-        self._places = places
+        self._slots = slots
         self._audit = audit
         self._clock = clock
         self._trust = certificates.trust
@@ -35,7 +39,7 @@ class Admission:
         self._next_end = math.inf
         """No certificate of an open connection ends before."""
 
-    def admit(self, place: Place, certificate: bytes, before: Trust) -> None:
+    def admit(self, slot: ConnectionSlot, certificate: bytes, before: Trust) -> None:
         """Say who is at `place`. `certificate` (DER) was believed in the handshake.
 
         `before`: who was believed when that began. The other end decides how long ago that is.
@@ -43,21 +47,21 @@ class Admission:
         try:
             identity, credential = read_shown(certificate)
         except ValueError as error:
-            self._audit.refused(place.peer, place.caller, "connect", f"the certificate cannot be read: {error}")
+            self._audit.refused(slot.peer, slot.caller, "connect", f"the certificate cannot be read: {error}")
             return
         trust = self._certificates.trust
         flaw = trust.flaw(credential, before, self._clock())
         if flaw:
-            self._audit.refused(place.peer, Caller(identity), "connect", flaw)
-            place.belongs_to(Caller(flaw=flaw))
+            self._audit.refused(slot.peer, Caller(identity), "connect", flaw)
+            slot.set_caller(Caller(flaw=flaw))
             return
-        place.belongs_to(Caller(identity))
+        slot.set_caller(Caller(identity))
         if identity is None:
-            self._audit.refused(place.peer, place.caller, "connect", "the certificate names no node and no client")
+            self._audit.refused(slot.peer, slot.caller, "connect", "the certificate names no node and no client")
             return
-        place.credential = credential, trust
+        slot.credential = credential, trust
         self._next_end = min(self._next_end, trust.ends(credential))
-        self._audit.session(place.peer, place.caller)
+        self._audit.session(slot.peer, slot.caller)
 
     def look(self, removed: Collection[NodeId] = ()) -> None:
         """Close connections whose certificate counts no more. Call this often; it is cheap.
@@ -68,24 +72,24 @@ class Admission:
         if trust is self._trust and now < self._next_end and not removed:
             return
         self._trust, self._next_end = trust, math.inf
-        for place in self._places:
-            if place.credential is None:
+        for slot in self._slots:
+            if slot.credential is None:
                 continue
-            credential, before = place.credential
+            credential, before = slot.credential
             flaw = trust.flaw(credential, before, now)
-            if not flaw and _is_client_among(place, removed):
+            if not flaw and _is_client_among(slot, removed):
                 flaw = "no member of the cluster any more"
             if flaw:
-                self._audit.refused(place.peer, place.caller, "stay connected", flaw)
-                place.credential = None
+                self._audit.refused(slot.peer, slot.caller, "stay connected", flaw)
+                slot.credential = None
                 if trust.revokes(credential):
-                    place.transport.abort()
+                    slot.transport.abort()
                 else:
-                    place.end(GRACE_SECONDS)
+                    slot.end(GRACE_SECONDS)
             else:
                 self._next_end = min(self._next_end, trust.ends(credential))
 
 
-def _is_client_among(place: Place, nodes: Collection[NodeId]) -> bool:
-    identity = place.caller.identity
-    return identity is not None and identity.kind == "node" and identity.name in nodes and not place.carries_raft
+def _is_client_among(slot: ConnectionSlot, nodes: Collection[NodeId]) -> bool:
+    identity = slot.caller.identity
+    return identity is not None and identity.kind == "node" and identity.name in nodes and not slot.carries_raft

@@ -1,9 +1,4 @@
-"""The time that all connections together have in one iteration of the loop.
-
-A slice for each connection is not enough: hundreds of slices are longer than an election timeout.
-`Slices` is for protocols, which decode in callbacks. `TaskTime` is for tasks, and `Handshakes` for
-the beginning of TLS.
-"""
+"""Time budgets that keep client work from delaying heartbeats on the event loop."""
 
 from __future__ import annotations
 
@@ -12,6 +7,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import closing
 from typing import Final, TypeVar
+from weakref import WeakValueDictionary
 
 _T = TypeVar("_T")
 DECODING_SECONDS_MAX: Final = 0.01
@@ -29,7 +25,7 @@ SMALL_BYTES_MAX: Final = 256 * 1024
 _READ_BYTES_MIN: Final = 1024
 """What comes at once counts as so much at least."""
 TASKS_SECONDS_MAX: Final = 0.005
-"""So long the tasks that share a `TaskTime` may hold the loop at a time."""
+"""So long the tasks that share a `TaskBudget` may hold the loop at a time."""
 _LOOKING_MAX: Final = 64
 """Of tasks that wait for time, so many look for it in each iteration. The others follow."""
 HANDSHAKES_SECONDS_MAX: Final = 0.002
@@ -38,7 +34,7 @@ _PAUSE_SECONDS: Final = 0.002
 """So long the loop is free for others, behind an iteration that used all of it."""
 
 
-class Slices:
+class DecodeBudget:
     """A connection decodes while `is_left`, says `spend` for it, and else waits in a line.
 
     The lines take turns. Each client has two, and one of them is for what is short. So a probe or a
@@ -80,7 +76,7 @@ class Slices:
             self._begin()
         return connection in self._bursts
 
-    def line_up(self, client: str, connection: object, waiting_bytes: int, go_on: Callable[[], None]) -> None:
+    def enqueue(self, client: str, connection: object, waiting_bytes: int, go_on: Callable[[], None]) -> None:
         """No time is left. Have `go_on` called when it is the turn of `connection`."""
         assert not self.is_left
         self._lines.setdefault((client, waiting_bytes <= SHORT_BYTES_MAX), {})[connection] = go_on
@@ -110,7 +106,7 @@ class Slices:
                 line.pop(next(iter(line)))()
 
 
-class TaskTime:
+class TaskBudget:
     """The time that some tasks have together in one iteration of the loop."""
 
     def __init__(self) -> None:
@@ -158,7 +154,7 @@ class TaskTime:
         self._ends = 0.0
 
 
-class Handshakes:
+class HandshakeQueue:
     """Who waits for a step of its TLS handshake. One for a process.
 
     The one that waits longest and the newest one take turns. So a probe is answered in time,
@@ -196,7 +192,7 @@ class Handshakes:
                 loop.call_later(_PAUSE_SECONDS, self._work)
 
 
-class Cancellations:
+class CancellationQueue:
     """Tasks whose client is gone. Ten thousand that end together would hold up heartbeats."""
 
     _AT_ONCE: Final = 256
@@ -225,3 +221,79 @@ class Cancellations:
             line.popleft().cancel()
         if self._count:
             asyncio.get_running_loop().call_soon(self._go_on)
+
+
+_BACKGROUND_RUN_SECONDS: Final = 0.002
+_BACKGROUND_PAUSE_SECONDS: Final = 0.002
+"""So they have the loop for half of the time at most, and never for long."""
+_BACKGROUND_WAKEUPS_MAX: Final = 8
+"""Tasks that go on in one iteration of the loop."""
+
+
+class BackgroundBudget:
+    """The tasks take turns in the order in which they come."""
+
+    def __init__(self) -> None:
+        self._queue: deque[asyncio.Future[None]] = deque()
+        self._turn_ends = self._pause_ends = 0.0
+
+    async def wait(self) -> None:
+        """Return when the task may go on: at once if there is time, and nobody came before."""
+        loop = asyncio.get_running_loop()
+        if not self._queue and self._is_time(loop.time()):
+            return
+        future = loop.create_future()
+        self._queue.append(future)
+        if len(self._queue) == 1:
+            loop.call_soon(self._let_go_on)
+        await future
+
+    def _is_time(self, now: float) -> bool:
+        if now >= self._pause_ends:
+            self._turn_ends = now + _BACKGROUND_RUN_SECONDS
+            self._pause_ends = self._turn_ends + _BACKGROUND_PAUSE_SECONDS
+        return now < self._turn_ends
+
+    def _let_go_on(self) -> None:
+        loop = asyncio.get_running_loop()
+        if not self._is_time(loop.time()):
+            loop.call_at(self._pause_ends, self._let_go_on)
+            return
+        for _ in range(min(_BACKGROUND_WAKEUPS_MAX, len(self._queue))):
+            future = self._queue.popleft()
+            if not future.done():
+                future.set_result(None)
+        if self._queue:
+            loop.call_soon(self._let_go_on)
+
+
+CONNECTING_MAX: Final = 16
+PERMIT_SECONDS_MAX: Final = 0.5
+"""Then the next one begins, although this one goes on."""
+
+_permits: Final[WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]] = WeakValueDictionary()
+"""Each is there while somebody has a turn or waits for one. It refers to its loop."""
+
+
+class ConnectPermit:
+    """`wait` for it, and `end` it when the connection is open, or is awaited no longer."""
+
+    def __init__(self) -> None:
+        self.granted = asyncio.Event()
+        """... or is over."""
+        self._free = _permits.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(CONNECTING_MAX))
+        self._timer: asyncio.TimerHandle | None = None
+        """Runs while the turn lasts."""
+
+    async def wait(self) -> None:
+        await self._free.acquire()
+        self._timer = asyncio.get_running_loop().call_later(PERMIT_SECONDS_MAX, self.end)
+        self.granted.set()
+
+    def end(self) -> None:
+        """Let the next one begin. It does no harm to say so twice."""
+        self.granted.set()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            self._free.release()

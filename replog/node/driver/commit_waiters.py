@@ -11,14 +11,14 @@ import asyncio
 from types import TracebackType
 from typing import Final
 
-from replog.node.turns.inbox import Inbox
+from replog.node.driver.inbox import Inbox
 from replog.raft.core import RaftCore
 
 _STAYS_SECONDS: Final = 0.02
 """Who has got something usually waits for the next thing soon. Until then he counts as waiting."""
 
 
-class Audience:
+class CommitWaiters:
     """Use it as ``with audience:`` while you wait, or call `join` and `leave`."""
 
     def __init__(self, core: RaftCore, inbox: Inbox) -> None:

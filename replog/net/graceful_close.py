@@ -11,20 +11,20 @@ import asyncio
 import select
 from typing import Final
 
-from replog.net.places import Place
 from replog.net.progress import abort_when_stalled
+from replog.net.slots import ConnectionSlot
 
 _ENDED: Final = getattr(select, "POLLRDHUP", 0)
 """The system's word for it; 0: it has none."""
 
 
-def close_gently(transport: asyncio.Transport, seconds_max: float, place: Place | None = None) -> None:
+def close_gracefully(transport: asyncio.Transport, seconds_max: float, slot: ConnectionSlot | None = None) -> None:
     """Close behind what was written. The protocol on `transport` hears nothing from now on.
 
     It is aborted after `seconds_max` without progress. `place` may be reused from now on.
     """
-    if place is not None:
-        place.release()
+    if slot is not None:
+        slot.release()
     if transport.is_closing():
         return
     transport.set_protocol(asyncio.Protocol())
@@ -40,7 +40,7 @@ def close_gently(transport: asyncio.Transport, seconds_max: float, place: Place 
         transport.resume_reading()  # to drop it, and to see the end
 
 
-def has_left(transport: asyncio.Transport) -> bool:
+def peer_has_closed(transport: asyncio.Transport) -> bool:
     """Whether the other end has closed the connection, though we have not read that far."""
     if (ours := transport.get_extra_info("socket")) is None:
         return False

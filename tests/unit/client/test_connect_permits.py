@@ -8,15 +8,15 @@ import weakref
 
 import pytest
 
-from replog.client import turns
-from replog.client.turns import CONNECTING_MAX, Turn
+from replog.net import scheduling
+from replog.net.scheduling import CONNECTING_MAX, ConnectPermit
 
 
 def test_a_loop_that_is_over_is_not_kept_though_many_had_to_wait() -> None:
     loops: list[weakref.ref[asyncio.AbstractEventLoop]] = []
 
     async def connect() -> None:
-        turn = Turn()
+        turn = ConnectPermit()
         await turn.wait()
         await asyncio.sleep(0)
         turn.end()
@@ -32,12 +32,12 @@ def test_a_loop_that_is_over_is_not_kept_though_many_had_to_wait() -> None:
 
 
 def test_nodes_that_do_not_answer_hold_the_next_ones_up_for_a_moment_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "TURN_SECONDS_MAX", 0.001)
+    monkeypatch.setattr(scheduling, "PERMIT_SECONDS_MAX", 0.001)
 
     async def crowd() -> None:
-        silent = [Turn() for _ in range(CONNECTING_MAX)]
+        silent = [ConnectPermit() for _ in range(CONNECTING_MAX)]
         await asyncio.gather(*(each.wait() for each in silent))  # and they never end
 
-        await asyncio.wait_for(Turn().wait(), 10)
+        await asyncio.wait_for(ConnectPermit().wait(), 10)
 
     asyncio.run(crowd())

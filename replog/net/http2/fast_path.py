@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _SIZES_MAX = 4096
 
 
-class Envelope:
+class ResponseTemplate:
     """What stands around the data of an answer: the same headers and trailers for many of them.
 
     Only the number of the stream differs, and the size of the data.
@@ -59,7 +59,7 @@ def _frame_begins(size: int, kind: int, flags: int) -> bytes:
 class SmallRequest(Struct, eq=False):
     """Stands among the connection's streams until it is answered, or is not small any more."""
 
-    envelope: ClassVar[Envelope]
+    envelope: ClassVar[ResponseTemplate]
     method: Any
     """What answers it, for the subclass."""
     connection: Http2
@@ -81,11 +81,11 @@ class SmallRequest(Struct, eq=False):
     @property
     def peer(self) -> str:
         """Address of the caller, for people."""
-        return self.connection.place.peer
+        return self.connection.slot.peer
 
     @property
     def caller(self) -> Caller:
-        return self.connection.place.caller
+        return self.connection.slot.caller
 
     def take(self, data: bytes, begin: int, end: int) -> bool:
         """`data[begin:end]` is the whole body: answer it, now or later. False: nothing was done."""

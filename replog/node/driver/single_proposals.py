@@ -14,7 +14,7 @@ _IN_A_ROW_MIN: Final = 16
 """After so many that were alone, the next one is not expected to have company."""
 
 
-class LoneCommands:
+class SingleProposalDetector:
     """The owner asks `expects_no_other` before it takes a command at once.
 
     That is at most once in an iteration of the loop, so that the loop always goes on.

@@ -19,9 +19,9 @@ from typing import Final
 
 from replog.config import CALLER_BYTES_DEFAULT
 from replog.errors import Busy
-from replog.net.budgets import CONNECTION_PART, bytes_for
+from replog.net.quotas import CONNECTION_PART, bytes_for
+from replog.net.scheduling import CancellationQueue, DecodeBudget, TaskBudget
 from replog.net.shares import Shares
-from replog.net.slices import Cancellations, Slices, TaskTime
 from replog.security.audit import AuditLog
 from replog.security.callers import TRUSTED, Caller
 from replog.security.trust import Credential, Trust
@@ -32,34 +32,34 @@ _DESCRIPTORS_KEPT_SHARE: Final = 4
 """... but at most a quarter of all there are."""
 _HELD_PART: Final = 0.875
 """So many places may be held, but for nodes. Whoever comes then finds one of the others."""
-PLACES_MAX: Final = 65_536
-STRANGERS_MAX: Final = 256
+SLOTS_MAX: Final = 65_536
+ANONYMOUS_MAX: Final = 256
 """Connections without a certificate, where one is wanted; not those that are in a handshake."""
 _SWEPT_MIN: Final = 64
 
 
-class Place:
+class ConnectionSlot:
     """One connection's. It begins idle."""
 
     __slots__ = (
         "_is_held",
-        "_places",
         "_share",
+        "_slots",
         "caller",
         "carries_raft",
         "credential",
+        "decode_budget",
         "drain",
         "peer",
-        "slices",
-        "task_time",
+        "task_budget",
         "transport",
         "unfinished_bytes",
     )
 
-    def __init__(self, places: Places, transport: asyncio.Transport, peer: str, caller: Caller) -> None:
-        self._places = places
-        self.slices = places.slices
-        self.task_time = places.task_time
+    def __init__(self, slots: ConnectionSlots, transport: asyncio.Transport, peer: str, caller: Caller) -> None:
+        self._slots = slots
+        self.decode_budget = slots.decode_budget
+        self.task_budget = slots.task_budget
         self.transport = transport
         self.peer = peer
         """Address of the other end, for people."""
@@ -73,45 +73,45 @@ class Place:
         """Ends the connection in order; None: it can only be cut."""
         self.unfinished_bytes = 0
         self._is_held = False
-        self._share = places.shares.join(caller, peer, places.unfinished_bytes_max)
+        self._share = slots.shares.join(caller, peer, slots.unfinished_bytes_max)
 
-    def belongs_to(self, caller: Caller) -> None:
+    def set_caller(self, caller: Caller) -> None:
         """The other end has shown who it is, before it has said anything else."""
         assert not self._is_held
         assert not self.unfinished_bytes
-        places = self._places
+        slots = self._slots
         self.caller = caller
-        if places.has(self):
-            places.shares.leave(self._share)
-            self._share = places.shares.join(caller, self.peer, places.unfinished_bytes_max)
+        if slots.has(self):
+            slots.shares.leave(self._share)
+            self._share = slots.shares.join(caller, self.peer, slots.unfinished_bytes_max)
 
     def grow(self, size: int) -> None:
         """`size` more bytes of unfinished messages are kept; negative: fewer. Raises `Busy`."""
-        places, share = self._places, self._share
-        if not places.has(self):
+        slots, share = self._slots, self._share
+        if not slots.has(self):
             return  # it is closed, and its bytes are forgotten
         if size > 0:
             # Callers that have taken all room must not keep appends out.
-            reserve = places.unfinished_bytes_of_one_max if self.carries_raft else 0
+            reserve = slots.unfinished_bytes_of_one_max if self.carries_raft else 0
             for whose, used, allowed in (
-                ("one connection", self.unfinished_bytes, places.unfinished_bytes_of_one_max),
+                ("one connection", self.unfinished_bytes, slots.unfinished_bytes_of_one_max),
                 ("one client", share.unfinished_bytes, share.unfinished_bytes_max + reserve),
-                ("all clients", places.unfinished_bytes, places.unfinished_bytes_max + reserve),
+                ("all clients", slots.unfinished_bytes, slots.unfinished_bytes_max + reserve),
             ):
                 if used + size > allowed:
-                    places.requests_refused += 1
+                    slots.requests_refused += 1
                     raise Busy(f"bytes of unfinished messages of {whose}", used + size, allowed)
         self.unfinished_bytes += size
         share.unfinished_bytes += size
-        places.unfinished_bytes += size
+        slots.unfinished_bytes += size
 
-    def line_up(self, waiting_bytes: int, go_on: Callable[[], None]) -> None:
+    def enqueue(self, waiting_bytes: int, go_on: Callable[[], None]) -> None:
         """`slices` has no time left. Have `go_on` called when it is this connection's turn."""
-        self.slices.line_up(self._share.client, self, waiting_bytes, go_on)
+        self.decode_budget.enqueue(self._share.client, self, waiting_bytes, go_on)
 
     def cancel(self, task: asyncio.Task[None]) -> None:
         """`task` works for a client that is gone. Of very many, some go on for a moment."""
-        self._places.cancellations.add(task)
+        self._slots.cancellations.add(task)
 
     def drained(self) -> None:
         """Nothing is left to answer. Whoever has set `drain` is not kept in memory by it."""
@@ -128,19 +128,19 @@ class Place:
 
     def refused(self, protocol: str, reason: str) -> None:
         """What the connection says is not `protocol`, or is larger than allowed."""
-        if self._places.audit is not None:
-            self._places.audit.refused(self.peer, self.caller, protocol, reason)
+        if self._slots.audit is not None:
+            self._slots.audit.refused(self.peer, self.caller, protocol, reason)
 
-    def had_no_room(self) -> None:
+    def count_busy(self) -> None:
         """A request was refused, as too many are open."""
-        self._places.requests_refused += 1
+        self._slots.requests_refused += 1
 
-    def was_late(self) -> None:
+    def count_timeout(self) -> None:
         """The connection, or a request on it, is ended by a deadline."""
-        self._places.deadlines_missed += 1
+        self._slots.deadlines_missed += 1
 
-    def cut_as_late(self) -> None:
-        self.was_late()
+    def abort_on_timeout(self) -> None:
+        self.count_timeout()
         self.transport.abort()
 
     def hold(self) -> None:
@@ -148,61 +148,61 @@ class Place:
 
         That goes as far as the client's share. And some places are kept for nodes and probes.
         """
-        places, share = self._places, self._share
-        if self._is_held or not places.has(self):
+        slots, share = self._slots, self._share
+        if self._is_held or not slots.has(self):
             return
         if share.is_node or (
-            share.held < share.held_part * places.count_max and places.held < _HELD_PART * places.count_max
+            share.held < share.held_part * slots.count_max and slots.held < _HELD_PART * slots.count_max
         ):
             self._is_held = True
             share.held += 1
-            places.held += 1
-            places.idle.pop(self, None)
+            slots.held += 1
+            slots.idle.pop(self, None)
 
     def release(self) -> None:
         """It idles from now on."""
-        if self._places.has(self):
+        if self._slots.has(self):
             self._let_go()
-            self._places.idle.pop(self, None)
-            self._places.idle[self] = None
+            self._slots.idle.pop(self, None)
+            self._slots.idle[self] = None
 
     def closed(self) -> None:
         """All that it had is free again."""
-        self.slices.leave(self._share.client, self)
+        self.decode_budget.leave(self._share.client, self)
         self._let_go()
-        self._places.unfinished_bytes -= self.unfinished_bytes
+        self._slots.unfinished_bytes -= self.unfinished_bytes
         self._share.unfinished_bytes -= self.unfinished_bytes
         self.unfinished_bytes = 0
-        self._places.shares.leave(self._share)
+        self._slots.shares.leave(self._share)
 
     def _let_go(self) -> None:
         if self._is_held:
             self._is_held = False
             self._share.held -= 1
-            self._places.held -= 1
+            self._slots.held -= 1
 
 
-class Places:
+class ConnectionSlots:
     """Invariant: at most `count_max` connections are open."""
 
     def __init__(self, count_max: int | None = None, caller_bytes_max: int = CALLER_BYTES_DEFAULT) -> None:
         """`count_max`: by default what this process's limit of descriptors allows."""
         self.audit: AuditLog | None = None
-        self.count_max = count_max if count_max is not None else places_allowed()
-        self.idle: dict[Place, None] = {}
+        self.count_max = count_max if count_max is not None else slots_allowed()
+        self.idle: dict[ConnectionSlot, None] = {}
         """Who may be closed, the one that idles longest first."""
-        self._taken: dict[Place, None] = {}
+        self._taken: dict[ConnectionSlot, None] = {}
         """With those that have closed since the last sweep."""
         self._swept_at = _SWEPT_MIN
         """With so many of them the closed ones are forgotten."""
         self.shares = Shares()
-        self.slices = Slices()
-        self.task_time = TaskTime()
+        self.decode_budget = DecodeBudget()
+        self.task_budget = TaskBudget()
         """For making pages, and for messages that take long to read."""
-        self.cancellations = Cancellations()
+        self.cancellations = CancellationQueue()
         self.held = 0
         """Places that are not closed to make room."""
-        self._strangers: dict[Place, None] = {}
+        self._strangers: dict[ConnectionSlot, None] = {}
         """Who has shown no certificate where one is wanted, the oldest first."""
         self.refused = 0
         """Connections that were closed for want of room."""
@@ -218,11 +218,11 @@ class Places:
         self._forget_closed()
         return len(self._taken)
 
-    def __iter__(self) -> Iterator[Place]:
+    def __iter__(self) -> Iterator[ConnectionSlot]:
         self._forget_closed()
         return iter(self._taken)
 
-    def take(self, transport: asyncio.Transport, peer: str, caller: Caller = TRUSTED) -> Place | None:
+    def take(self, transport: asyncio.Transport, peer: str, caller: Caller = TRUSTED) -> ConnectionSlot | None:
         """A place for a new connection; None: every other one is busy."""
         if len(self._taken) >= min(self.count_max, self._swept_at):
             self._forget_closed()
@@ -234,60 +234,60 @@ class Places:
             longest = next(iter(self.idle))
             self._forget(longest)
             longest.transport.abort()
-        place = Place(self, transport, peer, caller)
-        self._taken[place] = self.idle[place] = None
-        return place
+        slot = ConnectionSlot(self, transport, peer, caller)
+        self._taken[slot] = self.idle[slot] = None
+        return slot
 
-    def keep_stranger(self, place: Place) -> None:
+    def mark_anonymous(self, slot: ConnectionSlot) -> None:
         """`place` is that of a stranger for good. With too many of them the oldest one is closed.
 
         They come for a probe, which takes a moment.
         """
-        if place not in self._taken:
+        if slot not in self._taken:
             return  # it has closed meanwhile
-        self._strangers[place] = None
-        if len(self._strangers) > STRANGERS_MAX:
+        self._strangers[slot] = None
+        if len(self._strangers) > ANONYMOUS_MAX:
             oldest = next(iter(self._strangers))
             self.refused += 1
             self._forget(oldest)
             oldest.transport.abort()
 
-    def has(self, place: Place) -> bool:
-        return place in self._taken
+    def has(self, slot: ConnectionSlot) -> bool:
+        return slot in self._taken
 
     def drain(self) -> None:
         """Have every connection end as soon as it has nothing left to answer."""
-        for place in [*self._taken]:
-            if place.drain is not None:
-                place.drain()
-            elif place in self.idle:
-                place.transport.abort()
+        for slot in [*self._taken]:
+            if slot.drain is not None:
+                slot.drain()
+            elif slot in self.idle:
+                slot.transport.abort()
 
     def abort_all(self) -> None:
-        for place in [*self._taken]:
-            place.transport.abort()
+        for slot in [*self._taken]:
+            slot.transport.abort()
 
     def _forget_closed(self) -> None:
         """One whose last bytes have not left yet still takes a descriptor."""
-        for place in [*self._taken]:
-            if place.transport.is_closing() and not place.transport.get_write_buffer_size():
-                self._forget(place)
+        for slot in [*self._taken]:
+            if slot.transport.is_closing() and not slot.transport.get_write_buffer_size():
+                self._forget(slot)
 
-    def _forget(self, place: Place) -> None:
-        del self._taken[place]
-        self.idle.pop(place, None)
-        self._strangers.pop(place, None)
-        place.closed()
+    def _forget(self, slot: ConnectionSlot) -> None:
+        del self._taken[slot]
+        self.idle.pop(slot, None)
+        self._strangers.pop(slot, None)
+        slot.closed()
 
 
 def _nothing() -> None:
     pass
 
 
-def places_allowed() -> int:
+def slots_allowed() -> int:
     """How many connections this process's descriptors allow, beside what a node needs itself."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit == resource.RLIM_INFINITY:
-        return PLACES_MAX
+        return SLOTS_MAX
     kept = min(_DESCRIPTORS_KEPT, limit // _DESCRIPTORS_KEPT_SHARE)
-    return max(1, min(PLACES_MAX, limit - kept))
+    return max(1, min(SLOTS_MAX, limit - kept))

@@ -25,7 +25,7 @@ from replog.transport.encode import encode_envelope, size_of
 from replog.transport.fields import check_entries, check_position, check_term, checked_index
 from replog.transport.interface import DecodeFrames
 from replog.transport.limits import WireLimits
-from replog.transport.reach import Reach, anywhere, bad
+from replog.transport.progress_bounds import ProgressBounds, anywhere, bad
 from replog.types import INDEX_MAX, EntryFrames, Index, NodeId, Term
 
 Pieces = Sequence[bytes]
@@ -80,7 +80,7 @@ def encode_many(messages: Sequence[Message]) -> Iterator[Pieces]:
             yield (encode_envelope(run),)
 
 
-class ShortGateway:
+class CompactGateway:
     """The part of `replog.transport.decode.Gateway` that checks these four, in either form.
 
     One comparison lets the usual message pass. The checks behind it find out what is wrong.
@@ -94,12 +94,12 @@ class ShortGateway:
         decode_frames: DecodeFrames,
         reach: Callable[[], tuple[Term, Index]] = anywhere,
     ) -> None:
-        """`source` and `target` are the stream's, `reach` is for `replog.transport.reach`."""
+        """Decodes and validates compact messages from one peer."""
         self.source = source
         self.target = target
         self._limits = limits
         self._decode_frames = decode_frames
-        self._reach = Reach(reach)
+        self._reach = ProgressBounds(reach)
 
     def _decode_short(self, data: bytes) -> Message:
         kind = data[0]

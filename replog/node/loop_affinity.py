@@ -9,7 +9,7 @@ from threading import get_ident
 from replog.types import NodeId
 
 
-class OwnLoop:
+class LoopAffinity:
     """Keeps callers on other loops from waiting for ever, and from disturbing the node."""
 
     __slots__ = ("_loop", "_node_id", "is_running", "thread")

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replog.errors import NotLeader, Unavailable
-from replog.node.turns.callers import fail, fail_inputs
-from replog.node.turns.inbox import Inbox
-from replog.node.turns.persist_thread import Persister
+from replog.node.driver.inbox import Inbox
+from replog.node.driver.persist_thread import Persister
+from replog.node.driver.waiters import fail, fail_inputs
 from replog.replica.effects import Fail
 from replog.replica.replica import Replica
 from replog.storage.interface import Write
@@ -22,7 +22,7 @@ from replog.types import NodeId
 logger = named_logger("replog")
 
 
-class WatchedDisk:
+class DiskMonitor:
     """Writes in the thread, and watches how long that takes."""
 
     def __init__(

@@ -15,9 +15,9 @@ from threading import get_ident
 from typing import Final
 
 from replog.client.futures import set_results
-from replog.net.slices import TaskTime
+from replog.net.scheduling import TaskBudget
+from replog.node.driver.inbox import Inbox
 from replog.node.services.interfaces import Queryable
-from replog.node.turns.inbox import Inbox
 from replog.replica.application import Answer, Steps, start_answers
 from replog.types import Index
 
@@ -43,7 +43,7 @@ class Queries:
         self._add_request: Callable[[bytes], None]
         self._add_future: Callable[[asyncio.Future[bytes]], None]
         """Both add to the open batch."""
-        self._time = TaskTime()
+        self._time = TaskBudget()
         self._finishing: set[asyncio.Task[None]] = set()
 
     async def finish(self, steps: Steps) -> bytes:

@@ -1,0 +1,387 @@
+"""The owner task of a group. It alone touches the core, the state machine and the log.
+
+So nothing needs a lock. The owner waits for the inbox and drains it into one turn of the replica.
+Then it carries out the turn's effects, in their order. While the task waits, a lone
+message of a peer is taken where it arrives, as the task would do it: `Owner.receive`. So is the
+command of a caller that has been alone for a while: `Owner._take_command`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Executor
+from contextvars import copy_context
+from typing import Any, Final
+
+from replog.errors import (
+    Busy,
+    NodeStopped,
+    NotLeader,
+    OutcomeUnknown,
+)
+from replog.node.driver.commit_waiters import CommitWaiters
+from replog.node.driver.disk_monitor import DiskMonitor
+from replog.node.driver.inbox import Inbox
+from replog.node.driver.persist_thread import Persister
+from replog.node.driver.single_proposals import SingleProposalDetector
+from replog.node.driver.snapshot_threads import SnapshotThreads
+from replog.node.driver.ticker import Ticker
+from replog.node.driver.waiters import answer, fail, fail_inputs, resolve
+from replog.node.event_log import log_failure
+from replog.node.gate import Gate
+from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
+from replog.replica.effects import (
+    Answer,
+    Effect,
+    Fail,
+    Observe,
+    Persist,
+    Reply,
+    ReplyGroup,
+    RestoreState,
+    Send,
+    SetPeers,
+    TakeSnapshot,
+    Waiter,
+)
+from replog.replica.flow_control import SendWindows
+from replog.replica.inputs import Inputs
+from replog.replica.log.turn_size import TurnSize
+from replog.replica.messages import Message
+from replog.replica.replica import Replica
+from replog.replica.sessions.interrupted import Interrupted
+from replog.storage.interface import Write
+from replog.text.loggers import named_logger
+from replog.transport.interface import Transport
+from replog.types import NodeId
+
+logger = named_logger("replog")
+
+_OF_ROUNDS: Final = (Heartbeat, HeartbeatReply)
+_TAKEN_AT_ONCE: Final = (AppendEntries, AppendEntriesReply, *_OF_ROUNDS)
+"""For these a caller waits. Others may as well wait for company."""
+
+Observer = Callable[[Observe], None]
+ProposeAgain = Callable[[Sequence[Waiter], Sequence[bytes], Exception], None]
+
+
+class Owner:
+    """Drives one replica over asyncio.
+
+    `run` ends after `stop`, or when the node has failed (`failure` says why).
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        transport: Transport,
+        ticker: Ticker,
+        persister: Persister,
+        inbox: Inbox,
+        observers: Sequence[Observer],
+        threads: Executor,
+    ) -> None:
+        """`threads`: where snapshots are written and restored."""
+        self.replica = replica
+        self.inbox = inbox
+        self.commit_waiters = CommitWaiters(replica.core, inbox)
+        self.failure: Exception | None = None
+        self.turns = 0
+        self.persisted_bytes = 0
+        self.ticker = ticker
+        self._transport = transport
+        self.persister = persister
+        cluster = replica.config.cluster
+        node = replica.config.node
+        target_seconds = cluster.heartbeat_ticks * cluster.tick_ms / 1000 / 2
+        self._turn_size = TurnSize(node.turn_bytes_max, target_seconds)
+        self.windows = SendWindows(node.in_flight_bytes_max, target_seconds, messages_max=node.in_flight_messages_max)
+        self._observers = observers
+        self.snapshots = SnapshotThreads(replica, inbox, threads)
+        self.propose_again: ProposeAgain = lambda waiters, _, error: fail(waiters, error)
+        """What becomes of commands that were proposed one by one, and lost their leader."""
+        self._stopping = False
+        self._name = replica.config.node.node_id
+        self.disk = DiskMonitor(replica, transport, persister, inbox, self._fail)
+        self.restored = asyncio.Event()
+        """Clear from when a snapshot is to replace the state until it has. Nobody may look at the
+        state machine then.
+        """
+        self.restored.set()
+        self.has_ended = False
+        """Nobody takes from the inbox any more. This is set before callers get their errors, so
+        that one who tries again at once is refused.
+        """
+        self.after_turn: Callable[[], None] | None = None
+        """Called after each turn, and at the end, while somebody follows the log."""
+        self.gate = Gate(self)
+        self._taken = Inputs()
+        """The inputs of the present turn."""
+        self._effects: Iterator[Effect] = iter(())
+        """What is left of the present turn."""
+        self._effect: Effect | None = None
+        """The effect that is being carried out."""
+        self._slow: Persist | RestoreState | None = None
+        """What `run` has to carry out for a turn that was taken at once."""
+        inbox.on_command = self._take_command
+        self._lone_commands = SingleProposalDetector()
+        self._context = copy_context()
+        """`apply` must not find that of whoever proposes: `decimal` takes its precision from it."""
+        self._is_idle = False
+        """`run` waits for the inbox, and no turn is under way."""
+        self._entry_bytes_max = cluster.entry_bytes_max
+
+    # -- filling the inbox ------------------------------------------------------------------------
+
+    def receive(self, messages: Sequence[Message]) -> None:
+        """Take messages from peers.
+
+        Answers that change nothing do not wake the owner. They are taken in with the next turn, at
+        the next tick at the latest.
+        """
+        first = messages[0]
+        is_alone = self._is_idle and len(messages) == 1 and self.inbox.waiter is not None
+        if is_alone and type(first) in _OF_ROUNDS and self._step(self.replica.read_rounds.receive, first):
+            return
+        self.windows.received(messages, self.ticker.seconds)
+        self.inbox.inputs.messages += messages
+        for message in messages:
+            if not self.replica.core.can_wait(message):
+                if is_alone and self._is_idle and type(message) in _TAKEN_AT_ONCE:
+                    self._turn_at_once()
+                else:
+                    self.inbox.wake()
+                return
+
+    def read(self, waiter: Waiter) -> bool:
+        """Take a linearizable read that expects no company. True: its round has begun."""
+        is_alone = self._is_idle and self.inbox.waiter is not None
+        if is_alone and self._step(self.replica.read_rounds.begin, waiter):
+            return True
+        self.inbox.inputs.reads.append(waiter)
+        self.inbox.wake()
+        return False
+
+    def peer_lost(self, peer: NodeId) -> None:
+        self.windows.lost(peer)
+        self.inbox.inputs.peers_lost.append(peer)
+        self.inbox.wake()
+
+    def on_tick(self, due: int) -> None:
+        """`due` ticks have passed since the last call."""
+        if self.has_ended:
+            self.inbox.close()  # peers go on sending until the node is stopped
+            return
+        cluster = self.replica.config.cluster
+        if due >= cluster.election_timeout_ticks_min:
+            logger.warning(
+                "%s: the event loop stood still for %.1f s, so other nodes may elect another leader; "
+                "look for a call that blocks it, or a machine that is too busy",
+                self._name,
+                due * cluster.tick_ms / 1000,
+            )
+        if self.inbox.inputs.ticks >= cluster.election_timeout_ticks_min:
+            self.inbox.drop_old_messages()
+        self.inbox.inputs.ticks += due
+        self.inbox.wake()
+        self.disk.on_tick()
+        self.gate.poll()
+
+    def _measure(self, write: Write) -> None:
+        """`write` is durable, and had entries."""
+        size_bytes = write.size_bytes
+        self.persisted_bytes += size_bytes
+        self._turn_size.measured(size_bytes, self.persister.last_seconds)
+        self.inbox.turn_bytes_max = self._turn_size.bytes
+
+    def staleness_seconds(self) -> float:
+        """How old the local state is at most; see `Replica.fresh_tick`."""
+        fresh = self.replica.fresh_tick
+        if fresh is None:
+            return math.inf
+        return (self.ticker.now_ticks() + 1 - fresh) * self.replica.config.cluster.tick_ms / 1000
+
+    def acknowledgement_seconds(self, nodes: Sequence[NodeId]) -> dict[NodeId, float]:
+        """Recent mean time from sending an append to its acknowledgement, by node.
+
+        Nodes that were not measured yet are left out.
+        """
+        windows = self.windows.by_node
+        return {node: windows[node].acknowledgement_seconds for node in nodes if node in windows}
+
+    # -- the owner --------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Turn after turn. Raises nothing but cancellation."""
+        inbox, replica = self.inbox, self.replica
+        try:
+            while not self._stopping:
+                if not replica.has_work:
+                    waiter = inbox.wait()
+                    if waiter is not None:
+                        self._is_idle = True
+                        await waiter
+                        self._is_idle = False
+                else:
+                    # There is more to apply. The transport and the callers get the loop in between.
+                    await asyncio.sleep(0)
+                if self.failure is not None:
+                    break  # a turn that was taken at once has failed
+                slow = self._begin_turn() if self._slow is None else self._slow
+                while slow is not None:
+                    await self._carry_out_slowly(slow)
+                    slow = self._go_on()
+                self._slow = None
+        except Exception as error:  # noqa: BLE001 - the node must not go on: its promises are in doubt
+            self.failure = error
+        finally:
+            if self.failure is not None:
+                log_failure(self._name, self.failure)
+            self.close()
+
+    def _take_command(self) -> None:
+        """A command has come while the task waits."""
+        if self._is_idle and self._lone_commands.expects_no_other():
+            self._context.run(self._turn_at_once)
+        else:
+            self.inbox.wake()
+
+    def _step(self, step: Callable[[Any], Iterable[Effect] | None], given: object) -> bool:
+        """As `_turn_at_once`, for a step of `Replica.read_rounds`. False: it needs a turn."""
+        self._is_idle = False
+        try:
+            effects = step(given)
+            for effect in effects or ():
+                if type(effect) is Send:
+                    self._transport.send(effect.messages)
+                elif type(effect) is Answer:
+                    answer(effect.waiters, effect.value)
+                else:
+                    self._carry_out(effect)
+            if self.replica.core.has_ready():
+                self.inbox.wake()
+        except Exception as error:  # noqa: BLE001 - as in `run`, which ends now
+            self.failure = error
+            self.inbox.wake()
+            return False
+        self._is_idle = True
+        return effects is not None
+
+    def _turn_at_once(self) -> None:
+        """Take a turn without waiting for the loop's next iteration: somebody waits for the answer.
+
+        Only while `run` waits for the inbox. It goes on with what takes long.
+        """
+        self._is_idle = False
+        try:
+            self._slow = self._begin_turn()
+        except Exception as error:  # noqa: BLE001 - as in `run`, which ends now
+            self.failure = error
+        if self._slow is not None or self.failure is not None or self.replica.has_work or self.inbox.has_rest:
+            self.inbox.wake()
+        else:
+            self._is_idle = True
+
+    def _begin_turn(self) -> Persist | RestoreState | None:
+        """Take what is in the inbox, and go on as `_go_on`."""
+        inputs = self.inbox.drain()
+        inputs.now_ticks, inputs.now_ms = self.ticker.now()
+        inputs.windows = self.windows.take_changed()
+        inputs.wants_commits = self.commit_waiters.is_there
+        self.turns += 1
+        if inputs.payloads or inputs.groups:
+            self._lone_commands.count(len(inputs.payloads) + len(inputs.groups), self.replica.pending_proposals)
+        self._taken = inputs
+        self._effects = self.replica.turn(inputs)
+        return self._go_on()
+
+    def _go_on(self) -> Persist | RestoreState | None:
+        """Carry out the turn up to an effect that takes long. None: the turn is over."""
+        for effect in self._effects:
+            self._effect = effect
+            if type(effect) is Send:
+                self._transport.send(effect.messages)
+                self.windows.sent(effect.messages, self.ticker.seconds)
+            elif type(effect) is Persist:
+                if not self.persister.persist_inline(effect.write):
+                    return effect
+                if effect.write.frames:
+                    self._measure(effect.write)
+            elif type(effect) is Reply:
+                resolve(effect.waiters, effect.results, are_bytes=effect.are_bytes)
+            elif type(effect) is ReplyGroup:
+                answer((effect.waiter,), effect.results)
+            elif type(effect) is Answer:
+                answer(effect.waiters, effect.value)
+            elif type(effect) is RestoreState:
+                self.restored.clear()
+                return effect
+            else:
+                self._carry_out(effect)
+        self.inbox.admit(self._entry_bytes_max if self.replica.core.is_leader else -1)
+        if self.after_turn is not None:
+            self.after_turn()
+        return None
+
+    async def _carry_out_slowly(self, effect: Persist | RestoreState) -> None:
+        if isinstance(effect, Persist):
+            await self.disk.persist(effect.write)
+            if effect.write.frames:
+                self._measure(effect.write)
+        else:
+            await self.snapshots.restore(effect.meta)
+            self.restored.set()
+
+    def stop(self) -> None:
+        """Ask `run` to end after the present turn."""
+        self._stopping = True
+        self.inbox.wake()
+
+    def _carry_out(self, effect: Effect) -> None:
+        """The rare effects. `match` is too slow for the others."""
+        match effect:
+            case Fail():
+                self._fail(effect)
+            case SetPeers(addresses):
+                self._transport.set_peers(addresses)
+            case Observe():
+                for observer in self._observers:
+                    observer(effect)
+            case TakeSnapshot():
+                self.snapshots.take(effect)
+            case _:
+                raise AssertionError(effect)
+
+    def _fail(self, effect: Fail) -> None:
+        if isinstance(effect.error, Busy):
+            self.inbox.refused += len(effect.waiters)
+        if effect.commands and isinstance(effect.error, (NotLeader, Interrupted)):
+            self.propose_again(effect.waiters, effect.commands, effect.error)
+        else:
+            fail(effect.waiters, effect.error)
+
+    def close(self) -> None:
+        """Fail everything that is pending, queued or in the hands of the last turn.
+
+        `run` calls it at its end. Where there was no run, whoever made the owner calls it.
+        """
+        self.has_ended = True
+        self._is_idle = False
+        self.inbox.admit(-1)
+        self.restored.set()
+        error = NodeStopped("the node has stopped" if self.failure is None else f"the node has failed: {self.failure}")
+        error.__cause__ = self.failure
+        for effect in self.replica.close(error):
+            if isinstance(effect, Fail):
+                fail(effect.waiters, effect.error)
+        if isinstance(self._effect, (Reply, ReplyGroup, Answer)):
+            unknown = OutcomeUnknown("the node ended before it could give the result; the command may be committed")
+            unknown.__cause__ = error
+            fail([self._effect.waiter] if isinstance(self._effect, ReplyGroup) else self._effect.waiters, unknown)
+        fail_inputs(self._taken, error)
+        fail_inputs(self.inbox.close(), error)
+        self.gate.poll()
+        if self.after_turn is not None:
+            self.after_turn()

@@ -1,0 +1,95 @@
+"""What one client can take of a listener's room, and what is left for the others."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from replog.errors import Busy
+from replog.net.shares import ANONYMOUS_BYTES_MAX
+from replog.net.slots import ANONYMOUS_MAX, ConnectionSlot, ConnectionSlots
+from replog.security.callers import STRANGER, TRUSTED, Caller
+from replog.security.identity import Identity, Role
+from tests.unit.net.wire import MIB, Wire
+
+pytestmark = pytest.mark.usefixtures("own_clock")
+
+ANNA, BOB, NODE = (
+    Caller(Identity("client", "anna", Role.READER, "01")),
+    Caller(Identity("client", "bob", Role.READER, "02")),
+    Caller(Identity("node", "n2", None, "03")),
+)
+
+
+def taken(slots: ConnectionSlots, caller: Caller, *, holds: bool = False) -> ConnectionSlot:
+    wire = Wire()
+    wire.set_protocol(asyncio.Protocol())
+    slot = slots.take(wire, "10.0.0.1:1", caller)
+    assert slot is not None
+    if holds:
+        slot.hold()
+    return slot
+
+
+async def test_whoever_comes_finds_a_place_whatever_the_others_hold() -> None:
+    slots = ConnectionSlots(16)
+    for caller in (ANNA, BOB):
+        for _ in range(16):
+            taken(slots, caller, holds=True)
+
+    assert slots.held == 14, "two are never held"
+    for _ in range(100):
+        taken(slots, STRANGER, holds=True)
+    peers = [taken(slots, NODE, holds=True) for _ in range(2)]
+    assert [slots.has(peer) for peer in peers] == [True, True]
+    assert slots.refused == 32 + 100 + 2 - 16
+
+
+async def test_one_client_holds_no_more_than_its_share_and_strangers_hold_nothing() -> None:
+    slots = ConnectionSlots(16)
+    held = [taken(slots, ANNA, holds=True) for _ in range(16)]
+    assert slots.held == 12
+    for slot in held:
+        slot.release()
+    assert not slots.held
+    taken(slots, STRANGER, holds=True)
+    assert not slots.held
+
+
+async def test_bytes_of_one_client_leave_room_for_the_others() -> None:
+    slots = ConnectionSlots(16)
+    slots.unfinished_bytes_max, slots.unfinished_bytes_of_one_max = 100 * MIB, 30 * MIB
+    first, second = taken(slots, ANNA), taken(slots, ANNA)
+
+    first.grow(30 * MIB)
+    with pytest.raises(Busy, match="of one connection"):
+        first.grow(1)
+    second.grow(20 * MIB)
+    with pytest.raises(Busy, match="of one client"):
+        second.grow(1)
+    strangers = taken(slots, STRANGER), taken(slots, STRANGER)
+    strangers[0].grow(ANONYMOUS_BYTES_MAX - 5 * MIB)
+    with pytest.raises(Busy, match="of one client"):
+        strangers[1].grow(6 * MIB)
+    taken(slots, BOB).grow(23 * MIB)
+    with pytest.raises(Busy, match="of all clients"):
+        taken(slots, TRUSTED).grow(1)
+    assert slots.requests_refused == 4
+
+    first.transport.abort()
+    assert len(slots) == 5
+    taken(slots, ANNA).grow(30 * MIB)
+
+
+async def test_of_many_strangers_the_oldest_goes_and_nobody_else() -> None:
+    slots = ConnectionSlots(10_000)
+    friends = [taken(slots, ANNA) for _ in range(10)]
+    strangers = [taken(slots, STRANGER) for _ in range(ANONYMOUS_MAX + 5)]
+    for slot in strangers:
+        slots.mark_anonymous(slot)
+
+    assert [slots.has(slot) for slot in strangers] == [False] * 5 + [True] * ANONYMOUS_MAX
+    assert all(slots.has(slot) for slot in friends)
+    slots.mark_anonymous(strangers[0])
+    assert len(slots) == len(friends) + ANONYMOUS_MAX
