@@ -228,11 +228,11 @@ def flip(file: Path, offset: int) -> None:
 
 
 def opened_alone(directory: str, cluster: ClusterConfig) -> int:
-    """The directory starts as a cluster of its own; returns the end of its log."""
+    """The directory starts as a cluster of its own; returns the index of that membership."""
     storage = DiskStorage.open(directory, cluster, node_config(directory))
     try:
         assert storage.recovered.memberships[-1][1].voters == ("n1",)
-        return storage.last_index
+        return storage.recovered.memberships[-1][0]
     finally:
         storage.close()
 
