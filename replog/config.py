@@ -381,9 +381,9 @@ class NodeConfig:
         files = {name: getattr(self, name) for name in ("tls_certificate", "tls_key", "tls_authority")}
         for name, path in files.items():
             if not isinstance(path, str) or (not path and any(files.values())):
-                raise ConfigError(name, path, "a PEM file; the three go together")
+                raise ConfigError(name, path, "a PEM file; set all of tls_certificate, tls_key, tls_authority")
             if path and self.certificates:
-                raise ConfigError(name, path, "nothing, as `certificates` names a directory with all three")
+                raise ConfigError(name, path, "no value, because `certificates` is set")
 
     def check_plain_text(self) -> None:
         """Raise `ConfigError` if the node would serve plaintext on a non-loopback address."""
@@ -393,8 +393,8 @@ class NodeConfig:
                 raise ConfigError(
                     name,
                     address,
-                    "127.0.0.1 or [::1] without certificates; make some (`replog cert node`) and name them in "
-                    "`certificates`, or set `insecure_anywhere`: then whoever reaches the node can change everything",
+                    "127.0.0.1 or [::1] without certificates; create them (`replog cert node`) and set "
+                    "`certificates`, or set `insecure_anywhere`, which gives anyone who can connect full access",
                 )
 
     @property

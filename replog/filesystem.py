@@ -363,7 +363,7 @@ def _open_here(path: str, flags: int) -> int:
         if error.errno == errno.ELOOP and os.path.islink(path):
             raise OSError(
                 errno.ELOOP,
-                f"a symbolic link to {os.readlink(path)}, which is not followed; put the file itself there",
+                f"a symbolic link to {os.readlink(path)}, which is not followed; replace it with the file",
                 path,
             ) from None
         raise

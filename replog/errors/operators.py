@@ -18,7 +18,7 @@ class PortTaken(OperatorError):
 
     def __init__(self, address: str, reason: str) -> None:
         self.address = address
-        super().__init__(f"cannot listen on {address}: {reason}; configure another address, or stop what listens there")
+        super().__init__(f"cannot listen on {address}: {reason}; stop the process that uses it, or choose another")
 
 
 class ApplicationOutdated(OperatorError):
@@ -55,8 +55,8 @@ class DirectoryExposed(StorageError):
     def __init__(self, path: str, exposure: str) -> None:
         self.path, self.exposure = path, exposure
         super().__init__(
-            f"{path}: {exposure}; only the node's own user may change a data directory: use chown -R and "
-            "chmod -R go-w, for a container's volume in a container that runs as root"
+            f"{path}: {exposure}; a data directory must be writable only by the node's user: run chown -R and "
+            "chmod -R go-w (for a container's volume, from a container that runs as root)"
         )
 
 
@@ -89,10 +89,10 @@ class DirectoryCopied(StorageError):
     def __init__(self, path: str, node_id: str) -> None:
         self.path = path
         super().__init__(
-            f"{path}: this is a copy of the data directory of {node_id}, the only voter that it knows. "
+            f"{path}: this is a copy of the data directory of {node_id}, its only known voter. "
             f"If {node_id} has not run elsewhere since, and its cluster has not grown: "
             f"`replog moved {quote(path)} --yes`. "
-            f"Else put the directory aside, start {node_id} without initial_members, and add it as a learner"
+            f"Otherwise move it aside, start {node_id} without initial_members, and add it as a learner"
         )
 
 
@@ -108,7 +108,7 @@ class FormatUnknown(StorageError):
         if version > known:
             text = f"{name} {version} is newer than this release supports (up to {known}); upgrade replog"
         else:
-            text = f"written in {name} {version}, this replog reads {known}; nothing is damaged: use the replog"
+            text = f"written in {name} {version}, this replog reads {known}; it is intact: use the release"
             text += " that wrote it"
         super().__init__(f"{path}: {text}")
 

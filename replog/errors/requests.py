@@ -25,7 +25,7 @@ class NotLeader(TryElsewhere):
     def __init__(self, leader: str | None = None, address: str | None = None) -> None:
         self.leader = leader
         self.address = address
-        where = f"; the leader is {leader} at {address}" if leader else "; no leader is known now"
+        where = f"; the leader is {leader} at {address}" if leader else "; no leader is known"
         super().__init__(f"not the leader{where}")
 
 
@@ -42,7 +42,7 @@ class Busy(TryLater):
 
     def __init__(self, what: str, value: int, limit: int) -> None:
         self.what, self.value, self.limit = what, value, limit
-        super().__init__(f"busy: {what} is {value}, the limit is {limit}; nothing was done, try again later")
+        super().__init__(f"busy: {what} is {value}, the limit is {limit}; try again later")
 
 
 class Unavailable(TryLater):
@@ -78,7 +78,7 @@ class LeaseLost(ReplogError):
 
     def __init__(self, what: str) -> None:
         self.what = what
-        super().__init__(f"{what} could not be renewed in time, or was taken away; another one may have it now")
+        super().__init__(f"{what} could not be renewed in time, or was revoked; another client may hold it")
 
 
 class OutcomeUnknown(ReplogError):
@@ -99,8 +99,8 @@ class HistoryCompacted(ReplogError):
     def __init__(self, since: int, oldest: int) -> None:
         self.since, self.oldest = since, oldest
         super().__init__(
-            f"changes since index {since} are not all in the log any more, only those since {oldest}; read the state"
-            " with `read_with_index`, and go on from the index that comes with it"
+            f"changes since index {since} have been compacted (available since index {oldest}); read the state"
+            " with `read_with_index`, and resume from the index that it returns"
         )
 
 
@@ -116,9 +116,9 @@ class IndexUnknown(ReplogError):
         cause = (
             f"the cluster was recovered, so changes up to index {since} may have been lost"
             if is_recovered
-            else f"this log has no index {since}, it ends at {newest}: the cluster was made anew, or it is another one"
+            else f"index {since} is beyond the end of the log ({newest}): this is a recreated or different cluster"
         )
-        super().__init__(f"{cause}; read the state with `read_with_index`, and go on from the index that comes with it")
+        super().__init__(f"{cause}; read the state with `read_with_index`, and resume from the index that it returns")
 
 
 class SessionExpired(ReplogError):

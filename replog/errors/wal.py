@@ -104,7 +104,7 @@ class WalMissing(WalError):
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
-        super().__init__(f"{directory}: no log here")
+        super().__init__(f"{directory}: no log found")
 
 
 class WalExists(WalError):
@@ -112,7 +112,7 @@ class WalExists(WalError):
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
-        super().__init__(f"{directory}: there is a log here already")
+        super().__init__(f"{directory}: a log already exists")
 
 
 class WalSequenceUnknown(WalError):
@@ -123,7 +123,7 @@ class WalSequenceUnknown(WalError):
         held = (
             f"the log holds {first} to {next_sequence - 1}"
             if next_sequence > first
-            else f"the log is empty, its next is {next_sequence}"
+            else f"the log is empty and its next sequence is {next_sequence}"
         )
         super().__init__(f"sequence {sequence}: {held}")
 
@@ -136,7 +136,7 @@ class WalDiscarded(WalError):
 
     def __init__(self, segment: str, sequence: int) -> None:
         self.segment, self.sequence = segment, sequence
-        super().__init__(f"{segment}: sequence {sequence} was read and is no longer there")
+        super().__init__(f"{segment}: sequence {sequence} was truncated after it was read")
 
 
 class WalAppendDiscarded(WalError):
@@ -148,5 +148,5 @@ class WalAppendDiscarded(WalError):
     def __init__(self, sequence: int, next_sequence: int) -> None:
         self.sequence, self.next_sequence = sequence, next_sequence
         super().__init__(
-            f"sequence {sequence} was cut off before it was synced; the log now ends before {next_sequence}"
+            f"sequence {sequence} was truncated before it was synced; the log now ends before {next_sequence}"
         )

@@ -63,7 +63,7 @@ class Members:
     def on_rejected(self, node: NodeId, reason: str) -> None:
         """`node`, a member with its recorded data directory, refuses this one as a stranger."""
         if self._core.leader is None or self._core.is_cut_off:
-            self.rejection = f"{node} refuses it ({reason})"
+            self.rejection = f"{node} rejected it ({reason})"
 
     def tick(self) -> None:
         """Decide what a rejection means by now."""

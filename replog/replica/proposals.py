@@ -127,7 +127,7 @@ class Proposals:
     def _append_numbered(self, payloads: Sequence[bytes], numbers: Numbers) -> Numbers | ReplogError:
         sessions, session = self._applier.sessions, numbers.session
         if self._core.is_leader and session == self._core.term and not self._has_given(numbers, len(payloads)):
-            return MalformedMessage(f"session {session} is the leader's own, which has not given out {numbers.first}")
+            return MalformedMessage(f"session {session} belongs to the leader, which never issued {numbers.first}")
         if numbers.opens and self._core.is_leader and session not in sessions:
             now = self._clock.now(self._core.term)
             change = Change(Operation.OPEN, session, numbers.drawn)

@@ -240,7 +240,7 @@ class Replica:
         return None
 
     def _behind(self, reason: str) -> Unavailable:
-        return Unavailable(f"{self.config.node.node_id} {reason}; try again, or ask another node")
+        return Unavailable(f"{self.config.node.node_id} {reason}; try again, or use another node")
 
     def final_mark(self) -> AppliedMark | None:
         """What to persist once the node has stopped, so that it can serve after its next start."""
@@ -440,7 +440,7 @@ class Replica:
 
     def close(self, error: ReplogError) -> Iterator[Fail]:
         """The node ends. All who wait fail; what was proposed has an unknown outcome."""
-        for effect in self._applier.pending.interrupt("the node ended before the command was committed here"):
+        for effect in self._applier.pending.interrupt("the node stopped before the command was committed here"):
             effect.error.__cause__ = error
             yield effect
         yield from self._pending_reads.fail(error)

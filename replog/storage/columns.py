@@ -72,7 +72,7 @@ def check_indexes(data: bytes, offset: int, stride: int, first_index: Index, cou
         start = offset + position * stride
         found = int.from_bytes(data[start : start + 8], "little")
         if found != first_index + position:
-            raise MalformedMessage(f"entry {found} where entry {first_index + position} belongs")
+            raise MalformedMessage(f"found entry {found}, expected entry {first_index + position}")
 
 
 _CUT_AT_ONCE: Final = 32
@@ -114,7 +114,7 @@ def term_runs(data: bytes, offset: int, stride: int, first_index: Index, count: 
         index = first_index
         for term, group in groupby(terms):
             if runs and term < runs[-1][1]:
-                raise MalformedMessage(f"entry {index} has term {term}, the one before it term {runs[-1][1]}")
+                raise MalformedMessage(f"entry {index} has term {term}, but the previous entry has term {runs[-1][1]}")
             runs.append((index, term))
             index += sum(1 for _ in group)
     if runs[-1][1] > TERM_MAX:

@@ -390,7 +390,7 @@ def _without_checksums(head: bytes, payloads: list[bytes], check_bytes: int, fir
 
 
 _STOPS: Final = {
-    Stop.SHORT: "the bytes end inside it",
+    Stop.SHORT: "it is truncated",
     Stop.CHECKSUM: "it does not match its checksum",
-    Stop.LENGTH: f"its length is over the limit of {DATA_BYTES_MAX} bytes or is no number of 64 bits",
+    Stop.LENGTH: f"its length is over the limit of {DATA_BYTES_MAX} bytes or is not a 64-bit integer",
 }

@@ -168,9 +168,9 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
     if other is not None:
         raise FormatUnknown(path, other, VERSION)
     if len(data) < _FILE_BYTES_MIN:
-        raise HardStateDamaged(f"{path}: {len(data)} bytes are too few")
+        raise HardStateDamaged(f"{path}: file is truncated ({len(data)} bytes)")
     if len(data) > _FILE_BYTES_MAX:
-        raise HardStateDamaged(f"{path}: more than {_FILE_BYTES_MAX} bytes")
+        raise HardStateDamaged(f"{path}: file is larger than {_FILE_BYTES_MAX} bytes")
     magic, version, cluster_version, *numbers = _FIXED.unpack_from(data)
     term, incarnation, epoch, durable, promised, index, index_term, copied, stored_number, run = numbers
     if magic != MAGIC:
@@ -180,7 +180,7 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
     (stored,) = _CHECK.unpack_from(data, len(data) - _CHECK.size)
     found = zlib.crc32(data[: -_CHECK.size])
     if found != stored:
-        raise HardStateDamaged(f"{path}: checksum is {found:#010x}, stored is {stored:#010x}")
+        raise HardStateDamaged(f"{path}: checksum mismatch: computed {found:#010x}, stored {stored:#010x}")
     if version == VERSION:
         check_supported(cluster_version, path)
     fields = _Fields(data[: -_CHECK.size], _FIXED.size)
@@ -192,7 +192,7 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
             node, (its_incarnation, its_run, its_key) = fields.text(), fields.numbers(_MET)
             met.append(Met(node, its_incarnation, Run(its_run, (its_key,))))
     except (IndexError, struct.error):
-        raise HardStateDamaged(f"{path}: a field ends behind the file") from None
+        raise HardStateDamaged(f"{path}: a field extends past the end of the file") from None
     if (
         fields.position != len(data) - _CHECK.size
         or len(keys) > KEYS_MAX

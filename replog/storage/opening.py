@@ -125,7 +125,7 @@ def open_directory(
             check_snapshot(body)
     if not wal.exists(path, fs=fs):
         raise CommittedEntriesLost(
-            f"{path}: no log here, but {hard_state_file.FILE_NAME} is; term {stored.hard_state.term}"
+            f"{path}: no log found, but {hard_state_file.FILE_NAME} exists; term {stored.hard_state.term}"
         )
     stored = _remember_promises(fs, directory, stored, options)
     is_in_snapshot = newest is not None and stored.durable_index <= newest.index
@@ -307,7 +307,7 @@ def check_ends(
     if newest is None:
         if first != 1:
             raise CommittedEntriesLost(
-                f"{path}: the log begins at index {first}, and no snapshot covers what was before{damaged}"
+                f"{path}: the log begins at index {first}, and no snapshot covers the earlier entries{damaged}"
             )
         return
     if first > newest.index + 1:
@@ -350,7 +350,7 @@ def extend_terms(terms: list[tuple[Index, Term]], frames: EntryFrames) -> None:
     """Append the runs of equal term in `frames`. Raises `MalformedMessage` if the term descends."""
     index, term = frames.terms[0]
     if terms and term < terms[-1][1]:
-        raise MalformedMessage(f"entry {index} has term {term}, the one before it term {terms[-1][1]}")
+        raise MalformedMessage(f"entry {index} has term {term}, but the previous entry has term {terms[-1][1]}")
     terms += frames.terms[1:] if terms and terms[-1][1] == term else frames.terms
 
 

@@ -1,4 +1,4 @@
-"""A cluster that has lost its quorum for good: one member becomes a cluster of its own.
+"""A cluster that has lost its quorum for good: one member becomes a single-node cluster.
 
 For an operator, with every node stopped, when a majority of the directories is gone. It is the one
 operation that may lose acknowledged entries. So it is planned first, in words::
@@ -110,27 +110,27 @@ class LostQuorumPlan:
         lines = [
             (
                 f"{self.directory}: node {self.node_id} of cluster {self.cluster_id}, at {self.address}, "
-                f"becomes a cluster of its own, epoch {self.epoch}"
+                f"becomes a single-node cluster, epoch {self.epoch}"
             ),
             (
                 f"its log ends at index {self.last_index} of term {self.last_term}; "
-                "of several survivors take the highest term, then the highest index"
+                "among several survivors, choose the highest term, then the highest index"
             ),
-            f"committed for certain: up to index {self.committed_at_least}; {kept}",
-            f"may be lost: every entry behind index {self.last_index}{promised} that the lost nodes have acknowledged",
+            f"known to be committed: up to index {self.committed_at_least}; {kept}",
+            f"may be lost: every entry after index {self.last_index}{promised} that the lost nodes have acknowledged",
             (
-                f"shut out for good: {', '.join(self.lost_nodes) or '(nobody)'}, once they meet this node; "
+                f"permanently fenced: {', '.join(self.lost_nodes) or '(none)'}, once they contact this node; "
                 "they rejoin as new learners with empty directories"
             ),
             "revisions and fencing tokens jump ahead, older watches end, and the cluster version becomes at least 3",
         ]
         if self.snapshot_alone:
             lines.append(
-                f"its log does not fit the snapshot of index {self.last_index}, "
+                f"its log is inconsistent with the snapshot at index {self.last_index}, "
                 "which becomes the whole state; the log is emptied"
             )
         if self.cut_bytes:
-            lines.append(f"a torn write of {self.cut_bytes} bytes at the log's end is cut")
+            lines.append(f"a torn write of {self.cut_bytes} bytes at the end of the log is truncated")
         return "\n".join(map(escape, lines))
 
     def as_dict(self) -> dict[str, Any]:
@@ -325,10 +325,10 @@ def _survey(fs: FileSystem, directory: str) -> _Survey:
 def _without_log(directory: str, path: str, stored: StoredHardState, newest: SnapshotMeta | None) -> str:
     """What is left to do when the whole log is gone."""
     if newest is None:
-        return f"{path}: no log here, and no usable snapshot either; nothing of this directory can be saved"
+        return f"{path}: no log and no usable snapshot found; nothing can be recovered from this directory"
     new = quote(directory.rstrip("/") + ".new")
     return (
-        f"{path}: no log here. The snapshot of index {newest.index} can be saved, in a new directory: "
+        f"{path}: no log found. The snapshot at index {newest.index} can be recovered into a new directory: "
         f"`replog snapshot export {quote(directory)} saved.snap`, `replog snapshot import {new} saved.snap "
         f"--node-id {stored.node_id} --cluster-id {stored.cluster_id}`, `replog recover {new}`"
     )

@@ -49,13 +49,13 @@ def log_repairs(recovery: Recovery, maybe_promised: Index) -> list[Repair]:
     repairs: list[Repair] = []
     if recovery.cut_at is not None:
         promised = (
-            f"It may have acknowledged entries up to {maybe_promised}: "
-            "until it has them again, its vote counts only with everybody's."
+            f"The node may have acknowledged entries up to {maybe_promised}: "
+            "until it has them again, its vote counts only in a unanimous election."
             if maybe_promised
             else "As far as the file shows, no acknowledged entry was in it."
         )
         text = (
-            f"{recovery.cut_segment}: cut {recovery.bytes_cut} bytes of an interrupted write "
+            f"{recovery.cut_segment}: truncated {recovery.bytes_cut} bytes of a torn write "
             f"at offset {recovery.cut_offset}; "
             f"the log now ends at index {recovery.cut_at - 1}. {promised}"
         )
@@ -70,18 +70,18 @@ def log_repairs(recovery: Recovery, maybe_promised: Index) -> list[Repair]:
 def snapshot_repair(error: SnapshotDamaged | StorageFailed) -> Repair:
     """The report of a snapshot that is not used."""
     kind = RepairKind.SNAPSHOT_DAMAGED if isinstance(error, SnapshotDamaged) else RepairKind.SNAPSHOT_UNREADABLE
-    return Repair(kind.value, f"{error}. An older snapshot, or the log alone, takes its place. Look at the disk.")
+    return Repair(kind.value, f"{error}. Falling back to an older snapshot or the log. Check the disk.")
 
 
 def restored(directory: str, node_id: str, former: int, incarnation: int) -> Repair:
     """The report of a directory that is a copy, and takes part under an incarnation of its own."""
     text = (
         f"{directory}: this is a copy of the data directory {former} of {node_id}, "
-        "and may lack what that one has promised. "
-        f"It is now {incarnation}, which the others refuse "
+        "and may lack votes and entries that the original acknowledged. "
+        f"Its incarnation is now {incarnation}, which its peers refuse "
         f"until `replog member readmit {node_id}` takes it back as a learner. "
         "If it was moved while the node was stopped and no other copy has run since: "
-        "stop the node, `replog moved DIR --yes`."
+        "stop the node and run `replog moved DIR --yes`."
     )
     return Repair(RepairKind.DIRECTORY_RESTORED.value, text)
 
@@ -97,7 +97,7 @@ def with_way_back(error: StorageError, directory: str, node_id: str) -> StorageE
         return error
     here, aside = quote(directory), quote(directory.rstrip("/") + ".damaged")
     way = (
-        f"nothing was changed. The way back: put the directory aside (mv {here} {aside}), "
+        f"nothing was changed. To recover, move the directory aside (mv {here} {aside}), "
         f"start {node_id} again, and run "
         f"`replog member readmit {node_id}`. If a majority of the nodes is lost: `replog recover {here}`"
     )

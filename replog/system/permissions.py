@@ -31,7 +31,7 @@ def exposure(directory: str) -> str:
                 if stat.S_ISLNK(status.st_mode):
                     return (
                         f"{entry.name} is a symbolic link to {os.readlink(entry.path)}, which is not followed: "
-                        "put what it leads to itself there, or mount it"
+                        "replace it with its target, or use a mount"
                     )
             except FileNotFoundError:
                 continue  # removed concurrently by a running node
@@ -49,10 +49,10 @@ def writers_by_mode(status: os.stat_result) -> str:
     """Like `writers`, but ignores the owner: an orchestrator's mounts may belong to any user."""
     shown = f"(mode {stat.S_IMODE(status.st_mode):04o})"
     if status.st_mode & stat.S_IWOTH:
-        return f"every user may write in it {shown}"
+        return f"it is world-writable {shown}"
     if status.st_mode & stat.S_IWGRP and (others := _others_of_group(status.st_gid)):
         names = ", ".join(others[:_NAMES_SHOWN_MAX]) + (", ..." if len(others) > _NAMES_SHOWN_MAX else "")
-        return f"{names} may write in it, by group {status.st_gid} {shown}"
+        return f"it is writable by {names} through group {status.st_gid} {shown}"
     return ""
 
 

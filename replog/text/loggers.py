@@ -65,7 +65,7 @@ def named_logger(name: str) -> logging.Logger:
 def say_left_out() -> None:
     """Report suppressed lines. Call it periodically, since a flood may end at any time."""
     for message, count in quota.left_out().items():
-        logger.warning("%d more lines were left out, of the kind %r", count, message)
+        logger.warning("%d more lines were suppressed, of the form %r", count, message)
 
 
 def escaped(text: str, characters_max: int = _CHARACTERS_MAX) -> str:
@@ -110,7 +110,7 @@ def _traceback(error: BaseException) -> str:
         return "\n".join([f"    {escaped(line)}" for line in lines])
     except BaseException as raised:  # noqa: BLE001 - an application's exception may fail in its own `__str__`
         pass_on_ctrl_c(raised)
-        return f"    {type(error).__name__}, which has no text"
+        return f"    {type(error).__name__}, which cannot be formatted"
 
 
 logger = named_logger("replog")

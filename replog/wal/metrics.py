@@ -59,7 +59,7 @@ class WalMetrics:
         )
         self._failures = Counter(
             "wal_failure_total",
-            "Total number of logs that failed for good (write, sync, disk full).",
+            "Total number of logs that failed permanently (write, sync, disk full).",
             registry=registry,
         )
         self._segments = Gauge("wal_segments", "Number of segments.", registry=registry)

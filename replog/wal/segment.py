@@ -274,7 +274,7 @@ def scan_segment(
         if result.fault is HeaderFault.MISSING and size > HEADER_BYTES and not is_zero(file, 0, size):
             result.fault, result.fault_text = (
                 HeaderFault.MAGIC,
-                "zeros where the header should be, and bytes behind them",
+                "header is all zeros, but data follows it",
             )
         return result
     result.header = decoded

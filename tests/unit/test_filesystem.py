@@ -150,14 +150,14 @@ def test_a_log_that_others_may_write_in_is_refused(tmp_path: Path) -> None:
     tmp_path.chmod(0o777)
 
     for call in (wal.open, wal.create):
-        with pytest.raises(wal.WalExposed, match=r"every user may write in it \(mode 0777\).*chmod"):
+        with pytest.raises(wal.WalExposed, match=r"it is world-writable \(mode 0777\).*chmod"):
             call(str(tmp_path))
 
 
 @pytest.mark.parametrize(
     ("mode", "members", "found"),
     [
-        (0o770, ["mallory"], "mallory may write in it, by group 4711 (mode 0770)"),
+        (0o770, ["mallory"], "it is writable by mallory through group 4711 (mode 0770)"),
         (0o750, ["mallory"], ""),
         (0o770, [], ""),
         (0o770, ["root"], ""),

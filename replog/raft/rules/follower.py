@@ -41,7 +41,7 @@ def follow_leader(state: State, source: NodeId) -> None:
     """`source` leads the current term: follow it, and start the election timeout anew."""
     if state.leader != source:
         if state.role is Role.LEADER or state.leader is not None:
-            raise MalformedMessage(f"{source} acts as leader of term {state.term}, which {state.leader} leads")
+            raise MalformedMessage(f"{source} claims to lead term {state.term}, but its leader is {state.leader}")
         if state.role is Role.PRE_CANDIDATE or state.role is Role.CANDIDATE:
             step_down(state, state.term, source, LEADER_KNOWN)
         else:
@@ -68,7 +68,7 @@ def on_append_entries(state: State, message: AppendEntries) -> None:
             return
         if log.term_at(prev_index) is not None:
             raise MalformedMessage(
-                f"{message.source}: entry {prev_index} is committed here with another term than {message.prev_term}"
+                f"{message.source}: entry {prev_index} is committed here with a term other than {message.prev_term}"
             )
         # `prev_index` lies before the start of our log. That part is committed, so it is equal.
 

@@ -73,7 +73,7 @@ def simple(current: Membership, changes: Sequence[MembershipChange]) -> Membersh
     voter changes.
     """
     if current.is_joint:
-        raise MembershipRefused("a joint membership is in force; it must be left before another change")
+        raise MembershipRefused("the membership is joint; leave joint consensus before another change")
     changed = _apply(current, changes)
     moved = frozenset(current.voters) ^ frozenset(changed.voters)
     if len(moved) > 1:
@@ -90,7 +90,7 @@ def enter_joint(current: Membership, changes: Sequence[MembershipChange], *, aut
     Raises `MembershipRefused` if `current` is joint, or if no voter would be left.
     """
     if current.is_joint:
-        raise MembershipRefused("a joint membership is in force already")
+        raise MembershipRefused("the membership is already joint")
     if not current.voters:
         raise MembershipRefused("a membership without voters cannot become joint")
     both = Membership(
@@ -107,7 +107,7 @@ def enter_joint(current: Membership, changes: Sequence[MembershipChange], *, aut
 def leave_joint(current: Membership) -> Membership:
     """The incoming half alone. Raises `MembershipRefused` if `current` is not joint."""
     if not current.is_joint:
-        raise MembershipRefused("no joint membership is in force, so none can be left")
+        raise MembershipRefused("cannot leave joint consensus: the membership is not joint")
     learners = tuple(sorted({*current.learners, *current.learners_next}))
     return _with_members(
         current,

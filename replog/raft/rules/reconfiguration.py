@@ -46,11 +46,11 @@ def change(
     """Append the membership that `changes` make. See `RaftCore.change_membership`."""
     current = state.membership
     if state.transfer_target is not None:
-        raise Busy("leadership transfers under way", 1, 0)
+        raise Busy("leadership transfers in progress", 1, 0)
     if state.history.index > state.log.committed_index:
-        raise MembershipChangePending(f"the change at index {state.history.index} is not committed yet; one at a time")
+        raise MembershipChangePending(f"the change at index {state.history.index} is not committed yet; retry shortly")
     if not state.committed_in_term:
-        raise MembershipChangePending(f"no entry of term {state.term} is committed yet; wait for it")
+        raise MembershipChangePending(f"no entry of term {state.term} is committed yet; retry shortly")
     if not changes:
         membership = leave_joint(current)
     else:
@@ -76,7 +76,7 @@ def check_change(current: Membership, one: MembershipChange) -> None:
     if one.incarnation != known.incarnation and (isinstance(one, AddVoter) or current.is_voter(one.node)):
         raise MembershipRefused(
             f"{one.node}: incarnation {one.incarnation} is not the recorded {known.incarnation}; "
-            "its promises are lost, so it must come back as a learner"
+            "it has lost its log and votes, and must rejoin as a learner"
         )
 
 
@@ -96,8 +96,8 @@ def check_health(state: State, membership: Membership) -> None:
         needed = len(voters) // 2 + 1
         if voters and len(voters) - len(silent) < needed:
             raise MembershipRefused(
-                f"of the voters {', '.join(voters)} {needed} must be reachable, "
-                f"but {', '.join(silent)} were not heard of lately, or are to move; "
+                f"the change would lose quorum: {needed} of the voters {', '.join(voters)} must be reachable, "
+                f"but {', '.join(silent)} are unreachable or changing address; "
                 "bring them back, add new ones as learners first, or force the change"
             )
 

@@ -28,7 +28,7 @@ def ask(state: State, target: NodeId | None) -> None:
     if target is None:
         target = best_target(state)
         if target is None:
-            raise Unavailable("no other voter was heard of lately, so nobody can take the leadership")
+            raise Unavailable("cannot transfer leadership: no other voter is reachable")
     if target not in membership.nodes:
         raise UnknownNode(target, membership.nodes)
     if target not in membership.voters:
@@ -93,7 +93,7 @@ def tick(state: State) -> bool:
         or state.ticks - state.transfer_asked_tick < state.config.election_timeout_ticks_min
     ):
         return False
-    end(state, succeeded=False, reason="not done within an election timeout")
+    end(state, succeeded=False, reason="not completed within an election timeout")
     if must_go(state):
         step_down(state, state.term, None, HANDED_OVER)
         return True

@@ -43,14 +43,14 @@ class Failures:
             shorten(cause)
         if self._may_log(what):
             lines = self._minutes[what][1]
-            more = " (more of these are counted, and not logged for a minute)" if lines == _LINES_A_MINUTE else ""
+            more = " (further errors are counted but not logged for a minute)" if lines == _LINES_A_MINUTE else ""
             logger.warning("%s: %s%s", self._node_id, line, more, exc_info=cause if lines == 1 else None)
 
     def slow(self, hook: str, where: str, seconds: float) -> None:
         """`hook` was called for too long."""
         if self._may_log(f"slow {hook}"):
             logger.warning(
-                "%s: %s at %s took %.2f s; this node did nothing else meanwhile", self._node_id, hook, where, seconds
+                "%s: %s at %s took %.2f s; the node was blocked meanwhile", self._node_id, hook, where, seconds
             )
 
     def _may_log(self, what: str) -> bool:

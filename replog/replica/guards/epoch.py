@@ -56,7 +56,7 @@ class EpochGuard:
         if not self.epoch:
             return ""
         return (
-            f"shut out: this data directory is of epoch {self._core.membership.epoch} of the cluster, "
+            f"fenced: this data directory is from epoch {self._core.membership.epoch} of the cluster, "
             f"which was recovered as epoch {self.epoch}; "
             "wipe it, start it without initial_members and add it as a learner"
         )

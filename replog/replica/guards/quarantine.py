@@ -38,12 +38,12 @@ class Quarantine:
     def reason(self) -> Unavailable | None:
         """Why the state here must not be used; None while it may be."""
         if self.restore_error is not None:
-            return Unavailable(f"{self._node_id}: {self.restore_error}; it is tried again, ask another node")
+            return Unavailable(f"{self._node_id}: {self.restore_error}; the restore will be retried, use another node")
         wrong_since = self._state_repair.wrong_since
         if wrong_since is not None:
             return Unavailable(
-                f"the state of {self._node_id} differs from the majority's since index {wrong_since} or earlier; "
-                "it is being replaced, ask another node"
+                f"the state of {self._node_id} diverged from the majority's at or before index {wrong_since}; "
+                "it is being repaired, use another node"
             )
         return None
 

@@ -49,7 +49,7 @@ class SlowDisk:
 
     def fail_pending(self) -> Iterator[Fail]:
         """Nobody is to wait for this disk any longer."""
-        yield from self._proposals.interrupt("the disk stalls before the command was committed here")
+        yield from self._proposals.interrupt("the disk stalled before the command was committed here")
         yield from self._reads.fail_reads(
-            Unavailable("the disk stalls before the read was confirmed; nothing was read, ask another node")
+            Unavailable("the disk stalled before the read was confirmed; try another node")
         )

@@ -58,7 +58,7 @@ class PendingReads:
                 continue
             waiters, began = pending
             if read.index is None:
-                error = Unavailable("the read could not be confirmed by a leader; nothing was read, try again")
+                error = Unavailable("the read could not be confirmed by a leader; try again")
                 effects.append(Fail(waiters, error))
             elif read.index <= applied_index:
                 effects.append(self._answer(waiters, read.index, began))
@@ -92,14 +92,14 @@ class PendingReads:
             held = core.holds(entry_id)
             unknown = ""
             if held is None:
-                unknown = "a snapshot has replaced the log there, which does not tell whether it was committed"
+                unknown = "a snapshot replaced that part of the log, so its outcome is unknown"
             elif not held:
                 unknown = "another leader's entry has replaced it here"
             elif entry_id.index > core.committed_index and not core.is_leader:
                 unknown = "leadership was lost before it was committed here"
             if unknown:
                 what = f"the change at index {entry_id.index} of term {entry_id.term}"
-                yield Fail([waiter], OutcomeUnknown(f"{what}: {unknown}; look at the membership before you ask again"))
+                yield Fail([waiter], OutcomeUnknown(f"{what}: {unknown}; check the membership before retrying"))
             elif entry_id.index <= applied_index:
                 yield Answer([waiter], entry_id)
             else:
@@ -114,9 +114,7 @@ class PendingReads:
         for index, _, waiters, _ in lost:
             yield Fail(
                 waiters,
-                Unavailable(
-                    f"entry {index} has not arrived, and no leader was heard of lately; nothing was read, try again"
-                ),
+                Unavailable(f"entry {index} has not arrived, and no leader is reachable; try again"),
             )
 
     def fail_reads(self, error: ReplogError) -> Iterator[Fail]:
@@ -133,7 +131,7 @@ class PendingReads:
         """The node ends. Reads fail with `error`, and the outcome of changes is unknown."""
         changes, self._changes = self._changes, []
         if changes:
-            unknown = OutcomeUnknown("the node ended before the change was applied here")
+            unknown = OutcomeUnknown("the node stopped before the change was applied here")
             unknown.__cause__ = error
             yield Fail([waiter for _, waiter in changes], unknown)
         yield from self.fail_reads(error)

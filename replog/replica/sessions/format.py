@@ -113,7 +113,7 @@ def read_table(source: BinaryIO) -> Table:
     if magic == _MAGIC and version > _VERSION and not zero:
         raise FormatUnknown("snapshot", version, _VERSION, "session table format")
     if magic != _MAGIC or version != _VERSION:
-        raise MalformedMessage(f"the sessions of a snapshot begin with {magic!r} {version}, not {_MAGIC!r} {_VERSION}")
+        raise MalformedMessage(f"snapshot session table starts with {magic!r} {version}, not {_MAGIC!r} {_VERSION}")
     return Table(time, leader, ended_leader, drawn_min, dict([_read_session(source) for _ in range(count)]))
 
 
@@ -149,5 +149,5 @@ def _read(source: BinaryIO, size: int) -> bytes:
             missing -= len(piece)
         data = b"".join(pieces)
     if len(data) != size:
-        raise MalformedMessage(f"the sessions of a snapshot end early: {len(data)} bytes where {size} belong")
+        raise MalformedMessage(f"snapshot session table is truncated: {len(data)} bytes, expected {size}")
     return data

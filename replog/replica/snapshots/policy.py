@@ -98,7 +98,7 @@ class Snapshots:
         index = self._applier.applied_index
         if self._quarantine.reason() is not None:
             yield from self._answer_waiters(
-                Unavailable("the state here is in doubt, so no snapshot is taken of it; ask another node")
+                Unavailable("cannot take a snapshot: the state is diverged or not restored; use another node")
             )
             return
         # A node that joins knows no membership before the first one in its log. A snapshot there

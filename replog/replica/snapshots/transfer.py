@@ -257,7 +257,7 @@ class SnapshotStreams:
                 refused = str(error)
             except DiskFull as error:
                 # This node still keeps its promises and votes. The sender tries again later.
-                refused = f"no room for the snapshot: {error}"
+                refused = f"no space for the snapshot: {error}"
         outcome.messages.append(
             SnapshotChunkReply(
                 source=self._config.node_id,

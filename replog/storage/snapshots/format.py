@@ -126,7 +126,7 @@ def decode_header(data: bytes, path: str) -> SnapshotHeader:
     Raises `SnapshotDamaged` naming `path` and the field; `FormatUnknown`.
     """
     if len(data) < HEADER_BYTES_MIN:
-        raise SnapshotDamaged(f"{path}: {len(data)} bytes where a header has at least {HEADER_BYTES_MIN}")
+        raise SnapshotDamaged(f"{path}: header is truncated: {len(data)} of at least {HEADER_BYTES_MIN} bytes")
     magic, version, cluster_version, index, term, size, body_checksum, membership_bytes = _FIXED.unpack_from(data)
     if magic != MAGIC:
         raise SnapshotDamaged(f"{path}: magic is {magic!r}, expected {MAGIC!r}")
@@ -140,7 +140,7 @@ def decode_header(data: bytes, path: str) -> SnapshotHeader:
     (stored,) = _CHECK.unpack_from(data, end)
     found = zlib.crc32(data[:end])
     if found != stored:
-        raise SnapshotDamaged(f"{path}: checksum of the header is {found:#010x}, stored is {stored:#010x}")
+        raise SnapshotDamaged(f"{path}: checksum of the header is {found:#010x}, expected {stored:#010x}")
     zero = cluster_version if version == _WITHOUT_CLUSTER_VERSION else 0
     cluster_version = check_supported(cluster_version, path) if version == VERSION else VERSION_2
     if zero or not 1 <= index <= INDEX_MAX or term > TERM_MAX:

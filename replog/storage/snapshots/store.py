@@ -119,12 +119,12 @@ class SnapshotStore:
         except SnapshotDamaged as error:
             self._fs.rename(path, path + DAMAGED_SUFFIX)
             self._fs.sync_dir(self.directory)
-            self.passed_over.append(SnapshotDamaged(f"{error}; put aside as {path}{DAMAGED_SUFFIX}"))
+            self.passed_over.append(SnapshotDamaged(f"{error}; renamed to {path}{DAMAGED_SUFFIX}"))
             return None
         except OSError as error:
             if not is_medium_error(error):
                 raise
-            self.passed_over.append(StorageFailed(f"{path}: the disk cannot read it: {error.strerror}"))
+            self.passed_over.append(StorageFailed(f"{path}: read failed: {error.strerror}"))
             return None
         return header
 
@@ -147,7 +147,7 @@ class SnapshotStore:
         with self._lock:
             header = self._headers.get((meta.index, meta.term))
         if header is None:
-            raise SnapshotDamaged(f"{self._path((meta.index, meta.term))}: not here")
+            raise SnapshotDamaged(f"{self._path((meta.index, meta.term))}: not found")
         return header
 
     def checksum(self, meta: SnapshotMeta) -> int:
@@ -162,7 +162,7 @@ class SnapshotStore:
         try:
             file = self._fs.open(path)
         except FileNotFoundError:
-            raise SnapshotDamaged(f"{path}: not here") from None
+            raise SnapshotDamaged(f"{path}: not found") from None
         except OSError as error:
             raise storage_error(error, f"{path}: opening the snapshot") from error
         try:

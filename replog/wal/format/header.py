@@ -48,10 +48,10 @@ def encode_header(header: Header) -> bytes:
 def decode_header(data: bytes) -> Header | tuple[HeaderFault, str]:
     """The header that `data` begins with, or what is wrong with it: the fault, and its text."""
     if len(data) < HEADER_BYTES:
-        return HeaderFault.MISSING, f"{len(data)} bytes where a header has {HEADER_BYTES}"
+        return HeaderFault.MISSING, f"header is truncated: {len(data)} of {HEADER_BYTES} bytes"
     magic, version, encoding, checksum_type, first_sequence = _HEADER.unpack_from(data)
     if not any(data[:HEADER_BYTES]):
-        return HeaderFault.MISSING, "zeros where the header should be"
+        return HeaderFault.MISSING, "header is all zeros"
     if magic != MAGIC:
         return HeaderFault.MAGIC, f"magic is {magic!r}, expected {MAGIC!r}"
     if version != VERSION:

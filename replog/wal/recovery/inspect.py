@@ -229,10 +229,10 @@ def _judge(
 def _judge_border(previous: Segment, first: int, path: str, *, may_end_early: bool) -> list[Finding]:
     """Whether the segment that begins at `first` continues the one before it."""
     if previous.next_sequence > first:
-        detail = f"the one before it, {previous.path}, goes on to sequence {previous.next_sequence - 1}"
+        detail = f"the previous segment, {previous.path}, continues to sequence {previous.next_sequence - 1}"
         return [_finding(Found.OVERLAP, Place.BETWEEN, path, 0, first, detail)]
     if previous.next_sequence < first and not may_end_early:
-        detail = f"the one before it, {previous.path}, ends at sequence {previous.next_sequence - 1}"
+        detail = f"the previous segment, {previous.path}, ends at sequence {previous.next_sequence - 1}"
         return [_finding(Found.GAP, Place.BETWEEN, path, 0, previous.next_sequence, detail)]
     return []
 

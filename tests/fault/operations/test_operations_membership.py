@@ -200,7 +200,7 @@ async def test_changes_that_would_lose_the_quorum_are_refused_with_what_is_missi
         )
 
         refused = await replog("member", "remove", second, "-e", endpoints(cluster), code=2)
-        assert f"{first} were not heard of lately" in refused.err
+        assert f"{first} are unreachable" in refused.err
         assert refused.err.count("\n") == 1
         told = await replog("status", "-e", endpoints(cluster))
         assert f"! {first} at {cluster.node(first).address}: no answer" in told.out

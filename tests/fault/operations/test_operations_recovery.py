@@ -40,9 +40,9 @@ async def test_one_survivor_becomes_the_cluster_and_the_old_members_are_shut_out
         directory = cluster.node("n3").data_dir
 
         plan = await replog("recover", directory)
-        assert "becomes a cluster of its own, epoch 1" in plan.out
+        assert "becomes a single-node cluster, epoch 1" in plan.out
         assert "entries 1 to " in plan.out
-        assert "may be lost: every entry behind index" in plan.out
+        assert "may be lost: every entry after index" in plan.out
         assert "nothing was changed; --yes does it" in plan.out
         planned = (await replog("recover", directory, "--json")).json
         assert (planned["executed"], planned["node_id"], planned["lost_nodes"]) == (False, "n3", ["n1", "n2"])
@@ -78,7 +78,7 @@ async def test_one_survivor_becomes_the_cluster_and_the_old_members_are_shut_out
             await cluster.wait_serving(node_id)
         with pytest.raises(OperatorError, match="no leader within"):
             await cluster.wait_leader(among=["n1", "n2"], seconds=5 * ELECTION_SECONDS_MAX)
-        assert log_of(cluster, "n1").count("shut out: this data directory is of epoch 0") == 2
+        assert log_of(cluster, "n1").count("fenced: this data directory is from epoch 0") == 2
         cluster.kill("n1", "n2")
         cluster.start("n3")
         assert await cluster.wait_leader(among=["n3"]) == "n3"

@@ -109,9 +109,9 @@ REFUSED: dict[str, tuple[Callable[[Path], None], str]] = {
     "hard state rotted": (lambda data: flip(data / "hard_state", 20), "hard_state: checksum is"),
     "hard state lost": (lambda data: (data / "hard_state").unlink(), "hard_state: missing"),
     "entry rotted": (lambda data: flip(segments(data)[1], 200), "damaged entry"),
-    "segment lost": (lambda data: segments(data)[1].unlink(), "the one before it, .* ends at sequence"),
+    "segment lost": (lambda data: segments(data)[1].unlink(), "the previous segment, .* ends at sequence"),
     "end of the log lost": (lose_the_end, "was durable"),
-    "log lost": (lambda data: shutil.rmtree(data / "wal"), "no log here"),
+    "log lost": (lambda data: shutil.rmtree(data / "wal"), "no log found"),
 }
 
 
@@ -181,7 +181,7 @@ async def test_what_a_start_repairs_is_in_the_log_the_metrics_and_the_status(
         metrics = await asyncio.to_thread(read, f"http://{cluster.nodes['n3'].bound_address}/metrics")
         for repaired, text in (
             ("snapshot_damaged", "checksum of the body"),
-            ("log_cut", "bytes of an interrupted write"),
+            ("log_cut", "bytes of a torn write"),
         ):
             assert f'replog_repairs_total{{kind="{repaired}"}} 1.0' in metrics
             assert len([record for record in caplog.records if text in record.getMessage()]) == 1
@@ -202,7 +202,7 @@ async def test_a_newest_snapshot_that_cannot_be_read_does_not_stop_a_node_that_h
 
         await cluster.write(10)
         assert [repair.kind for repair in node.status().repairs] == ["snapshot_unreadable"]
-        assert "the disk cannot read it" in node.status().repairs[0].text
+        assert "read failed" in node.status().repairs[0].text
         assert {path: path.read_bytes() for path in before} == before
 
 

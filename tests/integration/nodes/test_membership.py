@@ -279,7 +279,7 @@ async def test_a_change_that_would_lose_the_quorum_of_healthy_nodes_is_refused_u
         await cluster.nodes[first].stop()
         await until(lambda: not next(peer for peer in leader.status().peers if peer.node == first).recently_active)
 
-        with pytest.raises(MembershipRefused, match=f"{first} were not heard of lately"):
+        with pytest.raises(MembershipRefused, match=f"{first} are unreachable"):
             await leader.change_membership([RemoveNode(node=second)], timeout=5)
         assert leader.status().membership.voters == ("n1", "n2", "n3")
         await leader.change_membership([RemoveNode(node=first)], timeout=5)  # this one leaves two healthy of two
@@ -296,7 +296,7 @@ async def test_an_address_may_change_only_if_a_majority_stays_in_reach() -> None
 
         with pytest.raises(
             MembershipRefused,
-            match=f"{min(first, second)}, {max(first, second)} were not heard of lately, or are to move",
+            match=f"{min(first, second)}, {max(first, second)} are unreachable or changing address",
         ):
             await leader.change_membership([UpdateMember(node=second, address="127.0.0.1:2")], timeout=5)
 

@@ -167,7 +167,7 @@ def test_a_reader_learns_that_the_log_is_not_the_one_it_has_followed() -> None:
         async with VirtualCluster(Register) as cluster, cluster.client() as client:
             await client.propose(b"a")
             for user in (client, *cluster.nodes.values()):
-                with pytest.raises(IndexUnknown, match="no index 5000, it ends at") as unknown:
+                with pytest.raises(IndexUnknown, match="index 5000 is beyond the end") as unknown:
                     await take(user.changes(since=5_000), 1)
                 assert unknown.value.newest < 5_000
 

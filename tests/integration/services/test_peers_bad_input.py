@@ -144,7 +144,7 @@ async def test_a_message_that_no_correct_member_can_send_is_dropped_and_noted(
             await call.write(beat)
             await until(lambda: node.status().leader == "a")
 
-        await until(lambda: "c acts as leader of term 5, which a leads" in caplog.text)
+        await until(lambda: "c claims to lead term 5, but its leader is a" in caplog.text)
 
         noted = [json.loads(each.message) for each in caplog.records if each.name == "replog.audit"]
         assert [each["address"] for each in noted if each["kind"] == "refusal"] == ["127.0.0.1:2"]

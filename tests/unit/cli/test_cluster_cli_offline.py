@@ -180,8 +180,8 @@ def test_a_recovery_is_a_dry_run_until_it_is_told_to_be_one_no_more(
 
     assert plan.code == 0
     assert "entries 31 to 40 become committed, acknowledged or not" in plan.out
-    assert "may be lost: every entry behind index 40" in plan.out
-    assert "shut out for good: n2, n3" in plan.out
+    assert "may be lost: every entry after index 40" in plan.out
+    assert "permanently fenced: n2, n3" in plan.out
     assert plan.out.endswith("nothing was changed; --yes does it\n")
     assert (planned["executed"], planned["uncertain"], planned["epoch"]) == (False, [31, 40], 1)
     assert contents(directory) == before

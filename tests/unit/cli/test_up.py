@@ -107,5 +107,5 @@ def test_up_refuses_what_every_user_could_change(replog: Replog, tmp_path: Path,
     refused = replog("up", "--dir", tmp_path)
 
     assert refused.code == 2
-    assert f"{tmp_path / exposed}: every user may write in it (mode 0777)" in refused.err
+    assert f"{tmp_path / exposed}: it is world-writable (mode 0777)" in refused.err
     assert not (tmp_path / "lock").exists()

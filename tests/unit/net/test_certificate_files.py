@@ -45,10 +45,10 @@ def of_another(name: str) -> Callable[[str], None]:
         ("tls.key", of_another("tls.crt"), "a PEM file with a private key"),
         ("tls.crt", emptied, "a PEM file of certificates"),
         ("ca.crt", of_another("ca.crt"), "the authority that has signed .*tls.crt"),
-        ("tls.key", lambda path: Path(path).chmod(0o666), "every user may write in it .*0666.*chmod go-w"),
-        ("ca.crt", lambda path: Path(path).chmod(0o646), "every user may write in it .*0646.*chmod go-w"),
-        (".", lambda path: Path(path).chmod(0o777), "every user may write in it .*0777.*chmod go-w"),
-        (".", lambda path: Path(path).chmod(0o1777), "every user may write in it .*1777.*chmod go-w"),
+        ("tls.key", lambda path: Path(path).chmod(0o666), "it is world-writable .*0666.*chmod go-w"),
+        ("ca.crt", lambda path: Path(path).chmod(0o646), "it is world-writable .*0646.*chmod go-w"),
+        (".", lambda path: Path(path).chmod(0o777), "it is world-writable .*0777.*chmod go-w"),
+        (".", lambda path: Path(path).chmod(0o1777), "it is world-writable .*1777.*chmod go-w"),
     ],
 )
 def test_a_node_does_not_start_and_the_file_is_named(

@@ -91,4 +91,4 @@ def test_a_command_that_takes_long_is_named_in_the_log_with_its_index_and_its_ti
         application.begin_turn()
         application.apply(index, 1, 0, [seconds], 0, 1)
 
-    assert caplog.messages == ["n1: apply at index 8 took 3.00 s; this node did nothing else meanwhile"]
+    assert caplog.messages == ["n1: apply at index 8 took 3.00 s; the node was blocked meanwhile"]

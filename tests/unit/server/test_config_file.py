@@ -151,7 +151,7 @@ def test_a_file_that_others_can_write_is_refused_unless_mounted_read_only(
     path = write(tmp_path, render(GOOD))
     os.chmod(path, mode)
 
-    with pytest.raises(ConfigError, match=r"node\.toml.*may write in it.*chmod go-w"):
+    with pytest.raises(ConfigError, match=r"node\.toml.*writable.*chmod go-w"):
         load(path, {})
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
     load(path, {})

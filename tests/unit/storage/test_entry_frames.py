@@ -174,7 +174,7 @@ def test_a_frame_that_claims_more_than_the_buffer_has_is_refused_though_its_chec
     data = codec.codec.encode_length(200) + ENTRY_HEAD.pack(1, 1, 1, 0, 0, 0) + b"short"
     forged = data + codec.codec.crc(data).to_bytes(codec.codec.check_bytes, "little")
 
-    with pytest.raises(MalformedMessage, match="end inside"):
+    with pytest.raises(MalformedMessage, match="is truncated"):
         codec.decode(forged, 1)
 
 
@@ -182,9 +182,9 @@ def test_a_frame_that_claims_more_than_the_buffer_has_is_refused_though_its_chec
 @pytest.mark.parametrize(
     ("at", "term", "shift", "kind", "reason"),
     [
-        (0, 5, 1, 1, "where entry"),
-        (2, 5, -1, 1, "where entry"),
-        (2, 5, 2**40, 1, "where entry"),
+        (0, 5, 1, 1, "expected entry"),
+        (2, 5, -1, 1, "expected entry"),
+        (2, 5, 2**40, 1, "expected entry"),
         (1, 5, 0, 0, "kind 0"),
         (1, 5, 0, 6, "kind 6"),
         (2, 4, 0, 1, "term 4"),

@@ -55,7 +55,7 @@ def test_the_plan_names_what_is_certain_kept_and_lost_and_changes_nothing() -> N
     assert plan.lost_nodes == ("n2",)
     words = plan.describe()
     assert "entries 101 to 150 become committed" in words
-    assert "behind index 150" in words
+    assert "after index 150" in words
     assert "n2" in words
     assert json.loads(json.dumps(plan.as_dict()))["uncertain"] == [101, 150]
 
@@ -213,5 +213,7 @@ def test_without_its_log_the_plan_says_how_to_save_the_snapshot() -> None:
         {path: content for path, content in whole.items() if not path.endswith(".wal")}, files.directories
     )
 
-    with pytest.raises(CommittedEntriesLost, match=r"index 100 can be saved.*snapshot export data.*snapshot import"):
+    with pytest.raises(
+        CommittedEntriesLost, match=r"index 100 can be recovered.*snapshot export data.*snapshot import"
+    ):
         plan_lost_quorum_recovery("data", fs=bare)

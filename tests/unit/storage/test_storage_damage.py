@@ -154,7 +154,7 @@ def test_a_term_that_descends_from_one_segment_to_the_next_is_damage() -> None:
         log.append_frames(entry.buffer, entry.ends)
         assert log.segments()[-1].first_sequence == log.last_sequence
 
-    with pytest.raises(WalDamaged, match="has term 1, the one before it term 2"):
+    with pytest.raises(WalDamaged, match="has term 1, but the previous entry has term 2"):
         open_storage(files)
 
 
@@ -170,7 +170,7 @@ def test_a_log_that_ends_before_the_snapshot_is_refused() -> None:
 @pytest.mark.parametrize(
     ("entry", "reason"),
     [
-        (CODEC.encode(12, 1, EntryKind.COMMAND, [b"x"]), "entry 12 where entry 11 belongs"),
+        (CODEC.encode(12, 1, EntryKind.COMMAND, [b"x"]), "found entry 12, expected entry 11"),
         (CODEC.encode(11, 0, EntryKind.COMMAND, [b"x"]), "term 0"),
         (CODEC.encode(11, 1, EntryKind.MEMBERSHIP, [b"no json"]), "membership"),
     ],
@@ -271,7 +271,7 @@ def test_a_damaged_snapshot_is_put_aside_and_the_one_before_it_is_used() -> None
         assert found.snapshot.index == 100
         assert found.first_index <= 101
         assert [repair.kind for repair in storage.repairs] == ["snapshot_damaged"]
-        assert f"put aside as {NEWEST}.damaged" in storage.repairs[0].text
+        assert f"renamed to {NEWEST}.damaged" in storage.repairs[0].text
         with storage.open_snapshot(found.snapshot) as body:
             assert body.read() == body_of(100)
         assert place.files()[NEWEST + ".damaged"] == damaged
@@ -304,7 +304,7 @@ def test_a_hard_state_of_another_version_is_not_called_damaged() -> None:
     data[4:6] = (1).to_bytes(2, "little")
     data[-4:] = zlib.crc32(data[:-4]).to_bytes(4, "little")
 
-    reads = f"written in format 1, this replog reads {hard_state.VERSION}; nothing is damaged"
+    reads = f"written in format 1, this replog reads {hard_state.VERSION}; it is intact"
     with pytest.raises(FormatUnknown, match=reads):
         hard_state.decode(bytes(data), "data/hard_state")
 

@@ -56,7 +56,7 @@ def test_a_directory_that_is_open_is_refused_with_its_pid(tmp_path: Path) -> Non
 def test_a_directory_that_every_user_may_write_in_is_refused_untouched(tmp_path: Path) -> None:
     tmp_path.chmod(0o777)
 
-    with pytest.raises(DirectoryExposed, match=r"every user may write in it \(mode 0777\).*chmod"):
+    with pytest.raises(DirectoryExposed, match=r"it is world-writable \(mode 0777\).*chmod"):
         DiskStorage.open(str(tmp_path), CLUSTER, NODE)
     assert list(tmp_path.iterdir()) == []
 
@@ -106,13 +106,11 @@ def test_nothing_in_it_may_be_written_by_others_or_lead_elsewhere(name: str, how
     storage.close()
     [path] = data.glob(name)
     if how == "a link":
-        words = (
-            f"{path.name} is a symbolic link to {tmp_path / 'elsewhere'}, which is not followed: put .* itself there"
-        )
+        words = f"{path.name} is a symbolic link to {tmp_path / 'elsewhere'}, which is not followed: replace it with"
         path.rename(tmp_path / "elsewhere")
         path.symlink_to(tmp_path / "elsewhere")
     else:
-        words = r"every user may write in it \(mode 0666\)"
+        words = r"it is world-writable \(mode 0666\)"
         path.chmod(0o666)
     before = {each: each.read_bytes() for each in tmp_path.rglob("*") if each.is_file()}
 

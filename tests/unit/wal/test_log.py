@@ -80,7 +80,7 @@ def test_bulk_reads_end_at_the_last_entry_asked_for_at_the_bytes_and_at_a_segmen
 
 def test_reading_what_is_not_there_names_what_is() -> None:
     log = new_log(MemoryFileSystem())
-    with pytest.raises(WalSequenceUnknown, match="empty, its next is 0"):
+    with pytest.raises(WalSequenceUnknown, match="empty and its next sequence is 0"):
         log.read(0)
     log.append_many([b"a", b"b"])
 

@@ -65,7 +65,7 @@ def test_a_change_that_would_lose_the_quorum_of_healthy_nodes_is_refused_unless_
     tick(core, TIMEOUT)
     core.receive(accept(core, "2", 1))
 
-    with pytest.raises(MembershipRefused, match="3 were not heard of lately"):
+    with pytest.raises(MembershipRefused, match="3 are unreachable"):
         core.change_membership([RemoveNode(node="2")])
     core.change_membership([RemoveNode(node="2")], force=True)
 
@@ -104,9 +104,9 @@ def test_an_incarnation_is_recorded_once_and_a_voter_with_another_one_must_come_
     assert core.membership.members["2"] == Member(address="2", incarnation=7)
     assert {peer.node: peer.match_index for peer in core.status().peers}["2"] == 2
 
-    with pytest.raises(MembershipRefused, match="come back as a learner"):
+    with pytest.raises(MembershipRefused, match="rejoin as a learner"):
         core.change_membership([UpdateMember(node="2", incarnation=8)])
-    with pytest.raises(MembershipRefused, match="come back as a learner"):
+    with pytest.raises(MembershipRefused, match="rejoin as a learner"):
         core.change_membership([AddVoter(node="2", incarnation=8)])
     core.change_membership([AddLearner(node="2", incarnation=8)], force=True)
 

@@ -155,7 +155,7 @@ def test_a_leader_never_overwrites_its_own_entries() -> None:
     """
     core = leader(make(log=[1, 1]))
 
-    with pytest.raises(MalformedMessage, match="acts as leader of term"):
+    with pytest.raises(MalformedMessage, match="claims to lead term"):
         core.receive(append("2", "1", core.term, (0, 0), [2]))
 
     assert log_terms(core) == [1, 1, 2]

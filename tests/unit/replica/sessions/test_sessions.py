@@ -330,7 +330,7 @@ def test_sessions_that_end_early_in_a_snapshot_are_refused() -> None:
     body = io.BytesIO()
     sessions.freeze().write(body)
 
-    with pytest.raises(MalformedMessage, match="end early"):
+    with pytest.raises(MalformedMessage, match="is truncated"):
         Sessions().restore(io.BytesIO(body.getvalue()[:-1]))
 
 

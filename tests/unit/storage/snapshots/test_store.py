@@ -206,7 +206,7 @@ def test_a_snapshot_that_the_disk_cannot_read_is_passed_over_and_left_alone() ->
     assert newest is not None
     assert newest.index == 10
     assert isinstance(found.passed_over[0], StorageFailed)
-    assert "20-1.snap: the disk cannot read it" in str(found.passed_over[0])
+    assert "20-1.snap: read failed" in str(found.passed_over[0])
     found.write(meta_of(30), Body(b"later"))
     found.write(meta_of(40), Body(b"latest"))
     assert before.items() - files.files().items() == {item for item in before.items() if "10-1" in item[0]}, (
