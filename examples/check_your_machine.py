@@ -1,8 +1,6 @@
-"""Is my state machine what replog needs? One call says so, and what is wrong if not.
+"""Check that a state machine is deterministic, and see how a violation is reported.
 
-::
-
-    python examples/check_your_machine.py
+Usage: python examples/check_your_machine.py
 """
 
 from __future__ import annotations
@@ -15,9 +13,9 @@ from replog.testing import StateMachineFault, check_state_machine
 
 
 class Tickets(StateMachine):
-    """Sells a hundred tickets: ``sell NAME`` takes one, ``return NAME`` gives it back.
+    """Sells a hundred tickets: `sell NAME` takes one, and `return NAME` gives it back.
 
-    The result is the names of the holders. A query says how many tickets are left.
+    A command returns the names of all holders. A query returns the number of tickets left.
     """
 
     def __init__(self) -> None:
@@ -36,7 +34,7 @@ class Tickets(StateMachine):
     def answer(self) -> bytes:
         return ", ".join(sorted(self.holders)).encode()
 
-    def query(self, request: bytes) -> bytes:  # noqa: ARG002 - there is only one question
+    def query(self, request: bytes) -> bytes:  # noqa: ARG002 - there is only one query
         return b"%d left" % (100 - len(self.holders))
 
     def snapshot(self) -> BytesSnapshot:
@@ -47,7 +45,7 @@ class Tickets(StateMachine):
 
 
 class CarelessTickets(Tickets):
-    """Forgets that a set has no order: two nodes would give two answers."""
+    """Nondeterministic: its results depend on the iteration order of a set."""
 
     def answer(self) -> bytes:
         return ", ".join(self.holders).encode()

@@ -1,8 +1,6 @@
-"""A replicated counter: commands that can fail, many commands in one batch, and a snapshot.
+"""A replicated counter, with failing commands, a batch and a snapshot.
 
-::
-
-    python examples/counter.py
+Usage: python examples/counter.py
 """
 
 from __future__ import annotations
@@ -16,7 +14,7 @@ from replog import BytesSnapshot, ClusterConfig, CommandFailed, Entry, Node, Nod
 
 
 class Counter(StateMachine):
-    """``add N`` adds N, and the result is the new value. It never goes below zero."""
+    """`add N` adds N and returns the new value, which never drops below zero."""
 
     def __init__(self) -> None:
         self.value = 0
@@ -24,9 +22,9 @@ class Counter(StateMachine):
     def apply(self, entry: Entry) -> bytes:
         word, _, amount = entry.payload.decode().partition(" ")
         if word != "add":
-            raise ValueError(f"unknown command {word!r}; known is: add N")
+            raise ValueError(f"unknown command {word!r}; expected: add N")
         if self.value + int(amount) < 0:
-            raise ValueError(f"{self.value} {int(amount):+d} would be negative")  # raise before anything is changed
+            raise ValueError(f"{self.value} {int(amount):+d} would be negative")  # validate before mutating
         self.value += int(amount)
         return str(self.value).encode()
 
@@ -38,7 +36,7 @@ class Counter(StateMachine):
 
 
 async def main(directory: str) -> None:
-    logging.getLogger("replog").setLevel(logging.ERROR)  # else a command that raises is logged, with the traceback
+    logging.getLogger("replog").setLevel(logging.ERROR)  # hide the traceback of the failing command
     cluster = ClusterConfig(cluster_id="counter", initial_members={"me": "127.0.0.1:7000"})
     config = NodeConfig(node_id="me", data_dir=directory, bind_address="127.0.0.1:0")
 
@@ -46,14 +44,14 @@ async def main(directory: str) -> None:
         print("add 3 ->", (await node.propose(b"add 3")).decode())
         try:
             await node.propose(b"add -10")
-        except CommandFailed as error:  # the same on every node; the log goes on
+        except CommandFailed as error:  # it fails on every node, and later commands still apply
             print("add -10 ->", error)
-        results = await node.propose_many([b"add 1"] * 1000)  # one future for all of them
+        results = await node.propose_many([b"add 1"] * 1000)  # one batch
         print("1000 times add 1 ->", results[-1].decode() if isinstance(results[-1], bytes) else results[-1])
         await node.take_snapshot()
 
     counter = Counter()
-    async with Node(cluster, config, counter) as node:  # from the snapshot, and the log behind it
+    async with Node(cluster, config, counter) as node:  # restores the snapshot, then replays the log
         await node.read_barrier()
         print("after a restart:", counter.value)
 

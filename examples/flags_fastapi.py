@@ -1,10 +1,10 @@
-"""Feature flags that three servers share. Every open page shows a change at once.
+"""Feature flags shared by three FastAPI servers. Open pages show each change immediately.
 
-::
+With replog installed:
 
-    pip install replog fastapi uvicorn
+    pip install fastapi uvicorn
     all="n1=127.0.0.1:7001 n2=127.0.0.1:7002 n3=127.0.0.1:7003"
-    for i in 1 2 3; do python flags_fastapi.py n$i 800$i $all & done    # and open http://127.0.0.1:8001
+    for i in 1 2 3; do python flags_fastapi.py n$i 800$i $all & done    # open http://127.0.0.1:8001
     curl -X PUT "http://127.0.0.1:8003/flags/dark?on=true"
 """
 
@@ -52,7 +52,7 @@ async def live() -> AsyncIterator[dict[str, bool]]:
 
 
 async def main() -> None:
-    async with node:  # an open page would keep the server from ending, so it gets a second
+    async with node:  # the timeout keeps open event streams from blocking the shutdown
         await Server(Config(app, port=int(port), timeout_graceful_shutdown=1)).serve()
 
 

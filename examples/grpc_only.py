@@ -1,7 +1,9 @@
-"""Talk to a node with grpcio alone, as a program in another language would.
+"""Use the native client protocol with plain gRPC, as a client in another language would.
 
-The service is `replog/rpc/client.proto`. One call carries many requests, each with a number, and
-the answers come in any order. The first request is a hello.
+The service is defined in `replog/rpc/client.proto`. One bidirectional stream carries many requests.
+Each has an id, because replies may arrive in any order. The first request must be a `Hello`.
+
+Usage: python examples/grpc_only.py
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from replog.rpc import client_pb2 as pb
 
 
 def put_and_get(address: str) -> bytes:
-    """Write a key and read it. This is what a program of yours does."""
+    """The client: write a key and read it back."""
     requests: SimpleQueue[pb.Requests | None] = SimpleQueue()
     with grpc.insecure_channel(address) as channel:
         session = channel.stream_stream(
@@ -27,7 +29,7 @@ def put_and_get(address: str) -> bytes:
             request_serializer=pb.Requests.SerializeToString,
             response_deserializer=pb.Replies.FromString,
         )
-        replies = answers(session(iter(requests.get, None)))
+        replies = unbatched(session(iter(requests.get, None)))
         requests.put(pb.Requests(requests=[pb.Request(id=0, hello=pb.Hello(version=3))]))
         print(f"the leader is {next(replies).welcome.leader}")
 
@@ -42,8 +44,8 @@ def put_and_get(address: str) -> bytes:
         return found[1] if found is not None else b""
 
 
-def answers(stream: Iterable[pb.Replies]) -> Iterator[pb.Reply]:
-    """One after the other, whatever came together."""
+def unbatched(stream: Iterable[pb.Replies]) -> Iterator[pb.Reply]:
+    """Flatten the batches of replies."""
     for replies in stream:
         yield from replies.replies
 
@@ -52,7 +54,7 @@ async def main(directory: str) -> None:
     cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:7000"})
     config = NodeConfig(node_id="n1", data_dir=directory, bind_address="127.0.0.1:0")
     async with Node(cluster, config, KeyValueStore()) as node:
-        await node.read_barrier()  # it leads by now
+        await node.read_barrier()  # waits until the node is the leader
         print(await asyncio.to_thread(put_and_get, node.bound_address))
 
 

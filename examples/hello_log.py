@@ -1,8 +1,6 @@
-"""The smallest use: one durable node in this process, and its log after a restart.
+"""A minimal state machine on one embedded node. Its state survives a restart.
 
-::
-
-    python examples/hello_log.py [DIRECTORY]
+Usage: python examples/hello_log.py [DIRECTORY]
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from replog import BytesSnapshot, ClusterConfig, Entry, Node, NodeConfig, StateM
 
 
 class Journal(StateMachine):
-    """Keeps every line. The result of a line is its number."""
+    """Appends each command as a line, and returns the line number."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -43,7 +41,7 @@ async def main(directory: str) -> None:
             print(f"{word} -> {result.decode()}")
 
     journal = Journal()
-    async with Node(cluster, config, journal) as node:  # the same directory: everything is there again
+    async with Node(cluster, config, journal) as node:  # replays the log in the same directory
         await node.read_barrier()
         print("after a restart:", ", ".join(journal.lines))
 

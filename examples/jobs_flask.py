@@ -1,12 +1,12 @@
-"""Jobs that three servers share. Each is done once, or again if its server dies on the way.
+"""A job queue and a lock shared by three Flask servers. A job is redelivered if its server dies.
 
-::
+With replog installed:
 
-    pip install replog flask
+    pip install flask
     all="n1=127.0.0.1:7001 n2=127.0.0.1:7002 n3=127.0.0.1:7003"
     for i in 1 2 3; do python jobs_flask.py n$i 800$i $all & done
-    curl -X POST http://127.0.0.1:8001/mails/ann    # any server may send it
-    curl -X POST http://127.0.0.1:8002/report       # one at a time
+    curl -X POST http://127.0.0.1:8001/mails/ann    # any server may send the mail
+    curl -X POST http://127.0.0.1:8002/report       # runs on one server at a time
 """
 
 import sys
@@ -35,7 +35,7 @@ def mail(to: str) -> str:
 def report() -> tuple[str, int]:
     try:
         with node.lock("report", timeout=0) as lease:
-            time.sleep(2)  # here comes the work
+            time.sleep(2)  # do the work here
             return f"written by {name}, with token {lease.token}\n", 200
     except TimeoutError:
         return "another server is writing it\n", 409

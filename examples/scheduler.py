@@ -1,6 +1,6 @@
-"""A scheduler on three machines. Exactly one of them runs the jobs; another one goes on if it dies.
+"""A scheduler on three machines. The elected one runs the jobs, and another takes over if it dies.
 
-::
+With replog installed:
 
     all="n1=127.0.0.1:7001 n2=127.0.0.1:7002 n3=127.0.0.1:7003"
     for i in 1 2 3; do python scheduler.py n$i $all & done
@@ -13,11 +13,11 @@ import time
 import replog
 
 JOBS = {"collect": 1, "report": 5}
-"""How often each of them runs, in seconds."""
+"""The interval of each job, in seconds."""
 
 
 class Runs(replog.Replicated):
-    """Which runs have begun. So none begins twice, also while the machine in charge changes."""
+    """Records the latest run of each job, so that no run starts twice across a failover."""
 
     def __init__(self) -> None:
         self.newest: dict[str, int] = {}
@@ -35,12 +35,12 @@ async def main(name: str, addresses: dict[str, str]) -> None:
     cluster = replog.ClusterConfig(cluster_id="scheduler", initial_members=addresses)
     config = replog.NodeConfig(node_id=name, data_dir=name, bind_address=addresses[name])
     async with replog.Node(cluster, config, runs) as node:
-        async for in_charge in node.election("scheduler", ttl=5):
-            while in_charge:
+        async for leading in node.election("scheduler", ttl=5):
+            while leading:
                 for job, seconds in JOBS.items():
                     run = int(time.time() / seconds)
                     if await node.call(runs.begin, job, run):
-                        print(f"{name} runs {job} {run}", flush=True)  # here comes the work
+                        print(f"{name} runs {job} {run}", flush=True)  # do the work here
                 await asyncio.sleep(0.1)
 
 

@@ -1,8 +1,6 @@
-"""Three nodes on this machine. One is stopped, and the client does not notice.
+"""Three nodes in one process. The leader stops, and the client fails over without an error.
 
-::
-
-    python examples/three_nodes.py
+Usage: python examples/three_nodes.py
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from replog import BytesSnapshot, ClusterConfig, Entry, Node, NodeConfig, Replog
 
 
 class Register(StateMachine):
-    """Holds the last value. The result of a command is the value before it."""
+    """Holds one value. A command replaces it and returns the previous one."""
 
     def __init__(self) -> None:
         self.value = ""
@@ -26,7 +24,7 @@ class Register(StateMachine):
         before, self.value = self.value, entry.payload.decode()
         return before.encode()
 
-    def query(self, request: bytes) -> bytes:  # noqa: ARG002 - there is one question
+    def query(self, request: bytes) -> bytes:  # noqa: ARG002 - there is only one query
         return self.value.encode()
 
     def snapshot(self) -> BytesSnapshot:
@@ -54,11 +52,11 @@ async def main(directory: str) -> None:
     async with ReplogClient(list(addresses.values()), cluster_id="three") as client:
         await client.propose(b"first")
         leader = next(name for name, node in nodes.items() if node.is_leader)
-        print(f"written while {leader} led")
+        print(f"wrote 'first'; the leader is {leader}")
 
-        await nodes.pop(leader).stop()  # hands leadership over before it goes
+        await nodes.pop(leader).stop()  # transfers leadership first
         before = await client.propose(b"second")
-        print(f"written without {leader}, over {before.decode()!r}")
+        print(f"stopped {leader}; wrote 'second' over {before.decode()!r}")
         print(f"read: {(await client.query(b'')).decode()!r}")
 
     await asyncio.gather(*(node.stop() for node in nodes.values()))

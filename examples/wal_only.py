@@ -1,6 +1,6 @@
-"""The write-ahead log alone: append durably, read, survive a torn write, and remove old entries.
+"""The write-ahead log on its own: group commit, crash recovery, corruption and truncation.
 
-Run it with ``python examples/wal_only.py [DIRECTORY]``.
+Usage: python examples/wal_only.py [DIRECTORY]
 """
 
 import asyncio
@@ -15,7 +15,7 @@ def append_and_read(directory: str) -> None:
     with wal.open(directory, sync=wal.GroupedSync()) as log:
         first = log.append(b"an order")  # durable when this returns
         batch = log.append_many([b"an order of %d apples" % number for number in range(1000)])  # one write, one sync
-        print(f"wrote {first} to {log.last_sequence}; everything before {log.durable_sequence} survives a power cut")
+        print(f"wrote {first} to {log.last_sequence}; everything before {log.durable_sequence} survives power loss")
         print(f"entry {batch + 41} is {log.read(batch + 41).decode()!r}")
 
 
@@ -26,7 +26,7 @@ async def append_from_many_tasks(directory: str) -> None:
 
 
 def lose_power_while_writing(directory: str) -> None:
-    """Leave half an entry at the end of the log, as a crash can."""
+    """Simulate a torn write: leave a partial entry at the end of the log."""
     with wal.open(directory) as log:
         segment, whole = log.segments()[-1], log.codec.encode_frame(b"never acknowledged")
     with Path(segment.path).open("r+b") as file:
@@ -38,20 +38,20 @@ def lose_power_while_writing(directory: str) -> None:
         print(f"recovered: {cut} bytes of a torn write cut off, the next entry gets {log.next_sequence}")
 
 
-def meet_rot(directory: str) -> None:
-    """Flip a bit in a durable entry. No crash does that, so it is an error."""
+def detect_corruption(directory: str) -> None:
+    """Flip a bit in a durable entry. A crash cannot cause that, so opening the log fails."""
     segment = Path(directory) / "00000000000000000000.wal"
     good = segment.read_bytes()
     segment.write_bytes(good[:500] + bytes([good[500] ^ 1]) + good[501:])
     try:
         wal.open(directory)
-    except wal.WalDamaged as damage:
-        name = type(damage).__name__
-        print(f"refused, and nothing changed: {name} at offset {damage.offset}, sequence {damage.sequence}")
+    except wal.WalDamaged as error:
+        name = type(error).__name__
+        print(f"refused, and nothing changed: {name} at offset {error.offset}, sequence {error.sequence}")
     segment.write_bytes(good)
 
 
-def read_and_throw_away(directory: str) -> None:
+def read_and_truncate(directory: str) -> None:
     print(f"the last entry is {list(wal.Reader(directory, from_sequence=1990))[-1]}")
     options = wal.WalOptions(segment_bytes_max=16 * 1024)
     with wal.open(directory, options) as log:
@@ -66,8 +66,8 @@ def main(directory: str) -> None:
     append_and_read(directory)
     asyncio.run(append_from_many_tasks(directory))
     lose_power_while_writing(directory)
-    meet_rot(directory)
-    read_and_throw_away(directory)
+    detect_corruption(directory)
+    read_and_truncate(directory)
 
 
 if __name__ == "__main__":
