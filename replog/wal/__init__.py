@@ -1,21 +1,18 @@
-"""A write-ahead log: durable, ordered entries in segment files.
-
-::
+"""A write-ahead log (WAL) of checksummed entries in segment files, usable without Raft.
 
     from replog import wal
 
     wal.create("/var/lib/app/wal")
-    with wal.open("/var/lib/app/wal") as log:           # locked, recovered, every entry verified
-        sequence = log.append(b"an entry")              # durable on return (policy `grouped`)
+    with wal.open("/var/lib/app/wal") as log:  # locks, recovers and verifies the log
+        sequence = log.append(b"an entry")     # durable on return (group commit)
         first = log.append_many([b"one", b"two"])
         assert log.read(sequence) == b"an entry"
 
     for sequence, data in wal.Reader("/var/lib/app/wal"):
         ...
 
-Other programs read and write the same format. More is in `replog.wal.options` (the settings),
-`replog.wal.sync` (what an append promises), `replog.wal.recovery` (what is done after a crash), and
-`replog.wal.format` (the bytes).
+`WalOptions` holds the settings. A sync policy (`GroupedSync`, `ImmediateSync`, `PeriodicSync` or
+`NoSync`) decides when an append is durable. The file format is shared with a Go library.
 """
 
 from typing import TYPE_CHECKING
@@ -38,7 +35,7 @@ from replog.errors import (
 from replog.wal.format import Codec, codec_of
 from replog.wal.log import Log, RolloverCallback, SegmentInfo
 from replog.wal.opening import create, exists
-from replog.wal.opening import open_log as open  # noqa: A004 - `wal.open` is the name that is looked for
+from replog.wal.opening import open_log as open  # noqa: A004 - the public name is `wal.open`
 from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
 from replog.wal.reader import Reader
 from replog.wal.recovery.apply import Recovery

@@ -1,15 +1,13 @@
-"""Where the log ends, and the append of one entry there.
+"""The append position, and the fast path that appends a single entry.
 
-`append` is the one function of this package that is written for nanoseconds. `docs/wal.md` has what
-each part costs, and what else was tried. From that follows its form:
+`append` is the only function in this package that is micro-optimized:
 
-* It is a closure. What it reads and moves with every entry are variables of the closure, because a
-  variable costs a third of an attribute.
-* Each of these variables costs with every call, too. So what is needed seldom hangs on one object.
-* There is one `try` around everything.
-* One comparison (`attention`) stands for all that is rarely to be done before the write. One flag
-  (`FairLock.waiters`) stands for all that is to be done after it.
-* A compiled `Struct` frames the entry in one call.
+* It is a closure, because a closure variable costs a third of an attribute access.
+* Each closure variable also adds to the cost of a call, so rarely used state is on one object.
+* A single `try` covers the whole write.
+* One comparison (`attention`) guards all rare work before the write, and one flag
+  (`FairLock.waiters`) all work after it.
+* A precompiled `Struct` frames the entry in one call.
 """
 
 from __future__ import annotations
@@ -26,10 +24,10 @@ from replog.wal.sync import Era
 
 
 class AppendPosition:
-    """Where the next entry goes.
+    """The position of the next entry.
 
-    Changed only by the holder of its `FairLock`. Only `attention` is different: a failure in any
-    thread lowers it.
+    Only the holder of the `FairLock` changes it, except that a failure in any thread lowers
+    `attention`.
     """
 
     __slots__ = (
@@ -62,31 +60,31 @@ class AppendPosition:
         self.attend: Final = attend
         """Called before the write when `end_offset` has reached `attention`."""
         self.finish_write: Final = finish_write
-        """Called with a frame and its offset when the device took only a part of it."""
+        """Called with the frame and its offset after a short write."""
         self.fail: Final = fail
-        """Called with what the disk said. Returns the error to raise."""
+        """Called with an I/O error. Returns the exception to raise."""
         self.interrupted: Final = interrupted
         """Called when an append was interrupted, before or after its write."""
         self.after: Final = after
-        """Called without the lock if there are `waiters`: next sequence, bytes of data, era."""
+        """Called without the lock if there are `waiters`, with next sequence, size and era."""
         self._variables = _close_over(self, lock)
         self.append: Final = self._variables.append
         self.place: Final = self._variables.place
-        """``place()`` gives (next sequence, end offset).
+        """`place()` returns (next sequence, end offset).
 
-        The sequence is read first and moved last. So a reader without the lock never gets a
-        sequence whose entry is not within the offset.
+        The sequence is read first and written last, so a lock-free reader never sees a sequence
+        whose entry lies beyond the offset.
         """
 
     def enter(self, file: File, codec: Codec, end_offset: int, next_sequence: int) -> None:
-        """This is the file that is written from now on."""
+        """Switch to writing `file`."""
         self.file = file
         self.codec = codec
         self._variables.write_to(codec, *raw_pwrite(file))
         self.move(next_sequence, end_offset)
 
     def move(self, next_sequence: int, end_offset: int) -> None:
-        """Entries were written, or cut."""
+        """Update the position after a write or a truncation."""
         self._variables.move(next_sequence, end_offset)
 
     @property
@@ -95,14 +93,14 @@ class AppendPosition:
 
     @property
     def end_offset(self) -> int:
-        """Behind the last entry, in the last segment."""
+        """The offset after the last entry in the last segment."""
         return self.place()[1]
 
     @property
     def attention(self) -> int:
-        """From this offset on an append has more to do than to write. -1: always.
+        """The offset from which an append takes the slow path; -1 means always.
 
-        It may have to roll over, to note an index entry, or to raise an error.
+        The slow path rolls over, adds an index point or raises a pending error.
         """
         return self._variables.attention()
 
@@ -112,7 +110,7 @@ class AppendPosition:
 
 
 class _Variables(NamedTuple):
-    """`append`, and the functions that reach the variables that it closes over."""
+    """`append`, and accessors for its closure variables."""
 
     append: Callable[[Bytes], int]
     place: Callable[[], tuple[int, int]]
@@ -131,16 +129,16 @@ def _close_over(append_position: AppendPosition, lock: FairLock) -> _Variables:
     handle: Any
 
     def append(data: Bytes) -> int:
-        """Append one entry; returns its sequence number when the sync policy's promise holds.
+        """Append one entry, and return its sequence number once the sync policy is satisfied.
 
-        Raises WalEntryTooLarge.
+        Raises `WalEntryTooLarge`.
         """
         nonlocal end_offset, next_sequence
         try:
             era = tokens.pop()
         except IndexError:
             era = lock.acquire()
-        except BaseException:  # Ctrl-C: the lock is held all the same
+        except BaseException:  # interrupted after the pop, so the lock is held
             lock.release()
             raise
         try:

@@ -1,13 +1,12 @@
-"""Appending from asyncio: nothing is done per entry that can be done per turn of the event loop.
+"""Appends from asyncio, batched per event loop iteration.
 
-1. An append puts its data and a future into a list.
-2. At the end of the turn everything in the list is written, as one batch.
-3. If the policy waits, a thread beside the loop waits for it: a round. What is written meanwhile is
-   for the next round.
-4. At the end of a round, one callback in the loop resolves all its futures.
+1. An append queues its data and a future.
+2. At the end of the iteration, the queue is written as one batch.
+3. If the policy blocks, a helper thread waits for it. This is a round; later writes join the next.
+4. When the round ends, one callback on the loop resolves all its futures.
 
-So a thousand waiting appends cost one write, one sync and two switches of threads together, and the
-loop never waits for a disk.
+Any number of concurrent appends thus share one write, one fsync and two thread switches, and the
+loop never waits for an fsync.
 """
 
 from __future__ import annotations
@@ -24,11 +23,11 @@ from replog.wal.format import Codec
 from replog.wal.sync import Era, SyncPolicy
 
 _Waiting = list["Future[int] | None"]
-"""One item an entry: its future. In a batch only the first entry has one."""
+"""One item per entry: its future, or None for all but the first entry of a batch."""
 
 
 class Appendable(Protocol):
-    """What is asked of a log here; `replog.wal.log.Log` has it."""
+    """The part of `Log` that this module uses."""
 
     @property
     def policy(self) -> SyncPolicy: ...
@@ -46,10 +45,7 @@ class Appendable(Protocol):
     def durable_sequence(self) -> int: ...
 
     def write_many(self, datas: Sequence[Bytes]) -> tuple[int, Era]:
-        """Write them, and wait for nothing.
-
-        Returns the first one's sequence number, and the era that knows whether they were kept.
-        """
+        """Write without waiting for a sync. Returns the first sequence number and the era."""
         ...
 
     def check_usable(self) -> None:
@@ -58,7 +54,7 @@ class Appendable(Protocol):
 
 
 class _Written(NamedTuple):
-    """What one turn of the loop has written."""
+    """The entries written in one loop iteration."""
 
     first: int
     futures: _Waiting
@@ -66,12 +62,11 @@ class _Written(NamedTuple):
 
     @property
     def next_sequence(self) -> int:
-        """Behind its last entry."""
         return self.first + len(self.futures)
 
 
 class AsyncAppends:
-    """One appender for each event loop from which appends come. Nearly always there is one."""
+    """Dispatches appends to one `_Appender` per event loop. There is usually only one."""
 
     __slots__ = ("_appenders", "_current", "_log")
 
@@ -113,7 +108,7 @@ class AsyncAppends:
         return future
 
     def _switch(self, loop: AbstractEventLoop) -> _Appender:
-        """Another event loop: the one before has ended, or runs in another thread."""
+        """Switch to another loop, because the previous one has ended or runs in another thread."""
         for appender in self._appenders:
             if appender.loop.is_closed():
                 appender.stop()
@@ -127,7 +122,7 @@ class AsyncAppends:
         return found
 
     def stop(self) -> None:
-        """The log is closed: end the threads."""
+        """Stop the threads when the log closes."""
         for appender in self._appenders:
             appender.stop()
 
@@ -141,19 +136,19 @@ class _Appender:
         self.loop = loop
         self._log = log
         self.datas: list[Bytes] = []
-        """What was handed over in this turn of the loop."""
+        """The entries queued in this loop iteration."""
         self.futures: _Waiting = []
-        """Of `datas`."""
+        """Parallel to `datas`."""
         self._unsynced: list[_Written] = []
         """Written and waiting for the policy, in the order of the writes."""
         self._round_count = 0
-        """For how many of `_unsynced` the thread waits now."""
+        """How many of `_unsynced` the current round covers."""
         self._rounds: SimpleQueue[int | None] = SimpleQueue()
-        """For the thread: the next sequence of each round, and None at the end."""
+        """The thread's work queue: each round's next sequence, then None to stop."""
         self._thread: Thread | None = None
 
     def flush(self) -> None:
-        """Write what was handed over in this turn."""
+        """Write the queued entries."""
         datas, futures = self.datas, self.futures
         self.datas, self.futures = [], []
         log = self._log
@@ -175,7 +170,7 @@ class _Appender:
             self._begin_round()
 
     def _flush_apart(self, datas: list[Bytes], futures: _Waiting) -> None:
-        """An entry was too large, so nothing was written. Only its own caller gets the error."""
+        """Requeue a rejected batch, failing only the appends with an oversized entry."""
         starts = [at for at, future in enumerate(futures) if future is not None]
         for start, stop in zip(starts, [*starts[1:], len(futures)], strict=True):
             future = futures[start]
@@ -192,7 +187,7 @@ class _Appender:
             self.futures.extend(futures[start:stop])
 
     def _begin_round(self) -> None:
-        """Let the thread wait for all that is written now."""
+        """Start a round for everything written so far."""
         if self._thread is None:
             self._thread = Thread(target=self._wait, name="replog-wal-async", daemon=True)
             self._thread.start()
@@ -200,7 +195,7 @@ class _Appender:
         self._rounds.put(self._unsynced[-1].next_sequence)
 
     def _wait(self) -> None:
-        """The thread: one round after the other."""
+        """The thread's main loop."""
         while (next_sequence := self._rounds.get()) is not None:
             failure: ReplogError | None = None
             try:
@@ -210,14 +205,14 @@ class _Appender:
             try:
                 self.loop.call_soon_threadsafe(self._end_round, failure)
             except RuntimeError:
-                return  # the loop is closed, and nobody waits any more
+                return  # the loop is closed
 
     def _end_round(self, failure: ReplogError | None) -> None:
-        """Resolve the futures whose outcome is known, and let the thread wait for the others.
+        """Resolve the futures whose outcome is known, and start a round for the rest.
 
-        All that was written before the round began is durable now, unless it was cut off since
-        (WalAppendDiscarded says that only of the last entry). Of what was written later, the log's
-        `durable_sequence` shows what is durable.
+        Everything written before the round began is now durable, unless it was truncated since
+        (`WalAppendDiscarded` covers only the last entry). For later writes, `durable_sequence`
+        decides.
         """
         waiting, self._unsynced = self._unsynced, []
         if failure is not None and not isinstance(failure, WalAppendDiscarded):
@@ -230,7 +225,7 @@ class _Appender:
             done += 1
         self._unsynced = waiting[done:]
         if self._unsynced:
-            self._begin_round()  # before the futures, so that the disk works while their owners run
+            self._begin_round()  # first, so that the fsync overlaps with the woken tasks
         for written in waiting[:done]:
             if written.era.has_kept(written.next_sequence):
                 _resolve(written.first, written.futures)
@@ -238,7 +233,7 @@ class _Appender:
                 _resolve_kept(written, self._log.next_sequence)
 
     def stop(self) -> None:
-        """The log or the loop is closed: end the thread, after the rounds that were begun."""
+        """Stop the thread after its pending rounds."""
         if self._thread is not None:
             self._rounds.put(None)
             self._thread.join()
@@ -251,7 +246,7 @@ def _resolve(first: int, futures: _Waiting) -> None:
             try:
                 future.set_result(sequence)
             except InvalidStateError:
-                continue  # its owner was cancelled
+                continue  # the caller was cancelled
 
 
 def _reject(futures: _Waiting, error: ReplogError) -> None:
@@ -261,7 +256,7 @@ def _reject(futures: _Waiting, error: ReplogError) -> None:
 
 
 def _resolve_kept(written: _Written, log_ends_before: int) -> None:
-    """Some of the entries were cut off: resolve only the futures whose entries are all there."""
+    """After a truncation, resolve the futures whose entries all survived and fail the others."""
     stop = written.next_sequence
     for sequence, future in zip(range(stop - 1, written.first - 1, -1), reversed(written.futures), strict=True):
         if future is None:

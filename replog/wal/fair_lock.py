@@ -1,24 +1,18 @@
-"""A mutex that costs two list operations when nobody else wants it, and starves nobody.
+"""A starvation-free mutex that costs two list operations when uncontended.
 
-An append is so short that `threading.Lock` would be a good part of it. So this lock is a list with
-one token in it. Taking an item out of a list is atomic in Python, and fails when the list is empty.
-Whoever has the token holds the lock.
+`threading.Lock` would be a large part of an append's cost. This lock is a list with one token:
+`list.pop` is atomic and fails on an empty list, and the thread with the token holds the lock.
 
-Whoever finds the list empty waits in a line. Only the head of the line waits for the token. The
-others wait until they are the head.
-
-The token is handed to the head, and not put back for all to try. The thread that releases the lock
-is still running. It would take the lock again, and again, before the head has woken up. Until there
-is a new head, the lock is free, and a running thread takes it many times without a switch of
-threads.
+Threads that find the list empty queue up, and only the head of the queue waits for the token. The
+token is handed directly to the head. Otherwise the releasing thread, which is still running, would
+reacquire it repeatedly before the head woke up. Until a new head exists, a running thread can take
+the lock many times without a thread switch.
 
 No wake-up is lost:
 
-1. The head increments `waiters`, and then tries once more to get the token.
-2. If it fails, another thread has the token. That thread puts it back, and reads `waiters` after
-   that. So it sees the head.
-3. It takes the token again before it wakes the head. So the lock is handed over once, by one
-   thread.
+1. The head increments `waiters`, then tries once more to take the token.
+2. If that fails, the holder will return the token and then read `waiters`, so it sees the head.
+3. The holder retakes the token before waking the head, so only one thread hands it over.
 """
 
 from __future__ import annotations
@@ -31,29 +25,28 @@ from replog.wal.sync import Era
 
 
 class FairLock:
-    """Use ``with lock:``, or on the hot path its halves.
+    """Use `with lock:`, or inline the two halves on a hot path.
 
-    ``era = tokens.pop()`` takes the lock, or raises IndexError: then call `acquire`.
-    ``tokens.append(era)`` releases it: then call `wake` if there are `waiters`. Written like this
-    the interpreter runs both without a call.
+    `era = tokens.pop()` acquires the lock; on `IndexError`, call `acquire`. `tokens.append(era)`
+    releases it; then call `wake` if there are `waiters`.
 
-    An interruption (Ctrl-C) comes, at the earliest, when the token is out of the list. So any
-    exception but IndexError means that the lock is held, and has to be released.
+    A `KeyboardInterrupt` can arrive only after the pop has taken the token. So any exception other
+    than `IndexError` means that the lock is held and must be released.
     """
 
     __slots__ = ("_head", "_line", "era", "tokens", "waiters")
 
     def __init__(self) -> None:
         self.era = Era()
-        """What everybody gets who takes the lock. Changed only by the holder."""
+        """The token's value. Changed only by the holder."""
         self.tokens: Final = [self.era]
         """Holds the era while the lock is free, and nothing while it is held."""
         self._line = Lock()
-        """Held by the head of the line. Those behind it wait for this."""
+        """Held by the head of the queue; the other waiters block on it."""
         self._head: Final[list[Lock]] = []
-        """What the head sleeps on."""
+        """The lock that the head sleeps on."""
         self.waiters = 0
-        """How many wait, and one more after `add_duty`. 0: nothing follows a release."""
+        """The number of waiters, plus one after `add_duty`. If 0, a release needs no follow-up."""
 
     def acquire(self) -> Era:
         """Wait for the lock; returns the era."""
@@ -61,26 +54,22 @@ class FairLock:
         return self.era
 
     def release(self) -> None:
-        """Let the next one have it."""
         assert not self.tokens
         self.tokens.append(self.era)
         if self.waiters:
             self.wake()
 
     def add_duty(self) -> None:
-        """Keep `waiters` above 0 for good: the hot path has more to do after each release."""
+        """Keep `waiters` above 0 permanently, so that the hot path always runs its follow-up."""
         with self._line:
             self.waiters += 1
 
     def wake(self) -> None:
-        """Hand the lock to the head of the line.
-
-        Does nothing if another thread holds the lock: that one will do it.
-        """
+        """Hand the lock to the head of the queue. If another thread holds it, that one will."""
         while self._head and self._try():
             try:
                 gate = self._head.pop()
-            except IndexError:  # it was interrupted and has left; another one may have come since
+            except IndexError:  # the head was interrupted and left; there may be a new one
                 self.tokens.append(self.era)
                 continue
             gate.release()
@@ -111,7 +100,7 @@ class FairLock:
                 try:
                     self._head.pop()
                 except IndexError:
-                    self.release()  # it had been handed over already
+                    self.release()  # the lock was already handed over
                 raise
             finally:
                 self.waiters -= 1

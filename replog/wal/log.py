@@ -1,25 +1,23 @@
 """An open log: appending, syncing, rollover, reading and truncation.
 
-Three locks, always taken in this order:
+Three locks are always taken in this order:
 
-1. `Log._shape_lock`: one truncation, reset or close at a time.
-2. `_append_lock`: the order of entries.
-3. `_sync_lock`: one sync at a time, and which file is the last one.
+1. `_shape_lock` serializes truncation, reset and close.
+2. `_append_lock` orders the entries.
+3. `_sync_lock` serializes syncs, and guards which file is the active one.
 
-A sync holds only the last of them, so appends go on beside it. A rollover holds it too. So no sync
-can be of the wrong file: what is not in the last segment was synced when that segment was sealed.
+A sync holds only the last lock, so appends continue during it. A rollover holds it too, and syncs
+the segment that it seals, so a sync never needs any file but the active one.
 
-The append position moves after the write. So whoever reads `next_sequence` finds those entries in
-the file, and a sync that begins afterwards covers them.
+The append position advances after the write. Any entry before `next_sequence` is therefore in the
+file, and is covered by a sync that starts later.
 
-A failed write or sync is final. The log keeps the error, gives it to every waiter and every later
-call, and does not write again. What was written before stays readable. To go on, open the log
-again: that reads the disk afresh.
+A failed write or sync is permanent. The log raises the error to every waiter and every later write,
+and earlier entries stay readable. Reopening the log rereads it from disk.
 
-An interruption (Ctrl-C, or a signal handler that raises) can end an append between its write and
-the move of the append position. Then bytes stand behind the append position that are no entry. The
-next append clears them away first, because behind a shorter entry their rest would look like
-damage.
+An asynchronous exception (Ctrl-C, a signal handler) can interrupt an append between the write and
+the position update, leaving stray bytes after the end. The next append clears them first, because
+after a shorter entry their remainder would look like corruption.
 """
 
 from __future__ import annotations
@@ -65,41 +63,41 @@ if TYPE_CHECKING:
 
 
 RolloverCallback = Callable[[int, int], None]
-"""Called after a rollover with the first sequence of the sealed segment, and that of the new one.
+"""Called after a rollover with the first sequence numbers of the sealed and the new segment.
 
-No lock is held.
+No lock is held during the call.
 """
 _NEVER: Final = 2**63
 _WRITE_BYTES_MAX: Final = 1 << 30
-"""No write is much larger: the system takes at most 2 GiB at once."""
+"""A soft limit per write, because the kernel accepts at most 2 GiB."""
 _ZEROS_AHEAD_BYTES: Final = 128 * 1024
 _RELEASED_BYTES: Final = 1024 * 1024
 
 
 def disk_error(error: OSError, doing: str) -> StorageError:
-    """The named error for what the disk said: DiskFull, or WalFailed."""
+    """Translate an `OSError` to `DiskFull` or `WalFailed`."""
     full = error.errno in (errno.ENOSPC, errno.EDQUOT)
     return DiskFull(f"{doing}: no space left") if full else WalFailed(f"{doing}: {error}")
 
 
 class SegmentInfo(NamedTuple):
-    """One segment as `Log.segments` reports it."""
+    """A segment, as reported by `Log.segments`."""
 
     path: str
     first_sequence: int
     next_sequence: int
-    """Behind its last entry."""
+    """The sequence number after its last entry."""
     end_offset: int
-    """Behind its last entry, in bytes from the beginning of the file."""
+    """The file offset after its last entry."""
     codec: Codec
 
 
 @attributes.of_log
 class Log:
-    """A log that is open for appending: locked, recovered, every entry verified.
+    """A write-ahead log that is open for appending, as returned by `replog.wal.open`.
 
-    Made by `replog.wal.open`. Any thread may call it. Every method raises WalClosed after `close`,
-    and WalFailed or DiskFull once a write or sync has failed.
+    It is thread-safe, and a context manager that closes the log. Operations raise `WalClosed` after
+    `close`. After a failed write or sync, all that write raise `WalFailed` or `DiskFull`.
     """
 
     __slots__ = (
@@ -160,7 +158,7 @@ class Log:
         self.directory: Final = directory
         self.options: Final = options
         self.codec: Final = codec
-        """How entries are framed from the next segment on, and in `append_frames`."""
+        """The codec for new segments and for `append_frames`."""
         self._fs = fs
         self._metrics = metrics
         self._append_lock = append_lock
@@ -168,30 +166,30 @@ class Log:
         self._append_position = append_position
         self._set = SegmentSet(fs, segments, append_position.place)
         self._active = segments[-1]
-        """The segment that is written."""
+        """The segment being written."""
         self._durable = segments[-1].next_sequence
-        """Where the log ended before the last sync that succeeded."""
+        """The next sequence at the start of the last successful sync."""
         self._failure: StorageError | None = None
         self._closed = False
         self.policy: Final = policy
         self._on_rollover = on_rollover
         self._interrupted = False
-        """An append was interrupted: there may be bytes behind the append position."""
+        """An append was interrupted, and may have left bytes after the append position."""
         self._rolled: deque[tuple[int, int]] = deque()
-        """Rollovers for which `on_rollover` has still to be called."""
+        """Rollovers not yet reported to `on_rollover`."""
         self._preparer = SegmentPreparer(fs, directory, options.preallocation) if options.prepare_next else None
         self._enter(segments[-1], file)
         self.append: Callable[[Bytes], int] = append_position.append
-        """``append(data) -> sequence``: append one entry.
+        """`append(data)` appends one entry and returns its sequence number.
 
-        Returns when the sync policy's promise holds. Raises WalEntryTooLarge; WalAppendDiscarded
-        when the entry was cut off while it waited.
+        It returns once the sync policy is satisfied. Raises `WalEntryTooLarge`, or
+        `WalAppendDiscarded` if the entry was truncated while it waited for a sync.
         """
         self._waits = None if isinstance(policy, NoSync) else policy.appended
         if metrics is not None or self._waits is not None or on_rollover is not None:
             append_lock.add_duty()
         self.recovery: Final = recovery
-        """What was done to the log when it was opened."""
+        """What recovery did when the log was opened."""
         self._lock_file = lock
         self._shape_lock = Lock()
         self._async: AsyncAppends | None = None
@@ -203,36 +201,36 @@ class Log:
         state = "failed" if self._failure is not None else "closed" if self._closed else "open"
         return f"<Log {self.directory!r} {state}, entries {self.first_sequence} to {self.last_sequence}>"
 
-    # -- how far it reaches --
+    # -- positions --
 
     @property
     def first_sequence(self) -> int:
-        """Of the oldest entry; equals `next_sequence` in an empty log."""
+        """The sequence number of the oldest entry; `next_sequence` if the log is empty."""
         return self._set.first_sequence
 
     @property
     def last_sequence(self) -> int:
-        """Of the newest entry; `first_sequence` - 1 in an empty log."""
+        """The sequence number of the newest entry; `first_sequence - 1` if the log is empty."""
         return self._append_position.next_sequence - 1
 
     @property
     def next_sequence(self) -> int:
-        """What the next entry gets. All entries before it are with the operating system."""
+        """The sequence number of the next entry. Earlier ones are written, but maybe not synced."""
         return self._append_position.next_sequence
 
     @property
     def durable_sequence(self) -> int:
-        """All entries before it survive a power cut."""
+        """All entries before this sequence number are durable."""
         return self._durable
 
     @property
     def end_offset(self) -> int:
-        """Behind the last entry, in the last segment."""
+        """The file offset after the last entry in the last segment."""
         return self._append_position.end_offset
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all segments, headers included and preallocation not."""
+        """The total size of the segments, including headers but not preallocated space."""
         return self._set.sealed_bytes + self._append_position.end_offset
 
     @property
@@ -240,7 +238,7 @@ class Log:
         return len(self._set)
 
     def segments(self) -> tuple[SegmentInfo, ...]:
-        """What the log consists of, oldest first."""
+        """The log's segments, oldest first."""
         with self._append_lock:
             infos = [
                 SegmentInfo(s.path, s.first_sequence, s.next_sequence, s.end_offset, s.codec) for s in self._set.all()
@@ -252,12 +250,12 @@ class Log:
     # -- syncing --
 
     def sync(self) -> int:
-        """Data-sync all that is written; returns the new `durable_sequence`."""
+        """Make all written entries durable, and return the new `durable_sequence`."""
         self.check_usable()
         return self.sync_written()
 
     def sync_written(self) -> int:
-        """As `sync`, for the policies: on a closed log it returns what is durable."""
+        """`sync` for use by sync policies. It does not raise `WalClosed`."""
         with self._sync_lock:
             target = self._append_position.place()[0]
             if target <= self._durable:
@@ -274,22 +272,22 @@ class Log:
             self._metrics.synced(started)
         return target
 
-    # -- failing --
+    # -- failure --
 
     @property
     def failure(self) -> ReplogError | None:
-        """The error of every call since a write or sync has failed; None while all is well."""
+        """The error that failed the log, or `None` if it is healthy."""
         return self._failure
 
     def check_usable(self) -> None:
-        """Raise what every call raises once the log has failed or is closed."""
+        """Raise if the log has failed or is closed."""
         if self._failure is not None:
             raise self._failure
         if self._closed:
             raise WalClosed(f"{self.directory}: the log is closed")
 
     def _fail(self, error: OSError, doing: str) -> StorageError:
-        """From now on the log is not written any more; returns what to raise."""
+        """Mark the log as failed, and return the exception to raise."""
         if self._failure is None:
             self._failure = disk_error(error, f"{self._active.path}: {doing}")
             if self._metrics is not None:
@@ -299,7 +297,7 @@ class Log:
 
     @contextmanager
     def _all_or_fail(self, doing: str) -> Iterator[None]:
-        """What begins in here ends, or the log has failed: nobody can go on from the middle."""
+        """Fail the log unless the block completes, because a partial change cannot be resumed."""
         try:
             yield
         except OSError as error:
@@ -311,9 +309,9 @@ class Log:
     # -- appending --
 
     def _enter(self, segment: Segment, file: File) -> None:
-        """Write to this segment from now on.
+        """Make `segment` the active one.
 
-        Its `next_sequence` and `end_offset` are old from here on: the append position has them.
+        Its `next_sequence` and `end_offset` go stale; the append position tracks them.
         """
         self._active = segment
         self._zeroed_upto = self._released_upto = 0
@@ -323,21 +321,21 @@ class Log:
         self._watch()
 
     def _watch(self) -> None:
-        """Set from which offset on an append has more to do than to write.
+        """Set the offset from which appends take the slow path.
 
-        A failure in another thread is not overlooked. It is noted first, and sets `attention`
-        after that. Here `attention` is set first, and failures are looked for after that.
+        This cannot miss a concurrent failure: `_fail` records the failure before it sets
+        `attention`, and this method sets `attention` before it checks for one.
         """
         self._append_position.attention = min(self._roll_at, self._active.index.next_point)
         if self._failure is not None or self._interrupted:
             self._append_position.attention = -1
 
     def append_many(self, datas: Sequence[Bytes]) -> int:
-        """Append entries as one batch; returns the sequence number of the first.
+        """Append a batch of entries, and return the sequence number of the first.
 
-        Without entries, that of the next one. After a crash any number of them may be there, from
-        the first on. Raises WalEntryTooLarge, then none is written; WalAppendDiscarded when some
-        were cut off while they waited.
+        An empty batch returns `next_sequence`. The batch is not atomic: a crash may keep any prefix
+        of it. Raises `WalEntryTooLarge` before writing anything, or `WalAppendDiscarded` if entries
+        were truncated while they waited for a sync.
         """
         first, era = self.write_many(datas)
         if self._waits is not None and datas:
@@ -345,9 +343,9 @@ class Log:
         return first
 
     def write_many(self, datas: Sequence[Bytes]) -> tuple[int, Era]:
-        """As `append_many`, but returns when the operating system has the bytes.
+        """Like `append_many`, but does not wait for a sync.
 
-        The era knows later whether the entries are still there.
+        Also returns the `Era`, which can tell later whether the entries were truncated.
         """
         with self._append_lock:
             era = self._append_lock.era
@@ -355,8 +353,8 @@ class Log:
                 self._attend()
             first, codec = self._append_position.next_sequence, self._active.codec
             if codec is not self.codec:
-                # Other settings were chosen at open. What is too large for the next segment is
-                # refused before anything is written.
+                # The next segment uses another codec. Reject entries that are too large for it
+                # before writing anything.
                 self.codec.encode_batch(datas)
             buffer, ends = codec.encode_batch(datas)
             done = self._store(buffer, ends)
@@ -369,16 +367,16 @@ class Log:
         return first, era
 
     def append_frames(self, buffer: Bytes, ends: Sequence[int], *, wait: bool = True) -> int:
-        """As `append_many`, for entries that `codec` has framed. They are not verified again.
+        """Like `append_many`, for entries already framed by `codec`. They are not verified.
 
-        `wait=False`: return once the operating system has the bytes, whatever the sync policy. A
-        later `sync` makes them durable.
+        With `wait=False` it returns after the write, regardless of the sync policy; a later `sync`
+        makes the entries durable.
         """
         with self._append_lock:
             era = self._append_lock.era
             if self._active.codec is not self.codec:
                 self.check_usable()
-                self._roll()  # other settings were chosen at open
+                self._roll()  # the log was opened with other settings
             if not ends:
                 self.check_usable()
             first = self._append_position.place()[0]
@@ -393,11 +391,11 @@ class Log:
         return first
 
     def zero_ahead(self) -> None:
-        """Write zeros into the reserved blocks behind the log's end, unless that was done.
+        """Write zeros into the preallocated blocks after the end of the log, if not yet done.
 
-        The file reads the same afterwards. But the first sync of a reserved block also has to
-        record that the block is in use, which doubles its time. This way one sync does so for many.
-        Call it before a sync, where each sync has a few blocks.
+        The first sync of a preallocated block must also update filesystem metadata, which doubles
+        its latency. This lets one sync pay for many blocks. Call it before a sync when each sync
+        covers only a few blocks.
         """
         with self._append_lock:
             self.check_usable()
@@ -406,13 +404,12 @@ class Log:
             if self._zeroed_upto <= offset < upto and not self._interrupted:
                 self._zeroed_upto = upto
                 with self._all_or_fail("writing zeros ahead"):
-                    self._append_position.file.pwrite(bytes(upto - offset), offset)  # fewer do no harm
+                    self._append_position.file.pwrite(bytes(upto - offset), offset)  # a short write is harmless
 
     def release_memory(self) -> None:
-        """Nobody will read soon what was written: the system may have its memory back.
+        """Evict written entries from the page cache, in steps of 1 MiB. Call it after a sync.
 
-        Else a busy log fills all memory, and each write needs pages that are in no cache. Call it
-        behind a sync. It does something once for each MiB.
+        Otherwise a busy log fills the page cache, and every write has to use cold pages.
         """
         with self._append_lock:
             file, offset = self._append_position.file, self._append_position.end_offset
@@ -423,9 +420,9 @@ class Log:
                     drop_cache(file.descriptor, upto)
 
     def _store(self, buffer: Bytes, ends: Sequence[int]) -> int:
-        """Write framed entries, rolling over between them where the limit says so.
+        """Write framed entries, rolling over between them as needed.
 
-        Returns how many are written. These are all, or those before a segment with another codec.
+        Returns the number written, which is short only if the next segment has another codec.
         """
         append_position, codec, count = self._append_position, self._active.codec, len(ends)
         base = done = 0
@@ -461,7 +458,7 @@ class Log:
         return done
 
     def _append_other(self, data: Bytes) -> int:
-        """Append an entry of a length for which there is no packer. A short one gets one now."""
+        """Append an entry whose length has no cached packer, and cache one if it is short."""
         with self._append_lock:
             era = self._append_lock.era
             if self._append_position.end_offset >= self._append_position.attention:
@@ -474,7 +471,7 @@ class Log:
         return first
 
     def _after_append(self, next_sequence: int, data_bytes: int, era: Era) -> None:
-        """What follows the append of one entry. No lock is held."""
+        """The follow-up to a single append. No lock is held."""
         self._append_lock.wake()
         if self._rolled:
             self._announce()
@@ -484,19 +481,19 @@ class Log:
             self._wait_for_promise(next_sequence, era)
 
     def _wait_for_promise(self, next_sequence: int, era: Era) -> None:
-        """Wait until the policy's promise holds for the entries before `next_sequence`.
+        """Wait until the sync policy is satisfied for the entries before `next_sequence`.
 
-        They were written in this era. A cut may take entries away, and others get their numbers. So
-        the era is asked after the wait: entries that are there now were there during the sync.
+        A truncation may discard them and reuse their numbers, so `era` is checked after the wait.
+        Entries that exist then also existed during the sync.
         """
         assert self._waits is not None
         self._waits(next_sequence)
-        # A policy that does not wait has promised no more than the write.
+        # A non-blocking policy guarantees only the write.
         if self.policy.waits and not era.has_kept(next_sequence):
             raise WalAppendDiscarded(next_sequence - 1, self._append_position.next_sequence)
 
     def _attend(self) -> None:
-        """Called now and then, before an append writes: see `AppendPosition.attention`."""
+        """The slow path before a write; see `AppendPosition.attention`."""
         self.check_usable()
         if self._interrupted:
             self._clear_interrupted()
@@ -517,19 +514,19 @@ class Log:
         self._append_position.attention = -1
 
     def _clear_interrupted(self) -> None:
-        """Cut off what an interrupted append has written behind the append position."""
+        """Remove the bytes that an interrupted append left after the append position."""
         append_position = self._append_position
         with self._all_or_fail("clearing an interrupted append"):
-            # No frame begins with so many zeros.
+            # No frame starts with this many zeros.
             if any(append_position.file.pread(FRAME_OVERHEAD_BYTES_MAX, append_position.end_offset)):
                 cut_and_zero(append_position.file, append_position.end_offset, self.options.preallocation)
         self._interrupted = False
 
     def _finish_write(self, data: Bytes, offset: int) -> None:
-        """The device took only a part of `data`. Try once more, and raise OSError with the reason.
+        """Complete a short write, or raise the `OSError` that explains it.
 
-        How much it took is not known here, so all of it is written again. A full disk takes the
-        same part again. Only the write of the rest alone says ENOSPC.
+        The number of bytes written is unknown here, so everything is rewritten. A full disk accepts
+        the same prefix again, and only writing the remainder raises ENOSPC.
         """
         written = self._append_position.file.pwrite(data, offset)
         if written < len(data):
@@ -539,13 +536,13 @@ class Log:
                 errno.EIO, f"short write: {written} of {len(data)} bytes at offset {offset}", self._active.path
             )
 
-    # -- rolling over --
+    # -- rollover --
 
     def _roll(self) -> None:
-        """Seal the last segment and begin the next one. The append lock is held.
+        """Seal the active segment and start the next one. The append lock is held.
 
-        The old segment is cut and synced before the next one gets its name. So a segment that has a
-        successor is whole.
+        The old segment is trimmed and synced before the new one is named, so a segment with a
+        successor is always complete.
         """
         started = self._metrics.now() if self._metrics is not None else 0.0
         with self._sync_lock:
@@ -568,7 +565,7 @@ class Log:
                 file.close()
             sealed.next_sequence, sealed.end_offset = next_sequence, end_offset
             segment = Segment(join(self.directory, segment_name(next_sequence)), next_sequence, self.codec)
-            if sealed.first_sequence == next_sequence:  # it was empty: the new one has taken its name
+            if sealed.first_sequence == next_sequence:  # it was empty, and the new one replaced it
                 self._set.replace([*self._set.all()[:-1], segment])
             else:
                 self._set.add(segment)
@@ -579,28 +576,28 @@ class Log:
             self._metrics.rolled_over(started)
 
     def _announce(self) -> None:
-        """Call `on_rollover` for each rollover since the last time. No lock is held."""
+        """Report pending rollovers to `on_rollover`. No lock is held."""
         while self._rolled:
             try:
                 previous, following = self._rolled.popleft()
             except IndexError:
-                return  # another thread does it
+                return  # another thread took it
             if self._on_rollover is not None:
                 self._on_rollover(previous, following)
 
     # -- asyncio --
 
     def append_async(self, data: Bytes) -> Future[int]:
-        """As `append`, to be awaited.
+        """Like `append`, but returns a future.
 
-        What is handed over in one turn of the event loop is one write. All that wait share a sync,
-        in a thread beside the loop.
+        Appends from one event loop iteration share a write. Waiting appends share an fsync, which
+        runs in a helper thread.
         """
         appends = self._async if self._async is not None else self._make_async()
         return appends.append(data)
 
     def append_many_async(self, datas: Sequence[Bytes]) -> Future[int]:
-        """As `append_many`, to be awaited."""
+        """Like `append_many`, but returns a future."""
         appends = self._async if self._async is not None else self._make_async()
         return appends.append_many(datas)
 
@@ -616,27 +613,27 @@ class Log:
     # -- reading --
 
     def read(self, sequence: int) -> bytes:
-        """The data of one entry, verified. Raises WalSequenceUnknown, WalDamaged."""
+        """Read and verify one entry. Raises `WalSequenceUnknown` or `WalDamaged`."""
         return self.read_range(sequence, sequence, 0)[0]
 
     def read_range(self, first: int, last: int, bytes_max: int) -> list[bytes]:
-        """The data of the entries that `read_frames` gives."""
+        """Like `read_frames`, but returns the data of each entry."""
         frames = self.read_frames(first, last, bytes_max)
         return frames.datas()
 
     def read_frames(self, first: int, last: int, bytes_max: int) -> Frames:
-        """Entries from `first` on as they are on the disk, verified; at least one.
+        """Read and verify the raw frames from `first` on, at least one.
 
-        They end with `last`, with `bytes_max` bytes of frames, or with the segment, whichever comes
-        first. Entries that are written and not yet durable are read too. This works after a
-        failure.
+        The result ends at `last`, at `bytes_max` bytes or at the end of the segment, whichever
+        comes first. It may include entries that are not yet durable. Reading still works after the
+        log has failed.
 
-        Raises WalSequenceUnknown when `first` is not in the log; WalDamaged; WalFailed when the
-        disk cannot read it.
+        Raises `WalSequenceUnknown` if `first` is not in the log, `WalDamaged` on corruption, and
+        `WalFailed` on an I/O error.
         """
         try:
             frames = self._set.read_frames(first, last, bytes_max)
-        except FileNotFoundError:  # truncated beside us
+        except FileNotFoundError:  # truncated concurrently
             raise WalSequenceUnknown(first, self._set.first_sequence, self._append_position.next_sequence) from None
         except OSError as error:
             raise WalFailed(f"{self.directory}: reading sequence {first}: {error}") from error
@@ -647,11 +644,10 @@ class Log:
     # -- truncating --
 
     def truncate_behind(self, sequence: int) -> None:
-        """Discard every entry behind `sequence` (``first_sequence - 1`` discards all).
+        """Discard all entries after `sequence`; `first_sequence - 1` discards everything.
 
-        Durable on return. A crash in between leaves a log that ends somewhere behind `sequence`,
-        without a gap: whole segments go first, from the newest to the oldest, and the cut comes
-        last. Raises WalSequenceUnknown when `sequence` is not in the log.
+        Durable on return. Segments are removed newest first, so a crash leaves a gapless log that
+        ends at or after `sequence`. Raises `WalSequenceUnknown` if `sequence` is not in the log.
         """
         cut = sequence + 1
         with self._shape_lock, self._append_lock, self._sync_lock:
@@ -676,18 +672,17 @@ class Log:
                 cut_and_zero(file, offset, self.options.preallocation)
             segment.next_sequence, segment.end_offset = cut, offset
             segment.index.cut(cut - segment.first_sequence)
-            # The sequence moves before `_enter` moves the offset: a reader beside us must not look
-            # for an entry behind the new offset.
+            # Lower the sequence before `_enter` lowers the offset, so that a concurrent reader
+            # never looks for an entry beyond the new offset.
             self._append_position.move(cut, self._append_position.end_offset)
             self._durable = cut
             self._enter(segment, file)
             self._set.replace(segments)
 
     def truncate_before(self, sequence: int) -> None:
-        """Remove the segments whose entries are all before `sequence`; never the last one.
+        """Remove the segments that hold only entries before `sequence`, except the last one.
 
-        Durable on return. They go from the oldest to the newest, so a crash in between leaves no
-        gap.
+        Durable on return. Segments are removed oldest first, so a crash leaves no gap.
         """
         with self._shape_lock:
             self.check_usable()
@@ -696,11 +691,10 @@ class Log:
                     self._remove(segment.path)
 
     def reset(self, next_sequence: int) -> None:
-        """Discard everything; the next entry gets `next_sequence`.
+        """Discard all entries, and continue at `next_sequence`.
 
-        Durable on return. After a crash it is either done or not begun: the empty log is made
-        beside the old one, under a name that recovery knows. Once that name is durable, the old
-        segments go.
+        Atomic, and durable on return. The empty segment is first made durable under a name that
+        recovery recognizes, and only then are the old segments removed.
         """
         if not 0 <= next_sequence < SEQUENCE_MAX:
             raise WalSequenceUnknown(next_sequence, 0, SEQUENCE_MAX)
@@ -721,7 +715,7 @@ class Log:
             self._set.replace([segment])
 
     def _begin_cut(self, cut: int) -> None:
-        """From now on nobody is promised an entry from `cut` on, even if the cut fails half-way."""
+        """Stop acknowledging entries from `cut` on, even if the truncation fails midway."""
         self._append_lock.era = self._append_lock.era.end(cut)
         self._durable = min(self._durable, cut)
 
@@ -732,10 +726,10 @@ class Log:
     # -- closing --
 
     def close(self) -> None:
-        """Sync what is written, end the threads, release the directory. Closing again does nothing.
+        """Sync the log, stop its threads and unlock the directory. Idempotent.
 
-        An append that is waiting when this begins returns durable, or gets the error. Raises
-        WalFailed if this sync fails; everything is released then too.
+        Waiting appends either return as durable or raise. Raises `WalFailed` if the final sync
+        fails; all resources are released regardless.
         """
         with self._shape_lock:
             with self._append_lock:

@@ -1,7 +1,7 @@
-"""The metrics of a log, for Prometheus. Nothing is registered unless a `WalMetrics` is made.
+"""Prometheus metrics of a log. Nothing is registered until a `WalMetrics` is created.
 
-The first eight names are those of the Go library, so that its dashboards go on working. Counters
-move once a batch. Gauges ask the log when they are scraped.
+The first eight names match the Go library's, so that its dashboards work. Counters are updated once
+per batch, and gauges are read on scrape.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _BUCKETS: Final = tuple(0.0001 * 2**power for power in range(16))
 
 
 class Observed(Protocol):
-    """What the gauges ask of a log."""
+    """The part of `Log` that the gauges read."""
 
     @property
     def first_sequence(self) -> int: ...
@@ -32,7 +32,7 @@ class Observed(Protocol):
 
 
 class WalMetrics:
-    """The metrics of a log, on the registry given. Logs that share one add up their counters."""
+    """A log's metrics in `registry`. Logs that share an instance share its counters."""
 
     def __init__(self, registry: CollectorRegistry = REGISTRY) -> None:
         self._append_entries = Counter("wal_append_entry_total", "Total number of entries appended.", registry=registry)
@@ -76,7 +76,7 @@ class WalMetrics:
         return perf_counter()
 
     def observe(self, log: Observed, recovery: Recovery) -> None:
-        """Called by the log when it opens: the gauges show it from now on."""
+        """Point the gauges at `log`. Called when the log opens."""
         self._segments.set_function(lambda: log.segment_count)
         self._bytes.set_function(lambda: log.size_bytes)
         self._first.set_function(lambda: log.first_sequence)
@@ -95,7 +95,7 @@ class WalMetrics:
         self._read_bytes.inc(data_bytes)
 
     def synced(self, started: float) -> None:
-        """A sync that began at `started` (of `now`) is done."""
+        """Record a sync that began at `started`, a value of `now`."""
         self._syncs.inc()
         self._sync_seconds.observe(perf_counter() - started)
 

@@ -1,4 +1,4 @@
-"""Creating and opening a log: nobody can append before everything in it was read and verified."""
+"""Creating and opening a log. A log is fully verified before it accepts appends."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def exists(directory: str, *, fs: FileSystem = OS_FILE_SYSTEM) -> bool:
-    """Whether there is a log in the directory; False where there is no directory."""
+    """Whether `directory` exists and contains a log."""
     try:
         names = fs.list(directory)
     except FileNotFoundError:
@@ -30,10 +30,10 @@ def exists(directory: str, *, fs: FileSystem = OS_FILE_SYSTEM) -> bool:
 
 
 def create(directory: str, options: WalOptions | None = None, *, fs: FileSystem = OS_FILE_SYSTEM) -> None:
-    """Make an empty log, and its directory if there is none.
+    """Create an empty log, and its directory if needed.
 
-    Durable on return; after a crash it is there or not. Raises WalExists, WalLocked, WalExposed,
-    DiskFull, WalFailed.
+    Atomic, and durable on return. Raises `WalExists`, `WalLocked`, `WalExposed`, `DiskFull` or
+    `WalFailed`.
     """
     options = options or WalOptions()
     header = Header(
@@ -65,14 +65,14 @@ def open_log(
     metrics: WalMetrics | None = None,
     fs: FileSystem = OS_FILE_SYSTEM,
 ) -> Log:
-    """Lock the log, verify every entry, clear away what a crash has left, and open it.
+    """Lock the log, verify every entry, recover from any crash, and open it for appending.
 
-    `sync` is the policy of its appends (default: grouped). `durable_sequence` is for a caller who
-    knows from elsewhere how far the log was durable: the sequence number behind that entry. A log
-    that ends before it is refused. `Log.recovery` says what was done.
+    `sync` is the sync policy, by default `GroupedSync`. If the caller knows that all entries before
+    `durable_sequence` were durable, a shorter log raises `WalEntriesLost`. `Log.recovery` reports
+    what recovery did.
 
-    Raises WalLocked; WalMissing; WalExposed when another user could write in it; WalDamaged, then
-    nothing was changed; DiskFull; WalFailed when the disk cannot be read or written.
+    Raises `WalMissing`, `WalLocked`, `WalExposed`, `DiskFull`, `WalFailed` on an I/O error, or
+    `WalDamaged` on corruption, in which case nothing was changed.
     """
     options = options or WalOptions()
     policy: SyncPolicy = sync if sync is not None else GroupedSync()
@@ -115,12 +115,12 @@ def _open(
     )
     file = fs.open(active.path, writable=True)
     try:
-        # The process before this one may have been killed before it synced. So what was read may be
-        # in the system's memory only. Now it becomes durable.
+        # The previous process may have died before syncing, so what was just read may be only in
+        # the page cache.
         file.sync()
         fs.sync_dir(directory)
-        # The system has read ahead, also the zeros that will be written over, and keeps them in
-        # large pages. A small write into a large page is slow: the system goes over all its blocks.
+        # Readahead has cached the preallocated zeros in large folios. Small writes into those are
+        # slow, because the kernel walks all their blocks.
         file.drop_cache()
         return Log(fs, directory, options, codec, segments, file, lock, recovered, policy, on_rollover, metrics)
     except BaseException:
@@ -129,14 +129,14 @@ def _open(
 
 
 def _forget_lost_writes(fs: FileSystem, directory: str) -> None:
-    """Make the system read the last segment from the disk, and not from its memory.
+    """Evict the last segment from the page cache, so that recovery reads what is on disk.
 
-    Without this, entries could be lost that were acknowledged:
+    Otherwise acknowledged entries could be lost:
 
-    1. A sync fails. The system still shows what was written, but will never write it to the disk.
-    2. The log is opened again. It would believe those entries, and append behind them.
-    3. The next sync succeeds, and the new entries are acknowledged.
-    4. A power cut leaves a hole in front of them.
+    1. An fsync fails. The kernel keeps serving the pages, but never writes them to disk.
+    2. The log is reopened, trusts those entries, and appends after them.
+    3. The next fsync succeeds, and the new entries are acknowledged.
+    4. A power failure leaves a hole before them.
     """
     names = fs.list(directory)
     segments = [name for name in names if parse_segment_name(name) is not None]
@@ -150,7 +150,7 @@ def _forget_lost_writes(fs: FileSystem, directory: str) -> None:
 
 
 def lock_log(fs: FileSystem, directory: str) -> Lock:
-    """Keep every other process out. Raises WalLocked, WalExposed."""
+    """Lock the directory exclusively. Raises `WalLocked` or `WalExposed`."""
     exposure = fs.exposure(directory)
     if exposure:
         raise WalExposed(directory, exposure)

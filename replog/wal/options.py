@@ -1,4 +1,4 @@
-"""The settings of a log: those that are written into its segments, and those of each open."""
+"""Settings of a write-ahead log."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replog.errors import ConfigError
 
 
 class LengthEncoding(IntEnum):
-    """How the length in front of an entry is written. Byte 6 of a segment's header."""
+    """The encoding of each entry's length prefix. Stored in byte 6 of the segment header."""
 
     UINT16 = 1
     UINT32 = 2
@@ -24,7 +24,7 @@ class LengthEncoding(IntEnum):
 
 
 class ChecksumType(IntEnum):
-    """Which checksum stands behind an entry. Byte 7 of a segment's header."""
+    """The checksum that follows each entry. Stored in byte 7 of the segment header."""
 
     CRC32 = 1
     """IEEE 802.3, 4 bytes."""
@@ -39,45 +39,46 @@ class ChecksumType(IntEnum):
 
 ENTRY_BYTES_MAX_DEFAULT: Final = 64 << 20
 SEQUENCE_MAX: Final = 2**64 - 1
-"""No entry gets this one. So the number behind an entry always fits into 64 bits."""
+"""Never assigned to an entry, so that the next sequence number always fits in 64 bits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalOptions:
-    """Settings of a log, checked when they are made (`ConfigError`).
+    """Settings of a log. An invalid value raises `ConfigError`.
 
-    The first two are written into every segment, and segments of one log may differ. At `open`,
-    None means "as in the newest segment", and another value counts from the next rollover on.
+    `length_encoding` and `checksum_type` are stored in each segment, and may differ between
+    segments. For `open`, `None` keeps the newest segment's value, and any other value takes effect
+    at the next rollover.
     """
 
     length_encoding: LengthEncoding | None = None
-    """None: UINT32 for a new log."""
+    """Encoding of entry lengths. A new log defaults to `UINT32`."""
     checksum_type: ChecksumType | None = None
-    """None: CRC32 for a new log."""
+    """Checksum of entries. A new log defaults to `CRC32`."""
     segment_bytes_max: int = 64 << 20
-    """An append that finds its segment at this size begins the next one; at least 1.
+    """Size in bytes at which the next append rolls over to a new segment.
 
-    So a segment may be one entry longer.
+    A segment can exceed it by one entry.
     """
     preallocate_bytes: int | None = None
-    """Real blocks that a new segment gets at once. None: `segment_bytes_max`; 0: none."""
+    """Bytes to preallocate per segment. `None` means `segment_bytes_max`; 0 disables it."""
     entry_bytes_max: int = ENTRY_BYTES_MAX_DEFAULT
-    """Longest data of an entry; at most 1 GiB, as it is written at once.
+    """Maximum size of an entry's data, at most 1 GiB.
 
-    A longer append is refused. A longer length in a file counts as damage.
+    A larger append is rejected, and a larger length on disk counts as corruption.
     """
     first_sequence: int = 0
-    """Sequence number of the first entry. Only `create` looks at it."""
+    """Sequence number of the first entry. Used only by `create`."""
     sole_writer: bool = False
-    """True: no other program writes to this log.
+    """Whether only replog ever writes to this log.
 
-    The Go library leaves bytes behind the end of a log that it has continued. True: they are
-    damage. False: `open` puts them aside (`replog.wal.recovery.leftovers`).
+    The Go library can leave stale bytes after the end of a log. If true, such bytes count as
+    corruption; if false, `open` moves them to a separate file.
     """
     prepare_next: bool = True
-    """Make the next segment's file in a thread, so that a rollover finds it ready.
+    """Prepare the next segment's file in a background thread, so that rollover is fast.
 
-    False: make it at the rollover. No thread is started, and the order of calls is always the same.
+    If false, the rollover creates the file, and the order of I/O calls is deterministic.
     """
 
     def __post_init__(self) -> None:
@@ -89,7 +90,7 @@ class WalOptions:
 
     @property
     def preallocation(self) -> int:
-        """Bytes of blocks that a new segment gets; 0: none."""
+        """The effective number of bytes to preallocate per segment."""
         return self.segment_bytes_max if self.preallocate_bytes is None else self.preallocate_bytes
 
 

@@ -1,18 +1,15 @@
-"""Reading a log without opening it: from any sequence number, beside a writer, without a lock.
+"""Lock-free reading of a log, concurrently with its writer.
 
-A reader finds the segments by their names. Behind the last good entry of the last segment it may
-meet an entry that is being written right now. This looks like a torn write. It means "no more yet",
-and is looked at again later. A segment with a successor was sealed: what is bad in it is damage.
+A reader finds segments by name. At the end of the last segment it may see an entry that is still
+being written; this looks like a torn write, and is retried later. Invalid bytes in a sealed segment
+are corruption.
 
-A writer may also take entries away:
+The writer may also remove entries:
 
-* Compaction removes segments in front. A reader that is still inside one finishes it. Then the next
-  one is gone, and it raises `WalSequenceUnknown`.
-* A truncation takes back entries that the reader may have returned. So the reader keeps the end of
-  the last frame that it has read, and compares it before it goes on. If it has changed, it raises
-  `WalDiscarded`.
-
-A reader sees what is written. That may not be durable yet.
+* Compaction removes the oldest segments. A reader finishes the one that it has open, and raises
+  `WalSequenceUnknown` if the next one is gone.
+* Truncation may discard entries that were already returned. The reader remembers the tail of its
+  last frame, and raises `WalDiscarded` if those bytes have changed when it resumes.
 """
 
 from __future__ import annotations
@@ -39,22 +36,22 @@ if TYPE_CHECKING:
 _IDLE_READ_BYTES: Final = 4096
 _KEPT_BYTES: Final = 64
 _ZEROS_BYTES: Final = 65536
-"""So many zeros behind the last entry count as the end of the log.
+"""This many zeros after the last entry mark the end of the log.
 
-To read all zeros of a preallocated segment at each look would take far too long. What stands behind
-them is judged when the log is opened.
+Reading all of a preallocated segment on every poll would be too slow. `open` checks the rest.
 """
 _ATTEMPTS: Final = 3
 
 
 class Reader:
-    """Iterates over ``(sequence, data)`` from `from_sequence` on (None: the oldest).
+    """Iterates over a log's `(sequence, data)` pairs without locking it.
 
-    At the end it stops; with `follow` it waits for more. For one thread at a time. Another one may
-    call `close`, which ends a `follow`.
+    Starts at `from_sequence`, by default the oldest entry. Stops at the end of the log, or with
+    `follow` polls for new entries every `poll_seconds`. Entries may not be durable yet. Not
+    thread-safe, except that another thread may call `close` to end a `follow`.
 
-    Raises WalMissing; WalSequenceUnknown when `from_sequence` is not in the log, and not the next
-    one either; WalDamaged; WalDiscarded; WalFailed.
+    Raises `WalMissing`, `WalDamaged`, `WalDiscarded`, `WalFailed`, or `WalSequenceUnknown` if
+    `from_sequence` is neither in the log nor its next sequence number.
     """
 
     def __init__(
@@ -88,7 +85,7 @@ class Reader:
         return self._sequence
 
     def seek(self, sequence: int | None) -> None:
-        """Go on at this sequence number (None: the oldest)."""
+        """Continue at `sequence`, or at the oldest entry if it is `None`."""
         firsts = self._firsts()
         if not firsts:
             raise WalMissing(self._directory)
@@ -117,14 +114,14 @@ class Reader:
                 return
 
     def read_batch(self) -> Frames | None:
-        """About 1 MiB of the next entries, of one segment, verified; None: no more now."""
+        """The next verified entries, about 1 MiB from one segment; `None` at the end of the log."""
         frames = self._read(None)
         if frames is not None and self._metrics is not None:
             self._metrics.read(len(frames.ends), sum(map(len, frames.datas())))
         return frames
 
     def close(self) -> None:
-        """Give the file back. Closing again does nothing."""
+        """Close the file. Idempotent."""
         self._closed.set()
         if self._file is not None:
             self._file.close()
@@ -158,7 +155,7 @@ class Reader:
         return (finding.error() for finding in inspection.damage if finding.path == self._path)
 
     def _reopen(self) -> File:
-        """The file that has the segment's name now. It may be another one than before."""
+        """Reopen the segment by name, since the file may have been replaced."""
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -168,9 +165,9 @@ class Reader:
         return self._file
 
     def _read(self, count_max: int | None, datas: list[bytes] | None = None) -> Frames | None:
-        """At most `count_max` of the next entries; None when there are no more now.
+        """Up to `count_max` further entries, or None at the end of the log.
 
-        Their data are appended to `datas`. That works only without `count_max`.
+        Their data are appended to `datas`, which requires `count_max` to be None.
         """
         assert count_max is None or datas is None
         try:
@@ -184,12 +181,11 @@ class Reader:
         attempts = 0
         while True:
             if self._sequence == self._first:
-                # Nothing was read of this segment yet. By now it may be another one, with other
-                # settings.
+                # Nothing has been read from this segment, and it may have been replaced by one with
+                # other settings.
                 self._enter(self._first)
             file = self._reopen() if self._idle or self._file is None else self._file
-            # Looked for before the bytes are read: if there is a successor, all of this segment is
-            # there, too.
+            # Checked before reading: if a successor exists, this segment is complete.
             sealed = (
                 self._fs.exists(join(self._directory, segment_name(self._sequence)))
                 if self._sequence > self._first
@@ -214,7 +210,7 @@ class Reader:
                 self._idle = True
                 if sealed or found not in (Found.CLEAN_END, Found.ZEROS) or not self._is_passed():
                     return None
-            # Try again: it may have been written, or sealed, while it was read.
+            # Retry, since the segment may have been written or sealed during the read.
             self._idle = True
             attempts += 1
             if attempts == _ATTEMPTS:
@@ -246,7 +242,7 @@ class Reader:
         return frames
 
     def _check_kept(self, file: File) -> None:
-        """Raise WalDiscarded unless the end of what was read last still stands there."""
+        """Raise `WalDiscarded` if the tail of the last frame read has changed."""
         kept = self._kept
         if kept and self._idle and file.pread(len(kept), self._offset - len(kept)) != kept:
             raise WalDiscarded(self._path, self._sequence - 1)
@@ -263,12 +259,12 @@ class Reader:
         return sorted(first for name in names if (first := parse_segment_name(name)) is not None)
 
     def _is_passed(self) -> bool:
-        """Whether there are later segments, but not the one that goes on here."""
+        """Whether later segments exist, but none starts at the reader's position."""
         later = [first for first in self._firsts() if first > self._first]
         return bool(later) and self._sequence not in later
 
     def _gone(self) -> WalSequenceUnknown | WalDiscarded | WalDamaged:
-        """Why the next entry's segment is not there."""
+        """The error that explains why the next entry's segment is missing."""
         firsts = self._firsts()
         if firsts and firsts[0] > self._sequence:
             return WalSequenceUnknown(self._sequence, firsts[0], firsts[-1])

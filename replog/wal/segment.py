@@ -1,21 +1,19 @@
-"""One segment: its name, its sparse index, how it is made, and how it is read from end to end.
+"""Segment files: naming, creation, the sparse index, and sequential scanning.
 
-A segment becomes visible only when it is whole. It is written under a temporary name, given its
-blocks and its header, synced, renamed, and the directory is synced. So a file with a segment's name
-has a header, and a crash leaves at worst a temporary file.
+A segment is created under a temporary name, preallocated, given its header, synced and renamed, and
+then the directory is synced. So a file with a segment's name always has a header, and a crash
+leaves at most a temporary file::
 
-::
+    00000000000000000042.wal      a segment
+    new-00000000000000000042.tmp  a segment being created; `open` removes it
+    prepared.tmp                  the next segment, without a header; `open` removes it
+    reset-00000000000000000099    an empty segment that replaces all others; `open` completes that
+    broken-00000000000000000042   bytes that a repair or recovery removed from the log
+    00000000000000000042.wal.new  the Go library's temporary file; `open` removes it
 
-    00000000000000000042.wal      a segment; nothing else is one
-    new-00000000000000000042.tmp  one that was being made; `open` removes it
-    prepared.tmp                  the next one, without its header; `open` removes it
-    reset-00000000000000000099    an empty log that replaces everything here; `open` finishes that
-    broken-00000000000000000042   what a repair or a recovery took out of the log
-    00000000000000000042.wal.new  one that the Go library was making; `open` removes it
-
-The Go library takes every name with 20 digits and ``.wal`` for a segment, and then cannot open the
-directory. So no other name of ours contains both. Its own temporary file has such a name, and holds
-no entry yet. It is removed for it.
+The Go library treats any name that contains 20 digits and `.wal` as a segment, and then fails to
+open the directory. So no other name here contains both, and its own temporary file, which holds no
+entries, is removed.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ from replog.wal.format.header import HEADER_BYTES, Header, HeaderFault, decode_h
 
 INDEX_STRIDE_BYTES: Final = 16384
 BLOCK_BYTES: Final = 1 << 20
-"""How much is read at once: few calls, and it fits into the processor's cache."""
+"""The read size: large enough to need few calls, small enough for the CPU cache."""
 PREPARED_NAME: Final = "prepared.tmp"
 ZEROS: Final = bytes(BLOCK_BYTES)
 
@@ -57,12 +55,12 @@ def parse_segment_name(name: str) -> int | None:
 
 
 def reset_name(first_sequence: int) -> str:
-    """The name of an empty log that replaces everything, and begins with this sequence number."""
+    """The file name of a pending reset to `first_sequence`."""
     return f"reset-{first_sequence:020d}"
 
 
 def free_broken_name(fs: FileSystem, directory: str, sequence: int) -> str:
-    """A free name for what is taken out of the log at this sequence number."""
+    """An unused file name for bytes removed from the log at `sequence`."""
     name, number = f"broken-{sequence:020d}", 1
     candidate = name
     while fs.exists(join(directory, candidate)):
@@ -72,20 +70,20 @@ def free_broken_name(fs: FileSystem, directory: str, sequence: int) -> str:
 
 
 def parse_reset_name(name: str) -> int | None:
-    """The sequence number at which the log was to begin anew; None for any other name."""
+    """The first sequence number in the name of a reset file, or None for other names."""
     match = _RESET.fullmatch(name)
     return first if match and (first := int(match[1] or match[2])) < 2**64 else None
 
 
 def is_temporary_name(name: str) -> bool:
-    """Whether this is a file that was being made, and holds nothing that is needed."""
+    """Whether this is a temporary file that can be deleted."""
     return _TEMPORARY.fullmatch(name) is not None
 
 
 class SparseIndex:
-    """The offset of one entry in every `INDEX_STRIDE_BYTES`, so that no read begins at the start.
+    """Maps entry positions to file offsets, with one point per `INDEX_STRIDE_BYTES`.
 
-    Others may read it while one thread adds to it: an offset is there before its position.
+    Readers may run concurrently with one writer, because an offset is appended before its position.
     """
 
     __slots__ = ("_offsets", "_positions", "next_point")
@@ -94,22 +92,22 @@ class SparseIndex:
         self._positions = array("Q")
         self._offsets = array("Q")
         self.next_point = HEADER_BYTES
-        """The first entry that begins at or behind this offset is the next one to be noted."""
+        """The next point is the first entry that starts at or after this offset."""
 
     def note(self, position: int, offset: int) -> None:
-        """Note one entry: its position in the segment, and where its frame begins."""
+        """Add a point: an entry's position in the segment, and its frame's offset."""
         self._offsets.append(offset)
         self._positions.append(position)
         self.next_point = offset + INDEX_STRIDE_BYTES
 
     def add(self, position: int, base: int, ends: Sequence[int]) -> None:
-        """Note what is due of the entries from `position` on.
+        """Add the points that are due among the entries from `position` on.
 
-        Their frames stand at the offset `base`, and end at ``base + end``.
+        Their frames start at offset `base`, and end at `base + end`.
         """
         if not ends:
             return
-        if isinstance(ends, range):  # frames of one size: it is known where they begin
+        if isinstance(ends, range):  # equal-sized frames: offsets can be computed
             size = ends.step
             skipped = max(0, -(-(self.next_point - base) // size))
             step = -(-INDEX_STRIDE_BYTES // size)
@@ -127,15 +125,12 @@ class SparseIndex:
             self.note(position + before + 1, base + ends[before])
 
     def find(self, position: int) -> tuple[int, int]:
-        """(position, offset) of the last entry noted at or before `position`."""
+        """The last point at or before `position`, as (position, offset)."""
         at = bisect_right(self._positions, position) - 1
         return (self._positions[at], self._offsets[at]) if at >= 0 else (0, HEADER_BYTES)
 
     def bound(self, position: int, end_offset: int) -> int:
-        """An offset at or behind the end of the entry at `position`.
-
-        It is where the next noted entry begins, or `end_offset` if there is none.
-        """
+        """An upper bound on the end of the entry at `position`: the next point, or `end_offset`."""
         at = bisect_right(self._positions, position)
         return self._offsets[at] if at < len(self._positions) else end_offset
 
@@ -148,9 +143,10 @@ class SparseIndex:
 
 
 class Segment:
-    """What is known of a segment.
+    """In-memory metadata of a segment.
 
-    While it is written, `next_sequence` and `end_offset` are old: the append position has them.
+    For the active segment, `next_sequence` and `end_offset` are stale; the append position tracks
+    them.
     """
 
     __slots__ = ("codec", "end_offset", "first_sequence", "index", "next_sequence", "path")
@@ -161,16 +157,16 @@ class Segment:
         self.codec = codec
         self.next_sequence = first_sequence
         self.end_offset = HEADER_BYTES
-        """Behind the last entry. Once the segment is sealed, the size of the file."""
+        """The offset after the last entry, which is the file size once the segment is sealed."""
         self.index = SparseIndex()
 
 
 def make_segment(
     fs: FileSystem, directory: str, header: Header, preallocate_bytes: int, *, name: str | None = None
 ) -> File:
-    """Create the segment that `header` describes, durable with its name; returns it open to write.
+    """Durably create the segment for `header`, and return it open for writing.
 
-    `name`: a file name instead of the segment's own.
+    `name` overrides the file name.
     """
     file = make_blank(fs, join(directory, f"new-{header.first_sequence:020d}.tmp"), preallocate_bytes)
     return publish(fs, directory, file, header, name or segment_name(header.first_sequence))
@@ -179,10 +175,7 @@ def make_segment(
 def copy_aside(
     fs: FileSystem, directory: str, source: str, target: str, start: int = 0, stop: int | None = None
 ) -> None:
-    """Copy the bytes ``start`` to ``stop`` of the file `source` to `target`, durably.
-
-    The name `target` appears only when the copy is whole.
-    """
+    """Durably and atomically copy the bytes `start` to `stop` of `source` to the file `target`."""
     temporary = join(directory, target + ".tmp")
     if fs.exists(temporary):
         fs.remove(temporary)
@@ -204,7 +197,7 @@ def copy_aside(
 
 
 def make_blank(fs: FileSystem, path: str, preallocate_bytes: int) -> File:
-    """A temporary file with real blocks and no header."""
+    """Create a preallocated temporary file without a header."""
     if fs.exists(path):
         fs.remove(path)
     file = fs.create(path)
@@ -238,11 +231,11 @@ def _remove_quietly(fs: FileSystem, path: str) -> None:
     try:
         fs.remove(path)
     except OSError:
-        return  # it is a temporary file, and removed at the next open
+        return  # the next open removes it
 
 
 class SegmentScan:
-    """A segment read from end to end: its good entries, and what stands behind them."""
+    """The result of scanning a segment: its valid entries, and why the scan stopped."""
 
     __slots__ = ("fault", "fault_text", "header", "scan", "segment", "size_bytes")
 
@@ -251,7 +244,7 @@ class SegmentScan:
         self.fault: HeaderFault | None = None
         self.fault_text = ""
         self.segment: Segment | None = None
-        """Ends behind the last good entry. None when the header is unusable."""
+        """Covers the valid entries. None if the header is invalid."""
         self.scan = Scan(Stop.END, HEADER_BYTES, 0)
         """`position` is an offset in the file."""
         self.size_bytes = size_bytes
@@ -260,10 +253,10 @@ class SegmentScan:
 def scan_segment(
     file: File, path: str, first_sequence: int, entry_bytes_max: int, on_bytes: Callable[[int], None] | None = None
 ) -> SegmentScan:
-    """Read and verify a whole segment, a block at a time; memory does not grow with it.
+    """Verify a whole segment block by block, in bounded memory.
 
-    `on_bytes` is called with the number of bytes of each block. Damage is in the result. Nothing is
-    allocated for a length that the file cannot hold. Raises OSError.
+    `on_bytes` is called with the size of each block. Corruption is reported in the result, and no
+    buffer is allocated for a length that exceeds the file. Raises `OSError`.
     """
     size = file.size()
     result = SegmentScan(size)
@@ -284,7 +277,7 @@ def scan_segment(
     while offset < size:
         buffer = file.pread(min(want, size - offset), offset)
         if not buffer:
-            size = result.size_bytes = offset  # it was cut beside us
+            size = result.size_bytes = offset  # truncated concurrently
             break
         ends: list[int] = []
         scan = codec.scan(buffer, 0, len(buffer), ends)
@@ -323,7 +316,7 @@ def first_nonzero(file: File, start: int, stop: int) -> int:
 
 
 def last_nonzero_end(file: File, start: int, stop: int) -> int:
-    """Offset behind the last byte that is not zero; `start` if there is none."""
+    """The offset after the last nonzero byte, or `start` if there is none."""
     while stop > start:
         low = max(start, stop - BLOCK_BYTES)
         block = file.pread(stop - low, low)

@@ -1,9 +1,8 @@
-"""The segments of an open log: reading from them at any sequence number, and the next one.
+"""The segments of an open log: random-access reads, and preparation of the next segment.
 
-Readers come from any thread, beside the one that appends. Whatever changes the list of segments or
-closes a file does so under one lock, and a read holds it while it reads. So no read meets a
-descriptor that was closed, and given to another file, beside it. An append does not take this lock:
-it moves the log's append position, which a read takes once, at its beginning.
+Any thread may read while another appends. One lock guards the segment list and the open files, and
+is held during a read, so a descriptor cannot be closed and reused under a reader. Appends do not
+take it: they only advance the append position, which a read samples once at its start.
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ _SINGLE_READ_BYTES: Final = 4096
 
 
 class Frames(NamedTuple):
-    """Entries as they are on the disk, verified.
+    """A batch of verified entries in their on-disk encoding.
 
-    Frame i is ``buffer[ends[i-1]:ends[i]]``. The first one begins at 0.
+    Frame `i` is `buffer[ends[i-1]:ends[i]]`; the first starts at 0.
     """
 
     first_sequence: int
@@ -36,7 +35,7 @@ class Frames(NamedTuple):
 
     @property
     def next_sequence(self) -> int:
-        """Behind the last entry."""
+        """The sequence number after the last entry."""
         return self.first_sequence + len(self.ends)
 
     def datas(self) -> list[bytes]:
@@ -63,9 +62,9 @@ class SegmentSet:
         self._files: OrderedDict[str, File] | None = OrderedDict()
         """Open for reading, least recently used first; None once closed."""
         self._cursor: tuple[int, int, Segment | None] = (-1, 0, None)
-        """Where the last read ended: sequence, offset, segment. The next often goes on there."""
+        """The end of the last read as (sequence, offset, segment), for sequential reads."""
         self.sealed_bytes = sum(segment.end_offset for segment in segments[:-1])
-        """Of all segments but the last."""
+        """The total size of all segments but the last."""
 
     @property
     def first_sequence(self) -> int:
@@ -82,7 +81,7 @@ class SegmentSet:
     # -- the list of segments --
 
     def add(self, segment: Segment) -> None:
-        """A new last segment; the one before it has been sealed."""
+        """Append a new segment. Its predecessor must be sealed."""
         with self._lock:
             sealed = self._segments[-1]
             assert segment.first_sequence == sealed.next_sequence
@@ -92,7 +91,7 @@ class SegmentSet:
             self.sealed_bytes += sealed.end_offset
 
     def replace(self, segments: Sequence[Segment]) -> None:
-        """These are the segments now. Every file is opened afresh."""
+        """Replace the segment list, and close all cached files."""
         assert segments
         with self._lock:
             for path in list(self._files or ()):
@@ -148,10 +147,9 @@ class SegmentSet:
     # -- reading --
 
     def locate(self, sequence: int) -> tuple[Segment, int]:
-        """The segment of an entry, and the offset of its frame there.
+        """The segment and file offset of an entry, or of the append position.
 
-        For the next sequence this is where the next entry goes. Raises WalSequenceUnknown,
-        WalDamaged, OSError.
+        Raises `WalSequenceUnknown`, `WalDamaged` or `OSError`.
         """
         with self._lock:
             next_sequence, end_offset = self._end()
@@ -176,8 +174,8 @@ class SegmentSet:
         bound = min(segment.index.bound(wanted, end), end)
         file = self._file(segment.path)
         while True:
-            # Nearly always this runs once, from one noted entry to the next. It takes more where
-            # entries are large, or behind the last noted one.
+            # This usually runs once, between two index points. Large entries and the tail after the
+            # last point can take more iterations.
             buffer = file.pread(min(bound - offset, BLOCK_BYTES), offset)
             position, relative = segment.codec.skip(buffer, position, wanted)
             offset += relative
@@ -197,12 +195,7 @@ class SegmentSet:
                 position += 1
 
     def read_frames(self, first: int, last: int, bytes_max: int) -> Frames:
-        """The frames from `first` on; at least one.
-
-        They end with `last`, with `bytes_max` bytes, or with the segment, whichever comes first.
-        Raises WalSequenceUnknown when `first` is not there; WalDamaged when it no longer verifies;
-        OSError.
-        """
+        """See `Log.read_frames`. Raises `OSError` untranslated."""
         assert last >= first
         with self._lock:
             next_sequence, log_end = self._end()
@@ -210,14 +203,14 @@ class SegmentSet:
             file = self._file(segment.path)
             codec = segment.codec
             bound = min(segment.index.bound(last - segment.first_sequence, end), end)
-            # An entry may have been written since the end was taken. Then `bound` may lie in the
-            # middle of it. What is too much is left out below.
+            # An entry may have been appended since the end was sampled, so `bound` may fall inside
+            # it. The excess is dropped below.
             want = min(bound - offset, max(bytes_max, _SINGLE_READ_BYTES))
             while True:
                 buffer = file.pread(want, offset)
                 ends: list[int] = []
                 stop = len(buffer)
-                if first == last:  # no more than is asked for is verified
+                if first == last:  # verify only the requested entry
                     head = codec.decode_length(buffer, 0, stop)
                     stop = (
                         min(stop, head[0] + head[1] + codec.check_bytes) if head is not None and head[0] >= 0 else stop
@@ -232,18 +225,17 @@ class SegmentSet:
             if ends[-1] > bytes_max:
                 keep = max(1, bisect_right(ends, bytes_max))
                 del ends[keep:]
-            # A bad frame behind good ones is no error yet. Who asks for it gets one.
+            # An invalid frame after valid ones raises only when it is requested.
             self._cursor = (first + len(ends), offset + ends[-1], segment)
             return Frames(first, buffer if ends[-1] == len(buffer) else buffer[: ends[-1]], ends, codec)
 
 
 class SegmentPreparer:
-    """Makes the next segment's file before it is needed.
+    """Creates the next segment's file in the background.
 
-    Allocating blocks and syncing a new file takes milliseconds. So when a segment is half full, the
-    file of the next one is made in a thread: ``prepared.tmp``, with its blocks and without a
-    header. A rollover only writes the header, syncs, and renames it. After a crash the next open
-    removes the file. Called only under the log's append lock.
+    Preallocating and syncing a file takes milliseconds. So once a segment is half full, a thread
+    creates `prepared.tmp`, and the rollover only writes the header, syncs and renames. Must be
+    called under the log's append lock.
     """
 
     __slots__ = ("_directory", "_file", "_fs", "_preallocation", "_thread")
@@ -256,22 +248,21 @@ class SegmentPreparer:
         self._thread: Thread | None = None
 
     def start(self) -> None:
-        """Begin to make one, unless one is there or being made."""
+        """Start preparing a file, unless one is ready or in progress."""
         if self._thread is None and self._file is None:
             self._thread = Thread(target=self._make, name="replog-wal-prepare", daemon=True)
             self._thread.start()
 
     def take(self) -> File | None:
-        """The blank file, for the caller to use and close; None if there is none.
-
-        Waits for one that is being made.
+        """Wait for the prepared file and pass its ownership to the caller; None if there is
+        none.
         """
         self._join()
         file, self._file = self._file, None
         return file
 
     def discard(self) -> None:
-        """Remove what was made."""
+        """Remove the prepared file."""
         file = self.take()
         if file is not None:
             file.close()
@@ -289,4 +280,4 @@ class SegmentPreparer:
         try:
             self._file = make_blank(self._fs, join(self._directory, PREPARED_NAME), self._preallocation)
         except OSError:
-            return  # no room, perhaps; the rollover makes its own file, and raises its error
+            return  # the rollover will retry, and raise the error

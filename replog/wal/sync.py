@@ -1,14 +1,11 @@
-"""When an append returns: one class for each promise.
+"""Sync policies, which decide when an append returns and when it is durable.
 
-The log calls a policy after each write, without a lock. The policy returns when its promise holds.
-What it syncs is always everything that is written by then, through `SyncTarget.sync_written`. Only
-the log knows which file that is. So no policy can sync the wrong segment.
+The log calls its policy after each write, without holding a lock. A policy syncs only through
+`SyncTarget.sync_written`, which covers everything written so far, so it cannot sync the wrong
+segment. Sequence numbers here are exclusive upper bounds ("next").
 
-Sequence numbers are those behind an entry ("next"). So in an empty log everything before 0 is
-durable, and the first entry is not.
-
-A failed sync is final. Every waiter and every later call gets `WalFailed`. The file is not synced
-again: the kernel has already forgotten which pages were lost, and would report success.
+A failed fsync is permanent, and every waiter and later call gets `WalFailed`. It is never retried,
+because the kernel has forgotten which pages were lost and would report success.
 """
 
 from __future__ import annotations
@@ -20,28 +17,28 @@ from replog.errors import ConfigError, ReplogError, WalAppendDiscarded
 
 
 class Era:
-    """The time between two cuts of the log (`truncate_behind`, `reset`).
+    """The period between two truncations (`truncate_behind` or `reset`).
 
-    A sequence number alone does not say which entry is meant. An entry may be cut off, and another
-    one get its number and become durable. So an append keeps the era in which it has written, and
-    asks it at the end. An era that nobody keeps is garbage.
+    Truncation reuses sequence numbers, so a number alone does not identify an entry. An append
+    remembers the era of its write, and uses it after the sync to check that the entry survived.
+    Eras link forward only, so unreferenced ones are garbage collected.
     """
 
     __slots__ = ("_cut", "_next")
 
     def __init__(self) -> None:
         self._cut = 0
-        """Everything from this sequence number on was cut off at the end of this era."""
+        """The first sequence number discarded by the truncation that ended this era."""
         self._next: Era | None = None
 
     def end(self, cut: int) -> Era:
-        """Everything from `cut` on is about to be cut off; returns the era that begins."""
+        """End this era with a truncation at `cut`, and return the next one."""
         self._cut = cut
         self._next = Era()
         return self._next
 
     def has_kept(self, next_sequence: int) -> bool:
-        """Whether all that this era has written before `next_sequence` is still in the log."""
+        """Whether the entries written in this era before `next_sequence` are still in the log."""
         era, following = self, self._next
         while following is not None:
             if era._cut < next_sequence:
@@ -51,30 +48,30 @@ class Era:
 
 
 class SyncTarget(Protocol):
-    """What a policy may ask of the log."""
+    """The part of `Log` that a sync policy uses."""
 
     @property
     def next_sequence(self) -> int:
-        """Behind the last entry that was written."""
+        """The sequence number after the last written entry."""
         ...
 
     @property
     def durable_sequence(self) -> int:
-        """Behind the last entry that was data-synced."""
+        """The sequence number after the last durable entry."""
         ...
 
     def sync_written(self) -> int:
-        """Data-sync all that is written now; returns the new durable sequence.
+        """Sync all written entries, and return the new durable sequence.
 
-        Raises WalFailed, and from then on always.
+        After a failure, always raises `WalFailed`.
         """
         ...
 
 
 class SyncPolicy(Protocol):
-    """One way to make appends durable. A policy serves one log at a time.
+    """The interface of a sync policy. An instance serves one log at a time.
 
-    It knows sequence numbers only. The log finds out whether their entries are still there.
+    It deals only in sequence numbers; the log detects truncated entries.
     """
 
     @property
@@ -84,24 +81,24 @@ class SyncPolicy(Protocol):
 
     @property
     def waits(self) -> bool:
-        """Whether `appended` may sync, and so block. Then asyncio calls it in another thread."""
+        """Whether `appended` may block. If so, asyncio appends call it in a thread."""
         ...
 
     def start(self, target: SyncTarget) -> None: ...
 
     def appended(self, next_sequence: int) -> None:
-        """Called after a write. Returns when the promise holds for all before `next_sequence`."""
+        """Called after a write. Returns once the policy is satisfied up to `next_sequence`."""
         ...
 
     def stop(self) -> None:
-        """No append will follow: end the policy's threads. Does not sync."""
+        """Stop the policy's threads when the log closes. Does not sync."""
         ...
 
 
 class NoSync:
-    """`none`: on return the operating system has the bytes.
+    """Sync policy `none`: appends return after the write, without an fsync.
 
-    They survive a killed process, but no power cut.
+    Entries survive a process crash, but not a power failure.
     """
 
     name: Final = "none"
@@ -118,7 +115,7 @@ class NoSync:
 
 
 class ImmediateSync:
-    """`immediate`: on return this append is data-synced. Each append syncs for itself."""
+    """Sync policy `immediate`: every append runs its own fsync, and is durable on return."""
 
     name: Final = "immediate"
     waits: Final = True
@@ -138,10 +135,11 @@ class ImmediateSync:
 
 
 class PeriodicSync:
-    """`periodic(entries, interval)`: returns at once, and syncs in the background.
+    """Sync policy `periodic`: appends return immediately, and a background thread syncs.
 
-    It syncs after so many entries or so many seconds, whichever comes first. A power cut loses at
-    most what was appended since. If the background sync fails, the next call raises the error.
+    It syncs after `entries` entries or `interval_seconds`, whichever comes first. A power failure
+    loses at most the entries since the last sync. If a sync fails, the next append raises the
+    error.
     """
 
     name: Final = "periodic"
@@ -198,19 +196,19 @@ class PeriodicSync:
                     self._wake.wait_for(lambda: self._due or self._stopped, self.interval_seconds)
                 if self._stopped:
                     return
-                # Cleared before the sync: an append beside the sync sets it again.
+                # Cleared before the sync, so that a concurrent append sets it again.
                 self._dirty = self._due = False
             try:
                 target.sync_written()
             except ReplogError:
-                return  # the log has failed; every later call says so
+                return  # the log has failed, and later calls raise
 
 
 class _Group:
-    """Those who wait for one sync.
+    """The threads that wait for one sync.
 
-    The gate opens once, and each who passes lets the next one through. A hundred threads that are
-    woken at once would fight for the interpreter, and most would go to sleep again.
+    The gate opens once, and each thread that passes wakes the next. This avoids a thundering herd
+    on the GIL.
     """
 
     __slots__ = ("durable", "failure", "gate")
@@ -219,7 +217,9 @@ class _Group:
         self.gate = Lock()
         self.gate.acquire()
         self.durable: int | None = None
-        """What its sync made durable; None before its end, and if it was interrupted."""
+        """The durable sequence after the group's sync; None until then, or if it was
+        interrupted.
+        """
         self.failure: ReplogError | None = None
 
     def wait(self) -> None:
@@ -228,14 +228,14 @@ class _Group:
 
 
 class GroupedSync:
-    """`grouped(window=0)`: returns when durable; one sync serves all that wait.
+    """Sync policy `grouped` (group commit): durable on return, with one fsync for all waiters.
 
-    1. If no sync runs, the caller syncs at once. So a lone writer never waits.
-    2. While a sync runs, the next caller whose entry may have missed it leads the next group.
-    3. Whoever comes until that group's sync begins joins it, and is woken once, at its end.
+    If no sync is running, the caller syncs immediately, so a single writer adds no latency.
+    Otherwise the first caller that the running sync may not cover leads the next group, and others
+    join it until its sync starts.
 
-    With a window above 0, the leader waits that many seconds before its sync, so that more can
-    join. No lock but that of the sync itself is held during a sync or a window.
+    With `window_seconds` above 0, the leader waits that long before syncing, so that more can join.
+    Writes continue during both the window and the sync.
     """
 
     name: Final = "grouped"
@@ -247,9 +247,9 @@ class GroupedSync:
         self.window_seconds = window_seconds
         self._target: SyncTarget | None = None
         self._forming = Lock()
-        """Guards the next three."""
+        """Guards the next three fields."""
         self._next: _Group | None = None
-        """Its sync has not begun, so one may still join. None: the next caller leads a new one."""
+        """The group that can still be joined. If None, the next caller leads a new one."""
         self._running: _Group | None = None
         self._running_sequence = 0
         """All entries before it were written when the sync of `_running` began."""
@@ -279,16 +279,16 @@ class GroupedSync:
             if group.failure is not None:
                 raise group.failure
             if is_running:
-                # 1. The sync began, and then the log was cut.
-                # 2. This entry was written, and got a number that had been used before.
-                # Then that sync says nothing about this entry. It may need the next group.
+                # The log may have been truncated after that sync began, and this entry may have
+                # reused a sequence number. The sync then does not cover it, and it needs the next
+                # group.
                 joins_running = False
             elif group.durable is not None:
                 _check_kept(group.durable, next_sequence)
                 break
 
     def _lead(self, group: _Group, target: SyncTarget) -> None:
-        """Sync for the group, and wake it, however the sync ends."""
+        """Sync for the group, and wake its members whatever the outcome."""
         try:
             with self._syncing:
                 if self.window_seconds:
@@ -313,6 +313,6 @@ class GroupedSync:
 
 
 def _check_kept(durable: int, next_sequence: int) -> None:
-    """Raise WalAppendDiscarded if everything was synced, and the log ends before this entry."""
+    """Raise `WalAppendDiscarded` if a full sync ended before `next_sequence`."""
     if durable < next_sequence:
         raise WalAppendDiscarded(next_sequence - 1, durable)

@@ -1,14 +1,12 @@
-"""The two checksums of the format, from the fastest library that is installed.
+"""CRC-32 and CRC-64, from the fastest installed library.
 
-No library wins on every processor, so all of them are measured at import, with 100 and 1,000 bytes.
-`docs/wal.md` has figures. A library is used only if it computes the right values.
+No library is fastest on every CPU, so the candidates are checked for correctness and timed at
+import, on 100 and 1,000 bytes. On some CPUs isal slows down itself and zlib-ng until zlib-ng has
+processed a long input. Each candidate is therefore timed after a long call, and the winner is
+called last.
 
-On some processors isal slows down itself and zlib-ng, until zlib-ng has had a long call. So every
-candidate is measured after a long call, and the chosen one is called last.
-
-Both checksums can be chained: ``crc(b, crc(a)) == crc(a + b)``. And both have a residue: the
-checksum of any bytes followed by their own checksum is always the same. So one call over a whole
-frame verifies it.
+Both checksums can be chained, `crc(b, crc(a)) == crc(a + b)`, and have a constant residue: the CRC
+of any data followed by its own CRC.
 """
 
 from __future__ import annotations

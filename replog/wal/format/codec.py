@@ -16,7 +16,7 @@ from replog.wal.format import checksum
 from replog.wal.options import ChecksumType, LengthEncoding
 
 FRAME_OVERHEAD_BYTES_MAX: Final = 10 + 8
-"""The most that a frame is longer than its data."""
+"""The maximum size of a frame's length and checksum."""
 
 LENGTH_STRUCTS: Final = {
     LengthEncoding.UINT16: Struct("<H"),
@@ -24,9 +24,9 @@ LENGTH_STRUCTS: Final = {
     LengthEncoding.UINT64: Struct("<Q"),
 }
 UNSIGNED: Final = {1: "B", 2: "H", 4: "I", 8: "Q"}
-"""Letters of `struct`, by bytes."""
+"""`struct` format characters by width in bytes."""
 RUN_FRAMES_MIN: Final = 32
-"""So many frames of one length are handled as a run."""
+"""The minimum number of equal-length frames that are handled as a run."""
 
 _CHECK_STRUCTS: Final = {ChecksumType.CRC32: Struct("<I"), ChecksumType.CRC64: Struct("<Q")}
 _HEADS_KEPT_MAX: Final = 4096
@@ -41,13 +41,13 @@ class Stop(IntEnum):
     """Why `Codec.scan` has stopped."""
 
     END = 0
-    """Every byte belongs to a good frame."""
+    """All bytes belong to valid frames."""
     SHORT = 1
-    """The bytes end inside the frame at the position."""
+    """The frame at the position is truncated."""
     CHECKSUM = 2
     """The frame at the position does not match its checksum."""
     LENGTH = 3
-    """The length at the position is over the limit, or no number of 64 bits."""
+    """The length at the position exceeds the limit, or is not a 64-bit integer."""
 
 
 class Scan(NamedTuple):
@@ -55,16 +55,13 @@ class Scan(NamedTuple):
 
     stop: Stop
     position: int
-    """First byte that is not in a good frame."""
+    """The first byte that is not part of a valid frame."""
     needed: int
-    """SHORT: bytes of the frame at `position`, as far as they are known. Else 0."""
+    """For `SHORT`, the size of the truncated frame as far as it is known; otherwise 0."""
 
 
 class _Heads(dict[int, tuple[bytes, int, int]]):
-    """By length of the data: the encoded length, its checksum, and the size of the whole frame.
-
-    Filled as lengths are met. Emptied when there are too many.
-    """
+    """A bounded cache from data length to (encoded length, its checksum, frame size)."""
 
     __slots__ = ("_codec",)
 
@@ -85,17 +82,14 @@ class _Heads(dict[int, tuple[bytes, int, int]]):
 
 
 Packer = tuple[Callable[[int, Bytes, int], bytes], int, int, int]
-"""Makes the frames of one length of data.
+"""Builds frames for one data length.
 
-With ``pack, number, seed, size``, the frame is ``pack(number, data, crc(data, seed))``.
+Given `pack, number, seed, size`, the frame is `pack(number, data, crc(data, seed))`.
 """
 
 
 class Codec:
-    """Encodes and verifies frames of one length encoding and checksum type.
-
-    Any thread may use it: it has no state but caches.
-    """
+    """Encodes and verifies frames for one length encoding and checksum type. Thread-safe."""
 
     __slots__ = (
         "_heads",
@@ -120,30 +114,30 @@ class Codec:
         self._pack_check: Callable[..., bytes] = check.pack
         length = LENGTH_STRUCTS.get(length_encoding)
         self.head_bytes = length.size if length else 0
-        """Bytes of an encoded length. 0 where it varies (uvarint)."""
+        """The size of an encoded length, or 0 if it varies (uvarint)."""
         limit = 2 ** (8 * self.head_bytes) - 1 if length else 2**64 - 1
         self.data_bytes_max = min(limit, entry_bytes_max)
-        """Longest data that is encoded or believed. The encoding has a limit, and the options."""
+        """The maximum data length: the lower of the encoding's limit and `entry_bytes_max`."""
         self._heads = _Heads(self)
         self.packers: dict[int, Packer] = {}
-        """By length of the data, as far as they have been met. `packer` gives any."""
+        """The packers that `packer` has cached, by data length."""
         self.residue: int = self.crc(bytes(4) + self._pack_check(self.crc(bytes(4))))
-        """The checksum of every good frame, its own checksum included."""
+        """The CRC of any valid frame, including its checksum."""
         self._unpack_length = length.unpack_from if length else None
 
     # -- encoding --
 
     def head(self, length: int) -> tuple[bytes, int, int]:
-        """For data of this length: the encoded length, its checksum, bytes of the whole frame.
+        """The encoded length, its checksum and the frame size for `length` bytes of data.
 
-        Raises WalEntryTooLarge.
+        Raises `WalEntryTooLarge`.
         """
         return self._heads[length]
 
     def packer(self, length: int) -> Packer:
-        """The packer for data of this length. Raises WalEntryTooLarge.
+        """The packer for `length` bytes of data. Raises `WalEntryTooLarge`.
 
-        It is a compiled `Struct` for short data. For long data joining costs no more.
+        Short data uses a precompiled `Struct`; for long data a join is as fast.
         """
         head, seed, size = self.head(length)
         if length > _PACKED_BYTES_MAX:
@@ -157,7 +151,7 @@ class Codec:
         return b"".join((self._heads[length][0], data, self._pack_check(check)))
 
     def encode_length(self, length: int) -> bytes:
-        """The length as it stands in front of the data."""
+        """Encode the length prefix of a frame."""
         if self.length_encoding is not LengthEncoding.UVARINT:
             return length.to_bytes(self.head_bytes, "little")
         encoded = bytearray()
@@ -168,23 +162,22 @@ class Codec:
         return bytes(encoded)
 
     def frame_size(self, length: int) -> int:
-        """Bytes of the frame around `length` bytes of data. Raises WalEntryTooLarge."""
+        """The frame size for `length` bytes of data. Raises `WalEntryTooLarge`."""
         return self._heads[length][2]
 
     def encode_frame(self, data: Bytes) -> bytes:
-        """The frame of one entry. Raises WalEntryTooLarge."""
+        """Encode one entry. Raises `WalEntryTooLarge`."""
         return self.join(len(data), data, self.crc(data, self._heads[len(data)][1]))
 
     def encode_frames(self, datas: Sequence[Bytes]) -> tuple[bytes, Sequence[int]]:
-        """As `encode_batch`, with the buffer as `bytes`."""
+        """Like `encode_batch`, but the buffer is `bytes`."""
         buffer, ends = self.encode_batch(datas)
         return bytes(buffer), ends
 
     def encode_batch(self, datas: Sequence[Bytes]) -> tuple[Bytes, Sequence[int]]:
-        """All entries as one buffer, and where each frame ends in it.
+        """Encode entries into one buffer, and return it with the end offset of each frame.
 
-        Frame i is ``buffer[ends[i-1]:ends[i]]``, the first one begins at 0. Raises
-        WalEntryTooLarge.
+        Frame `i` is `buffer[ends[i-1]:ends[i]]`; the first starts at 0. Raises `WalEntryTooLarge`.
         """
         count = len(datas)
         if not count:
@@ -200,11 +193,10 @@ class Codec:
         return b"".join(parts), list(accumulate(map(itemgetter(2), rows)))
 
     def _encode_run(self, datas: Sequence[Bytes], length: int) -> tuple[bytearray, range]:
-        """The frames of entries of one length.
+        """Encode entries of equal length.
 
-        Between the data of two entries stand a checksum and the next length. So this is the
-        separator of a join, with zeros for the checksum. Then all checksums are packed in one call,
-        and their bytes copied into place in strides.
+        The data are joined with a separator made of a zeroed checksum and the next length. All
+        checksums are then packed in one call, and copied into place with strided assignments.
         """
         head, seed, size = self._heads[length]
         count, check_bytes = len(datas), self.check_bytes
@@ -221,9 +213,9 @@ class Codec:
     # -- decoding --
 
     def decode_length(self, buffer: Bytes, position: int, stop: int) -> tuple[int, int] | None:
-        """The length at `position`, and the bytes of its encoding; None if `stop` comes first.
+        """Decode the length at `position` as (length, width), or `None` if `stop` truncates it.
 
-        The length is -1 if it is no number of 64 bits.
+        The length is -1 if it is not a 64-bit integer.
         """
         if self.head_bytes:
             head_end = position + self.head_bytes
@@ -237,12 +229,12 @@ class Codec:
         return None if stop - position < _UVARINT_BYTES_MAX else (-1, _UVARINT_BYTES_MAX)
 
     def scan(self, buffer: bytes, position: int, stop: int, ends: list[int], datas: list[bytes] | None = None) -> Scan:
-        """Verify the frames of ``buffer[position:stop]``, up to the first one that is not good.
+        """Verify the frames in `buffer[position:stop]`, up to the first invalid one.
 
-        The end of each good one is appended to `ends`, and its data to `datas`, if that is given.
+        Appends each valid frame's end offset to `ends`, and its data to `datas` if given.
         """
         check_bytes, limit = self.check_bytes, self.data_bytes_max
-        # How many frames are looked at together. Both grow while they pay.
+        # Batch sizes for the two strategies. Each grows while its strategy applies.
         run, mixed = RUN_FRAMES_MIN, _MIXED_FRAMES_MIN
         while position < stop:
             decoded = self.decode_length(buffer, position, stop)
@@ -273,9 +265,9 @@ class Codec:
     def _scan_mixed(
         self, buffer: bytes, position: int, stop: int, ends: list[int], datas: list[bytes] | None, count: int
     ) -> int:
-        """Verify up to `count` frames of any lengths, one by one.
+        """Verify up to `count` frames of any length, one by one.
 
-        Returns the position behind the good ones. `scan` finds out why it stopped there.
+        Returns the position after the valid ones. `scan` diagnoses what stopped it.
         """
         crc, residue, check_bytes, limit, unpack = (
             self.crc,
@@ -286,7 +278,7 @@ class Codec:
         )
         head_bytes = self.head_bytes
         if stop - position < count * FRAME_OVERHEAD_BYTES_MAX:
-            # Then there is room for a length in front of every frame, and nobody has to ask.
+            # Ensures that each frame's length fits, so the loop needs no bounds check.
             count = (stop - position) // FRAME_OVERHEAD_BYTES_MAX
         for _ in range(count):
             if unpack is not None:
@@ -311,11 +303,10 @@ class Codec:
     def _scan_run(
         self, buffer: bytes, position: int, width: int, length: int, count: int, datas: list[bytes] | None
     ) -> int:
-        """Of `count` frames with the same length, how many are good before the first that is not.
+        """Verify `count` frames of equal length; return how many precede the first invalid one.
 
-        Their data are appended to `datas`. The data of all frames are sliced and checksummed by
-        list functions. The stored checksums are put side by side by copying their bytes in strides,
-        and compared all at once.
+        Their data are appended to `datas`. The stored checksums are gathered with strided copies
+        and compared in one operation.
         """
         check_bytes = self.check_bytes
         size = width + length + check_bytes
@@ -344,7 +335,7 @@ class Codec:
         return count
 
     def split(self, buffer: bytes, start: int, ends: Sequence[int]) -> list[bytes]:
-        """The data of the good frames that begin at `start` and end at `ends`."""
+        """The data of the verified frames that begin at `start` and end at `ends`."""
         if not ends:
             return []
         starts = [start, *ends[:-1]]
@@ -360,10 +351,9 @@ class Codec:
         return datas
 
     def skip(self, buffer: bytes, position: int, wanted: int) -> tuple[int, int]:
-        """Step over frames by their lengths alone, to entry number `wanted`.
+        """Skip verified frames by their lengths, from entry `position` to entry `wanted`.
 
-        The buffer begins with entry number `position`, and was verified before. Returns an entry
-        number and its offset in the buffer. It is a lower number if the buffer ends before.
+        Returns the entry number reached, which is lower if the buffer ends first, and its offset.
         """
         at, stop = 0, len(buffer)
         check_bytes, unpack, head_bytes = self.check_bytes, self._unpack_length, self.head_bytes
@@ -399,5 +389,5 @@ def _run_length(buffer: bytes, position: int, stop: int, size: int, head_bytes: 
 
 @lru_cache(maxsize=64)
 def codec_of(length_encoding: LengthEncoding, checksum_type: ChecksumType, entry_bytes_max: int) -> Codec:
-    """The codec for these settings; the same one for the same settings."""
+    """The shared `Codec` for these settings."""
     return Codec(length_encoding, checksum_type, entry_bytes_max)

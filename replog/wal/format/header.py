@@ -22,7 +22,7 @@ _HEADER: Final = Struct("<4sHBBQ")
 
 
 class Header(NamedTuple):
-    """What the header says, well formed by construction."""
+    """A valid segment header."""
 
     length_encoding: LengthEncoding
     checksum_type: ChecksumType
@@ -30,7 +30,7 @@ class Header(NamedTuple):
 
 
 class HeaderFault(IntEnum):
-    """What can be wrong with a header. Each is a row of its own in the recovery table."""
+    """Why a header is invalid. Each has its own row in the recovery table."""
 
     MISSING = 1
     """Shorter than a header, or all zeros."""
@@ -41,12 +41,11 @@ class HeaderFault(IntEnum):
 
 
 def encode_header(header: Header) -> bytes:
-    """The 16 bytes in front of a segment."""
     return _HEADER.pack(MAGIC, VERSION, header.length_encoding, header.checksum_type, header.first_sequence)
 
 
 def decode_header(data: bytes) -> Header | tuple[HeaderFault, str]:
-    """The header that `data` begins with, or what is wrong with it: the fault, and its text."""
+    """Decode the header at the start of `data`, or return the fault and its description."""
     if len(data) < HEADER_BYTES:
         return HeaderFault.MISSING, f"header is truncated: {len(data)} of {HEADER_BYTES} bytes"
     magic, version, encoding, checksum_type, first_sequence = _HEADER.unpack_from(data)

@@ -1,10 +1,11 @@
-"""Clearing away what a crash has left.
+"""Cleanup after a crash.
 
-A cut leaves zeros behind it, synced, before anything else is written. Otherwise this could happen:
+A truncation zeroes and syncs the tail before anything else is written. Otherwise a discarded entry
+could reappear:
 
-1. A torn write is cut off. Its second entry is whole, and stays on the disk behind the end.
-2. A new entry has the size of the first one that was lost. It ends where the second one begins.
-3. The second one is an entry again.
+1. A torn batch is truncated. Its second entry is intact, and remains on disk after the end.
+2. A new entry of the same size as the lost first one ends exactly where the second begins.
+3. The second entry is valid again.
 """
 
 from __future__ import annotations
@@ -22,33 +23,33 @@ from replog.wal.segment import copy_aside, free_broken_name, parse_reset_name, p
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recovery:
-    """What was done when the log was opened."""
+    """What recovery did when a log was opened."""
 
     cut_at: int | None = None
-    """Sequence number of the first entry that was cut off; None when nothing was cut."""
+    """The sequence number of the first truncated entry, or `None` if nothing was truncated."""
     cut_segment: str | None = None
     cut_offset: int | None = None
     bytes_cut: int = 0
     kept_as: str | None = None
-    """The file with the bytes that were cut off; None for a torn write, which nobody needs."""
+    """The file that preserves the truncated bytes. `None` for a torn write, which is discarded."""
     removed: tuple[str, ...] = ()
-    """Paths of files that a crash had left unfinished."""
+    """Paths of the incomplete files that were removed."""
     reset_finished: bool = False
     reason: str = ""
-    """Why it was cut, for people."""
+    """A human-readable reason for the truncation."""
     findings: tuple[Finding, ...] = field(default=(), repr=False)
 
     @property
     def is_clean(self) -> bool:
-        """Whether nothing had to be done."""
+        """Whether the log needed no recovery."""
         return self.cut_at is None and not self.removed and not self.reset_finished
 
 
 def apply(fs: FileSystem, inspection: Inspection, options: WalOptions) -> Recovery:
-    """Clear away what a crash has left. Durable on return.
+    """Carry out the actions in `inspection`. Durable on return.
 
-    The directory must be locked, and `inspect.check` must have passed. A step that is interrupted
-    is found, and done, again at the next open.
+    The directory must be locked, and `inspect.check` must have passed. An interrupted step is
+    redone at the next open.
     """
     assert not inspection.damage
     directory = inspection.directory
@@ -86,10 +87,10 @@ def apply(fs: FileSystem, inspection: Inspection, options: WalOptions) -> Recove
 
 
 def cut_and_zero(file: File, offset: int, preallocation: int) -> None:
-    """Cut a segment's file at `offset`, with zeros behind it. Synced on return.
+    """Truncate a segment at `offset` and zero its tail. Durable on return.
 
-    The file gets back as many blocks as it had, up to the preallocation. On a full disk it stays
-    short: beyond its end a file reads as zeros, too.
+    The file is regrown to its former size, up to `preallocation`. On a full disk it stays short,
+    which is equivalent.
     """
     assert offset >= HEADER_BYTES
     size = file.size()
@@ -106,7 +107,7 @@ def cut_and_zero(file: File, offset: int, preallocation: int) -> None:
 
 
 def finish_reset(fs: FileSystem, directory: str) -> None:
-    """Replace everything by the empty log in the reset file, from wherever it was interrupted."""
+    """Complete a possibly interrupted reset: replace all segments with the reset file."""
     names = fs.list(directory)
     reset = max(name for name in names if parse_reset_name(name) is not None)
     first = parse_reset_name(reset)

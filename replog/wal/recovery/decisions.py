@@ -1,7 +1,6 @@
-"""The decision table of recovery: what can be found, where, what it means, and what is done.
+"""The recovery decision table: the meaning of each finding in each place, and the action.
 
-A test shows every row with a directory of its own. A thing found where the table has no row for it
-is a mistake of ours.
+Every row has its own test. A finding without a row is a bug.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from replog.wal.format.header import HeaderFault
 
 
 class Place(Enum):
-    """Where a thing was found."""
+    """Where in the log a finding is."""
 
     LAST = "last segment"
     SEALED = "sealed segment"
@@ -34,7 +33,7 @@ class Place(Enum):
 
 
 class Found(Enum):
-    """What was found. The first ten stand behind the last good entry of a segment."""
+    """What was found. The first ten describe the bytes after a segment's last valid entry."""
 
     CLEAN_END = "end of file"
     ZEROS = "zeros"

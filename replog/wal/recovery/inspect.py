@@ -1,7 +1,7 @@
-"""Reading a log's directory and judging what is there. Changes nothing.
+"""Read-only inspection of a log's directory.
 
-Only the last segment may end in an interrupted write, because a segment is cut and synced before
-the next one gets its name.
+Only the last segment can end in a torn write, because a segment is trimmed and synced before its
+successor is named.
 """
 
 from __future__ import annotations
@@ -35,42 +35,42 @@ _REST_READ_BYTES_MAX: Final = 8 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """One thing found, and its row in the table."""
+    """One observation, with its row in the recovery table."""
 
     row: Row
     path: str
     offset: int
     sequence: int | None
-    """The first sequence number that cannot be read there; None: not known."""
+    """The first unreadable sequence number, or None if unknown."""
     detail: str
     bytes_behind: int = 0
-    """From `offset` to the last byte that is not zero."""
+    """The number of bytes from `offset` through the last nonzero byte."""
 
     def error(self) -> WalDamaged:
-        """The exception of a finding that is refused."""
+        """The exception for a finding whose action is `REFUSE`."""
         assert self.row.error is not None
         return self.row.error(self.path, self.offset, self.sequence, f"{self.row.meaning}: {self.detail}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inspection:
-    """All that is in a log's directory, read and verified."""
+    """The result of verifying a log's directory."""
 
     directory: str
     segments: tuple[Segment, ...]
-    """Those with a usable header, ascending; each up to its last good entry."""
+    """The segments with a valid header, in order, each up to its last valid entry."""
     scans: tuple[SegmentScan, ...]
-    """Of every file with a segment's name, ascending."""
+    """One scan per segment file, in order."""
     findings: tuple[Finding, ...]
 
     @property
     def damage(self) -> tuple[Finding, ...]:
-        """The findings for which the log is refused, in the order of the log."""
+        """The corruption that prevents opening the log, in log order."""
         return tuple(finding for finding in self.findings if finding.row.action is Action.REFUSE)
 
     @property
     def cut(self) -> Finding | None:
-        """What has to be cut off at the end, if there is anything."""
+        """The finding that requires truncating the tail, if any."""
         return next(
             (finding for finding in self.findings if finding.row.action in (Action.CUT, Action.KEEP_AND_CUT)), None
         )
@@ -79,10 +79,10 @@ class Inspection:
 def inspect(
     fs: FileSystem, directory: str, options: WalOptions, on_bytes: Callable[[int], None] | None = None
 ) -> Inspection:
-    """Read and verify the whole log. Needs no lock; beside a writer its end may look torn.
+    """Verify the whole log without changing or locking it.
 
-    `on_bytes` is called with the number of bytes of each block. All damage is in the findings.
-    Raises WalMissing when there is no log, OSError.
+    With a concurrent writer, the tail may look torn. `on_bytes` is called with the size of each
+    block, for progress. Corruption is reported in the findings. Raises `WalMissing` or `OSError`.
     """
     names = _list(fs, directory)
     resets = [name for name in names if parse_reset_name(name) is not None]
@@ -94,7 +94,7 @@ def inspect(
     findings += [_in_directory(Found.RESET, join(directory, name)) for name in resets]
     scans: list[SegmentScan] = []
     segments: list[Segment] = []
-    if not resets:  # what a reset replaces is not looked at
+    if not resets:  # a pending reset replaces all segments
         for first in firsts:
             path = join(directory, segment_name(first))
             file = fs.open(path)
@@ -108,11 +108,7 @@ def inspect(
 
 
 def check(inspection: Inspection, durable_sequence: int | None) -> None:
-    """Raise the first damage, or WalEntriesLost.
-
-    `durable_sequence` is the sequence number behind the last entry that was durable, if the caller
-    knows it. A log that would end before it has lost entries.
-    """
+    """Raise the first corruption, or `WalEntriesLost` if the log ends before `durable_sequence`."""
     if inspection.damage:
         raise inspection.damage[0].error()
     if durable_sequence is None:
@@ -131,10 +127,9 @@ def check(inspection: Inspection, durable_sequence: int | None) -> None:
 def judge_end(
     file: File, codec: Codec, stop: Stop, offset: int, size: int, *, sole_writer: bool = False
 ) -> tuple[Found, int]:
-    """What stands behind the last good entry, and how many bytes, to the last that is not zero.
+    """Classify the bytes after the last valid entry, and count them up to the last nonzero one.
 
-    The entry ends at `offset` in a file of `size` bytes. `stop` is why the scan has ended there.
-    `sole_writer` is as in `WalOptions`.
+    The entry ends at `offset` in a file of `size` bytes, and `stop` is why the scan ended there.
     """
     if offset >= size:
         return Found.CLEAN_END, 0
@@ -152,8 +147,7 @@ def judge_end(
     if len(content) >= behind:
         written = content[:behind]
         if found in (Found.MISSING_SECTOR, Found.FILE_ENDS, Found.PREFIX):
-            # An entry whose length has several wrong bytes may seem to reach into the zeros, like
-            # one whose end never came.
+            # A length with several corrupt bytes can point into the zeros, like a torn entry.
             if (stop is Stop.SHORT or frame_bytes > behind) and hides_entries(codec, written):
                 found = Found.LENGTH_CHANGED
         elif found in (Found.BAD_ENTRY, Found.BAD_LENGTH) and not sole_writer and is_left_over(codec, written, offset):
@@ -191,14 +185,14 @@ def _judge(
     """The findings of all segments. Those with a usable header are appended to `segments`."""
     findings: list[Finding] = []
     last = len(firsts) - 1
-    # A crash may have left a last segment without a header. Then the one before it is the last one,
-    # though it was sealed.
+    # A crash may have left the last segment without a header. Its sealed predecessor is then the
+    # effective last segment.
     is_last_unborn = last > 0 and scans[last].fault is HeaderFault.MISSING
     previous: Segment | None = None
     for at, (first, scan) in enumerate(zip(firsts, scans, strict=True)):
         path = join(directory, segment_name(first))
         if previous is not None:
-            # Behind damage the entries are not missing, but unreadable.
+            # After corruption, entries are unreadable rather than missing.
             may_end_early = (at == last and is_last_unborn) or findings[-1].row.action is Action.REFUSE
             findings += _judge_border(previous, first, path, may_end_early=may_end_early)
         place = Place.ONLY if last == 0 else Place.LAST if at == last else Place.SEALED
@@ -227,7 +221,7 @@ def _judge(
 
 
 def _judge_border(previous: Segment, first: int, path: str, *, may_end_early: bool) -> list[Finding]:
-    """Whether the segment that begins at `first` continues the one before it."""
+    """Check for a gap or an overlap between `previous` and the segment that starts at `first`."""
     if previous.next_sequence > first:
         detail = f"the previous segment, {previous.path}, continues to sequence {previous.next_sequence - 1}"
         return [_finding(Found.OVERLAP, Place.BETWEEN, path, 0, first, detail)]
@@ -240,7 +234,7 @@ def _judge_border(previous: Segment, first: int, path: str, *, may_end_early: bo
 def _judge_segment_end(
     file: File, path: str, scan: SegmentScan, next_first: int | None, *, may_be_last: bool, sole_writer: bool
 ) -> Finding:
-    """What stands behind the last good entry of a segment, and what that means in its place."""
+    """The finding for the bytes after a segment's last valid entry."""
     segment = scan.segment
     assert segment is not None
     offset = segment.end_offset
@@ -251,8 +245,8 @@ def _judge_segment_end(
         is_complete = segment.next_sequence == next_first
         if not may_be_last and is_complete and found not in (Found.CLEAN_END, Found.ZEROS):
             found = Found.TRAILING_BYTES
-        # This one was sealed before its successor was begun. So zeros may follow its entries, but
-        # no write can have been interrupted in it.
+        # This segment was sealed before its successor was created. Zeros may follow its entries,
+        # but a torn write cannot.
         if may_be_last and ROWS[found, place].action is not Action.OPEN:
             place = Place.SEALED
     return _finding(found, place, path, offset, segment.next_sequence, detail, behind)

@@ -1,30 +1,26 @@
-"""Bytes that the Go library leaves behind the end of a log, told apart from damaged entries.
+"""Distinguishes the stale bytes that the Go library leaves after a log's end from corruption.
 
-The Go library goes on at the first entry that it cannot read, and clears nothing away::
+The Go library resumes writing at the first unreadable entry, and does not clear the tail::
 
     before   | good | torn entry ........................ |
     after    | good | new | new | ..rest of the torn entry |
 
-This rest is no entry, was never acknowledged, and may go. But nothing in it says so. So the
-question is the other way round: could these bytes have been an entry that was damaged since?
+The remainder was never acknowledged and can be dropped, but nothing marks it. So the test is the
+converse: could these bytes be a corrupted entry? Disks corrupt single bits or whole sectors, so a
+corrupt entry's length is normally intact if it shares a sector with the valid entry before it.
+Leftover bytes do not start with a plausible length.
 
-A disk changes single bits, or whole sectors. So the length in front of a damaged entry is still
-right, if it shares a sector with a good entry before it. Left-over bytes do not begin with a
-length: what is read as one leads nowhere.
+Bytes count as leftovers only if all of the following hold. Otherwise the log is refused.
 
-Bytes are left over only if all of this holds. Otherwise they are damage, and the log is refused.
+1. A valid entry precedes them, and ends in the sector that holds the length.
+2. The length points beyond everything that was written.
+3. No other length makes them a valid entry, and their first byte is not that of an entry that ends
+   where they end.
+4. No valid entry follows anywhere.
 
-1. A good entry stands in front, and ends in the sector in which the length stands.
-2. The length leads beyond everything that was written.
-3. No other length makes a good entry of them. And their first byte is not that of an entry that
-   ends where they end.
-4. No good entry stands anywhere behind.
-
-One case stays open: an entry at the very end, of which exactly the first five bytes or more were
-changed inside one sector. That is why the bytes are kept in a file of their own. A log that only
-replog writes can exclude left-over bytes (`WalOptions.sole_writer`).
-
-The configured limit of an entry's length does not count here: a longer entry is still an entry.
+One case remains ambiguous: a final entry whose first five or more bytes were corrupted within one
+sector. The bytes are therefore preserved in a separate file, and `WalOptions.sole_writer` disables
+this logic. `entry_bytes_max` is ignored here, since an oversized entry is still an entry.
 """
 
 from __future__ import annotations
@@ -36,16 +32,16 @@ from replog.wal.format import Codec, Stop
 from replog.wal.format.header import HEADER_BYTES
 
 _SEARCHED_BYTES_MAX: Final = 256 << 20
-"""After so much work the search for an entry is given up, and one is taken to be there."""
+"""The work budget of the search. When it runs out, an entry is assumed to exist."""
 _LOOK_BYTES: Final = 1024
-"""Looking at one place costs as much as a checksum over so many bytes."""
+"""The cost of testing one position, in checksummed bytes."""
 _LENGTHS_FOLLOWED_MAX: Final = 10_000
 
 
 def is_left_over(codec: Codec, rest: bytes, offset: int) -> bool:
-    """Whether `rest` can be no damaged entry.
+    """Whether `rest` cannot be a corrupt entry.
 
-    It stands behind the last good entry, at `offset`, and ends with its last byte that is not zero.
+    It starts at `offset`, after the last valid entry, and ends with its last nonzero byte.
     """
     if not _is_length_trusted(codec, offset) or _leads_to_an_end(codec, rest, offset) or _may_end_here(codec, rest):
         return False
@@ -53,10 +49,10 @@ def is_left_over(codec: Codec, rest: bytes, offset: int) -> bool:
 
 
 def hides_entries(codec: Codec, rest: bytes) -> bool:
-    """Whether the first entry reaches beyond what was written only because its length is wrong.
+    """Whether the first entry extends past the written bytes only because its length is corrupt.
 
-    Then it is good with another length. Or good entries stand inside of it, one behind the other up
-    to the end.
+    That is so if another length makes it valid, or if it contains a chain of valid entries up to
+    the end.
     """
     following = _find_entry(codec, rest)
     if following > 0 and (_is_good_up_to(codec, rest, following) or _is_chain(codec, rest, following)):
@@ -65,14 +61,13 @@ def hides_entries(codec: Codec, rest: bytes) -> bool:
 
 
 def _find_entry(codec: Codec, rest: bytes) -> int:
-    """Where the first good entry begins that is not at the beginning of `rest`.
-
-    -1 if there is none; 0 if the search was given up.
+    """The first position after 0 where a valid entry starts; -1 if none, 0 if the search gave
+    up.
     """
     check_bytes, crc, residue = codec.check_bytes, codec.crc, codec.residue
     padded = rest + bytes(check_bytes)  # the last checksum may end in zeros
     stop = len(padded)
-    # A length that fits in here has zeros in front: only places that have them are looked at.
+    # A length that fits has zero high bytes, so only positions with such zeros are tested.
     zeros = bytes(max(0, codec.head_bytes - (stop.bit_length() + 7) // 8))
     lead = codec.head_bytes - len(zeros)
     searched = 0
@@ -95,21 +90,21 @@ def _find_entry(codec: Codec, rest: bytes) -> int:
 
 
 def _is_length_trusted(codec: Codec, offset: int) -> bool:
-    """Whether a length at `offset` stands in one sector, behind bytes of a good entry.
+    """Whether a length at `offset` lies within one sector that it shares with a valid entry.
 
-    Right behind the header nothing can have been written over. If no entry is good there, the
-    header is wrong.
+    Nothing can have been overwritten directly after the header; an invalid entry there means that
+    the header is wrong.
     """
     last = offset + max(1, codec.head_bytes) - 1
     return offset > HEADER_BYTES and offset % SECTOR_BYTES != 0 and offset // SECTOR_BYTES == last // SECTOR_BYTES
 
 
 def _leads_to_an_end(codec: Codec, rest: bytes, offset: int) -> bool:
-    """Whether the length that `rest` begins with could be one: the entry ends within `rest`.
+    """Whether `rest` starts with a plausible length, so that the entry ends within it.
 
-    With uvarint nearly every byte is a length, and with the others zeros often are. So a uvarint,
-    or a length of 0, is doubted if the entry ends within its first sector. Only single bits can be
-    wrong there, and what follows would be good. Then it counts only if the lengths behind it lead
+    Nearly any byte is a valid uvarint, and zeros are common. So a uvarint or a zero length is
+    suspect if the entry would end within its first sector, where only single bits can be corrupt
+    and the following entries would be intact. It then counts only if the following lengths lead
     exactly to the end of `rest`, and are not all 0.
     """
     position, lengths = 0, 0
@@ -128,9 +123,9 @@ def _leads_to_an_end(codec: Codec, rest: bytes, offset: int) -> bool:
 
 
 def _may_end_here(codec: Codec, rest: bytes) -> bool:
-    """Whether `rest` could be one entry with a wrong length.
+    """Whether `rest` could be one entry with a corrupt length.
 
-    It is good with the right length, or has at least the first byte of it.
+    The correct length makes it valid, or at least matches its first byte.
     """
     head = _head_up_to(codec, len(rest))
     return (head is not None and head[0] == rest[0]) or any(

@@ -1,24 +1,20 @@
-"""What an interrupted write can leave behind the last good entry, told apart from damage.
+"""Distinguishes a torn write from corruption. `rest` is the bytes after the last valid entry.
 
-Pure functions over bytes; `rest` is always what stands behind the last good entry.
-
-A write that was not synced leaves any subset of its sectors, in any order. A sector that is missing
-reads as zeros, because zeros stood there before. A process that is killed inside a write leaves a
-prefix of it. So a torn entry looks like one of these::
+A power failure persists any subset of an unsynced write's sectors, and a missing sector still holds
+its previous zeros. A killed process leaves a prefix of the write. The cases are::
 
     |  sector  |  sector  |  sector  |
-       [len data.............data chk]    damage: all sectors came, but the checksum is wrong
-       [len data 0000000000 .....chk ]    torn: one sector has only zeros of it, and never came
-       [len data......|  end of file      torn: the file ends inside it
-       [len data......data 0000000000]    torn: its end was never written, and nothing follows
+       [len data.............data chk]    corrupt: all sectors present, but a checksum mismatch
+       [len data 0000000000 .....chk ]    torn: one sector's part of the entry is all zeros
+       [len data......|  end of file      torn: the file ends inside the entry
+       [len data......data 0000000000]    torn: the end was never written, and nothing follows
 
-Some damage looks torn at first sight. One wrong byte in a length makes the entry reach into the
-zeros, or beyond the end of the file. To cut there would drop acknowledged entries in silence. So
-before an entry is called torn, every change of one single byte is tried. If one makes the entry
-good, it is damage.
+Some corruption looks torn: one bad length byte makes the entry extend into the zeros or past the
+end of the file, and truncating there would silently drop acknowledged entries. So every single-byte
+correction is tried first, and if one makes the entry valid, it is corruption.
 
-In one of a million torn writes (CRC-32) that happens by chance. Then the log is refused although it
-could have been cut. Nothing is lost.
+With CRC-32 this misclassifies about one torn write in a million. The log is then refused although
+it could have been truncated, and nothing is lost.
 """
 
 from __future__ import annotations
@@ -35,11 +31,11 @@ _ONE_BYTE_SEARCH_BYTES_MAX: Final = 1 << 17
 
 
 def judge_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame_bytes: int) -> Found:
-    """Whether the entry that `rest` begins with is torn, or damaged, and how.
+    """Classify the invalid entry at the start of `rest` as torn or corrupt.
 
-    `rest` goes to the last byte that is not zero, or to the end of the entry if that is further. It
-    stands at `offset` in the file. The entry claims to have `frame_bytes` (0: it cannot be known).
-    `stop` is why the scan ended at it.
+    `rest` starts at file offset `offset`, and extends to the last nonzero byte or to the end of the
+    entry, whichever is further. `frame_bytes` is the entry's claimed size (0 if unknown), and
+    `stop` is why the scan ended.
     """
     if stop is Stop.LENGTH:
         return Found.BAD_LENGTH
@@ -52,9 +48,9 @@ def judge_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame_by
         torn = Found.PREFIX
     else:
         return Found.BAD_ENTRY
-    # A wrong byte in a share of zeros may be all that a lost sector took from this entry: a length
-    # can lie across two sectors. Then what follows in that sector is gone, too. Any other wrong
-    # byte is damage, and the zeros beside it belong to the entry (high bytes of a length, say).
+    # A length can straddle two sectors, so a single wrong byte may be all that a lost sector took
+    # from this entry; the rest of that sector is then zero too. Any other wrong byte is corruption,
+    # and the zeros next to it are part of the entry, such as a length's high bytes.
     changed = _length_changed(codec, rest)
     if changed >= 0 and not _may_be_lost(rest, offset, frame_bytes, changed):
         return Found.LENGTH_CHANGED
@@ -66,10 +62,7 @@ def judge_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame_by
 
 
 def _shares(offset: int, length: int) -> list[tuple[int, int]]:
-    """The shares that the sectors have of ``offset .. offset + length``.
-
-    Each is (start, stop), counted from `offset`.
-    """
+    """Split a byte range at sector boundaries, into (start, stop) pairs relative to `offset`."""
     first = SECTOR_BYTES - offset % SECTOR_BYTES
     cuts = [0, *range(first, length, SECTOR_BYTES), length]
     return list(pairwise(cuts))
@@ -89,9 +82,9 @@ def _in_zero_share(frame: bytes, offset: int, position: int) -> bool:
 
 
 def _lost_sector(rest: bytes, offset: int, frame_bytes: int) -> bool:
-    """Whether some sector is all zeros, from the entry's beginning on or from its own.
+    """Whether a sector that the entry touches is all zeros from the entry's start onward.
 
-    A sector that never came takes the entries behind this one along.
+    A lost sector also takes the following entries with it.
     """
     end = frame_bytes + -(offset + frame_bytes) % SECTOR_BYTES
     padded = rest[:end].ljust(end, b"\0")
@@ -99,7 +92,7 @@ def _lost_sector(rest: bytes, offset: int, frame_bytes: int) -> bool:
 
 
 def _is_prefix(codec: Codec, frame: bytes) -> bool:
-    """Whether the checksum is zeros, or begins rightly and goes on in zeros."""
+    """Whether the stored checksum is a possibly empty prefix of the correct one, then zeros."""
     body, check = frame[: -codec.check_bytes], frame[-codec.check_bytes :]
     if not any(check):
         return True
@@ -109,7 +102,7 @@ def _is_prefix(codec: Codec, frame: bytes) -> bool:
 
 
 def _length_changed(codec: Codec, rest: bytes) -> int:
-    """The byte of the length that makes the entry good if it is changed; -1 if there is none."""
+    """The position of the length byte whose correction makes the entry valid, or -1."""
     padded = rest + bytes(codec.check_bytes)  # a checksum may end in zeros
     for position, head, length in _other_lengths(codec, rest):
         start, end = len(head), len(head) + length + codec.check_bytes
@@ -145,15 +138,14 @@ def _other_lengths(codec: Codec, rest: bytes) -> Iterator[tuple[int, bytes, int]
             if value != rest[position] and decoded is not None and decoded[0] >= 0 and position < decoded[1]:
                 yield position, changed[: decoded[1]], decoded[0]
         if rest[position] < 0x80:
-            return  # the length ends here; the bytes behind it are data
+            return  # the length ends here
 
 
 def _byte_changed(codec: Codec, frame: bytes) -> int:
-    """The byte, anywhere in the entry, that makes it good if it is changed; -1 if there is none.
+    """The position of the single byte whose correction makes the entry valid, or -1.
 
-    A checksum is linear. One wrong byte with n bytes behind it changes the checksum by a value from
-    a table, moved on by n zero bytes. So the difference is moved back, byte by byte, until it is
-    one that a single byte makes.
+    A CRC is linear: a wrong byte followed by n bytes changes it by a table value advanced over n
+    zero bytes. So the difference is unwound byte by byte until it matches that of a single byte.
     """
     if len(frame) > _ONE_BYTE_SEARCH_BYTES_MAX:
         return -1
