@@ -83,7 +83,7 @@ markdown_extensions:
 
 plugins:
   - search:
-      separator: '[\s\-_,:;!?=\[\]()"`/]+|\.(?!\d)' # "election timeout" finds election_timeout_ticks_min
+      separator: '[\s\-,:;!?=\[\]()"`/]+|\.(?!\d)' # also splits dotted names, but not at underscores
   - mkdocstrings:
       handlers:
         python:

@@ -24,5 +24,7 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
     path = page.file.src_uri
+    if path.startswith("reference/api/"):
+        page.meta["search"] = {"boost": 0.2}  # its many headings would outrank the guides
     source = {page: source for source, page in pages.ROOT_PAGES.items()}.get(path, f"docs/{path}")
     return reference.expand(pages.reindent_lists(pages.relink(markdown, reference.ROOT, source, path)))

@@ -189,11 +189,16 @@ def _is_error(value: object) -> bool:
     return isinstance(value, type) and issubclass(value, BaseException)
 
 
-def _with_subclasses(error: type) -> Iterator[type]:
+def _with_subclasses(error: type[Exception]) -> Iterator[type[Exception]]:
     yield error
-    for subclass in sorted(error.__subclasses__(), key=lambda each: each.__name__):
+    for subclass in sorted(error.__subclasses__(), key=_retryable_first):
         if subclass.__module__.startswith("replog."):
             yield from _with_subclasses(subclass)
+
+
+def _retryable_first(error: type) -> tuple[bool, bool, str]:
+    is_retryable = issubclass(error, replog.errors.TryElsewhere | replog.errors.TryLater)
+    return not is_retryable, issubclass(error, replog.errors.OperatorError), error.__name__
 
 
 def _bases(error: type, public: dict[type, str]) -> str:
@@ -283,7 +288,7 @@ def api_page(package: str) -> str:
     return "\n\n".join([f"# `{package}`", _summary(package), *also, *directives])
 
 
-def _exports(package: str) -> list[tuple[str, object]]:
+def _exports(package: str) -> list[tuple[str, Any]]:
     module = import_module(package)
     return [(name, getattr(module, name)) for name in sorted(module.__all__, key=str.lower)]
 
