@@ -95,8 +95,13 @@ class Leases:
 
     def renew_all(self, now: Time) -> None:
         """Another leader has begun. The holders have to find it, which takes some time, too."""
-        for lease in self.by_id:
-            self.renew(lease, now + _FINDING_MS)
+        pack, begins, change = _MARK.pack, now + _FINDING_MS, 0
+        for each in self.by_id.values():  # `renew` in place: this runs in one step, for all leases
+            if (expires := begins + 1000 * each.ttl) > each.expires:
+                change += crc32(pack(each.lease, each.ttl, expires)) - crc32(pack(each.lease, each.ttl, each.expires))
+                each.expires = expires
+        self.sum += change
+        self._heap = self._new_heap()  # else `next_end` would have to sift every one of them
 
     def end(self, lease: int) -> set[bytes]:
         """End a lease. Returns its keys. Raises `LeaseUnknown`."""
@@ -133,7 +138,8 @@ class Leases:
             yield self._heap[0][1]
 
     def freeze(self) -> list[Lease]:
-        return [Lease(lease.lease, lease.ttl, lease.expires) for lease in self.by_id.values()]
+        no_keys: set[bytes] = set()  # a snapshot has the keys' leases in its items
+        return uncollected([Lease(each.lease, each.ttl, each.expires, no_keys) for each in self.by_id.values()])
 
 
 def _mark_of(lease: Lease) -> int:
