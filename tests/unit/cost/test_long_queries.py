@@ -9,7 +9,7 @@ import pytest
 
 from replog.kv import KeyValueStore
 from replog.kv.commands import Range, decode_answer, encode_get, encode_put, encode_query
-from replog.net.slices import TaskTime
+from replog.net.scheduling import TaskBudget
 from replog.testing import cluster, virtual_time
 from tests.unit.kv.steps import tiny_steps
 
@@ -22,7 +22,7 @@ async def next_millisecond(_):
 
 
 def one_step_a_millisecond():
-    return patch.multiple(TaskTime, is_left=False, wait=next_millisecond)
+    return patch.multiple(TaskBudget, is_left=False, wait=next_millisecond)
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "stale"])
