@@ -1,8 +1,7 @@
-"""The Raft core without I/O: `RaftCore` takes verbs, and gives one `Ready` per batch of inputs.
+"""A sans-I/O implementation of Raft: `RaftCore` takes inputs and returns its work as a `Ready`.
 
-It imports no asyncio, reads no clock, draws no random number, and touches neither disk nor socket.
-It does not log or count either. So you can drive it from outside, message by message, and
-everything that it decides is in a `Ready`. This package's own names are all that takes::
+The core is deterministic. It has no clock, randomness, disk, network or logging, so it can be
+driven message by message:
 
     >>> from replog.raft import CoreConfig, HardState, Member, Membership, RaftCore, VoteReply
     >>> voters = ("a", "b", "c")
@@ -16,8 +15,8 @@ everything that it decides is in a `Ready`. This package's own names are all tha
     ...     )
     >>> a, b = make("a"), make("b")
 
-Time is a verb too. A verb changes the core at once. What follows from it waits in the next
-`Ready`::
+Time is an input too. An input changes the core immediately, and its effects accumulate in the next
+`Ready`:
 
     >>> for _ in range(60):
     ...     a.tick()
@@ -27,8 +26,7 @@ Time is a verb too. A verb changes the core at once. What follows from it waits 
     >>> [(type(message).__name__, message.target) for message in ready.messages_after_sync]
     [('VoteRequest', 'b'), ('VoteRequest', 'c')]
 
-Do what the `Ready` says, in the order of its fields (`replog.raft.ready`). Then report what is done
-with `persisted` and `applied`::
+Process the `Ready` in the order of its fields, then report progress with `persisted` and `applied`:
 
     >>> b.receive(ready.messages_after_sync[0])
     >>> answer = b.ready()
@@ -44,30 +42,24 @@ with `persisted` and `applied`::
     [1, 1]
     >>> a.persisted(ready.entries[-1].last_index)
 
-The constructor makes a core in any state: from a term and a vote (`HardState`), a log (its indexes
-and runs of equal term), memberships and a snapshot. `status` says what a leader knows of its
-followers.
+The constructor can restore any state: term and vote, the log's indexes and terms, memberships and a
+snapshot. "Paper" refers to the extended Raft paper, and "thesis" to Ongaro's dissertation.
 
-If you know another Raft library:
+| etcd/raft | `RaftCore` |
+|---|---|
+| `Step` | `receive`; dropped messages are reported as `MessageIgnored` |
+| `MsgHup` | `campaign` |
+| `MsgProp` | `propose`; the core sees only the count and size of the entries |
+| `MsgBeat`, `MsgCheckQuorum` | `tick` |
+| `MsgUnreachable` | `peer_lost` |
+| `MsgSnapStatus` | `snapshot_sent`, `snapshot_failed` |
+| `MsgTransferLeader` | `transfer_leadership`; `TransferEnded` reports the outcome |
+| `MsgReadIndex` | `read_index`; the result is in `Ready.reads` |
+| `ConfChange` | `change_membership`; takes effect when appended, not when applied |
+| `Advance` | `persisted` and `applied` |
 
-==========================  =======================================================================
-elsewhere                   here
-==========================  =======================================================================
-step a message              `receive`. What no correct peer sends raises `MalformedMessage`. What a
-                            rule drops is reported as `MessageIgnored`
-campaign (MsgHup)           `campaign`
-propose (MsgProp)           `propose`. The core knows only count and size of the payload
-beat, check quorum          `tick`
-MsgUnreachable              `peer_lost`
-MsgSnapStatus               `snapshot_sent`, `snapshot_failed`
-MsgTransferLeader           `transfer_leadership`. `TransferEnded` reports how it went
-MsgReadIndex                `read_index`. The answer is in `Ready.reads`
-ConfChange                  `change_membership`. In force when appended (paper 6), not when applied
-advance                     `persisted` and `applied`
-==========================  =======================================================================
-
-`replog.testing.cores.cluster` is the smallest driver of whole clusters, and
-`replog.testing.cores.script` drives them by readable scripts.
+`replog.testing.cores.cluster` is a minimal driver for a whole cluster, and
+`replog.testing.cores.script` runs one from a script.
 """
 
 from replog.raft.config import CoreConfig

@@ -1,8 +1,4 @@
-"""What the core must know of the configuration, as a plain value. Times are in ticks.
-
-So a core can be driven without files or a cluster. `from_configs` makes it from `ClusterConfig` and
-`NodeConfig`, which have checked the ranges.
-"""
+"""The settings of a core, independent of `ClusterConfig` and `NodeConfig`."""
 
 from __future__ import annotations
 
@@ -13,69 +9,69 @@ from replog.types import NodeId
 
 MIB = 1024 * 1024
 _SPARED_MS_MAX = 50
-"""With longer ticks nobody is spared, as callers may have to wait for the next one."""
+"""Longer ticks disable thrifty replication, because a request may have to wait for one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreConfig:
-    """Limits and timeouts of one core."""
+    """Timeouts, in ticks, and limits of a `RaftCore`.
+
+    The values are not validated. `from_configs` derives them from a node's validated settings.
+    """
 
     node_id: NodeId
     heartbeat_ticks: int = 5
-    """Ticks between a leader's heartbeats."""
+    """Heartbeat interval."""
     election_timeout_ticks_min: int = 50
-    """Least election timeout.
+    """Minimum election timeout.
 
-    For so long after a leader's message a node votes for nobody (leader stickiness). A leader that
-    has reached no quorum for so long steps down.
+    A node refuses to vote for this long after hearing from a leader (leader stickiness), and a
+    leader steps down after this long without a quorum.
     """
     election_timeout_ticks_max: int = 100
-    """Largest election timeout that `draw_timeout` returns.
+    """The maximum that `draw_timeout` returns.
 
-    The core itself uses it only to give up on reads and on removed nodes.
+    The core uses it only to time out forwarded reads and removed nodes.
     """
     lease_drift_percent: int = 10
-    """Most that the rates of two clocks differ. Leases are shortened by it."""
+    """Maximum clock drift between nodes, in percent. Leases are shortened accordingly."""
     append_bytes_max: int = MIB
-    """Most bytes of entries in one AppendEntries; a single larger entry is still sent.
+    """Maximum bytes of entries per `AppendEntries`. A single larger entry is still sent.
 
-    Where a batch is cut, sizes are estimates.
+    Sizes within a batch are estimated.
     """
     append_entries_max: int = 32_768
-    """Most entries in one AppendEntries."""
+    """Maximum number of entries per `AppendEntries`."""
     in_flight_messages_max: int = 64
-    """Most appends to one follower that wait for an answer: the send window."""
+    """Maximum number of unacknowledged appends per follower (the send window)."""
     in_flight_bytes_max: int = 32 * MIB
-    """Most bytes of entries in those appends; the last one may exceed it."""
+    """Maximum unacknowledged bytes per follower. The last append may exceed it."""
     uncommitted_bytes_max: int = 64 * MIB
-    """Most uncommitted bytes. `propose` raises `Busy` above it.
+    """Maximum bytes of uncommitted entries before `propose` raises `Busy`.
 
-    While nothing is uncommitted, a proposal of any size is taken.
+    A proposal of any size is accepted while nothing is uncommitted.
     """
     unapplied_entries_max: int = 1_000_000
-    """Most entries committed but not applied. `propose` raises `Busy` above it."""
+    """Maximum number of committed but unapplied entries before `propose` raises `Busy`."""
     promote_lag_entries: int = 1_000
-    """A learner has caught up when it lacks at most so many entries."""
+    """Maximum lag, in entries, at which a learner counts as caught up."""
     reads_waiting_max: int = 65_536
-    """Most reads that wait for their index. `read_index` raises `Busy` above it."""
+    """Maximum number of pending reads before `read_index` raises `Busy`."""
     pre_vote: bool = True
-    """Ask whether an election could be won before raising the term (thesis 9.6)."""
+    """Run a pre-vote before incrementing the term (thesis 9.6)."""
     check_quorum: bool = True
-    """A leader without a quorum steps down, and followers of a leader vote for nobody else.
-
-    See thesis 6.2 and 4.2.3. Leases need it.
-    """
+    """Enable check-quorum and leader stickiness (thesis 6.2 and 4.2.3). Leases require it."""
     auto_promote: bool = False
-    """The leader makes a learner a voter by itself once it has caught up."""
+    """Promote learners to voters automatically once they have caught up."""
     announce_commit_at_once: bool = True
-    """Send a new commit index at once, in a message of its own if no append carries it.
+    """Send a new commit index immediately, in a separate message if necessary.
 
-    False: wait for the next append or tick, unless somebody waits for it there.
+    If false, it travels with the next append or tick, unless the follower has asked for it.
     """
     quickest_majority_after: int = 0
-    """Requests of a tick that go to all voters (`replog.raft.rules.thrifty`). 0: all of them."""
+    """Requests per tick that go to all voters before thrifty replication starts; 0 disables it."""
     quiet_after_start: bool = False
-    """Vote for nobody for the least election timeout after a restart.
+    """Refuse to vote for the minimum election timeout after a restart.
 
     The node may have confirmed a leader's lease just before it crashed.
     """
@@ -97,8 +93,8 @@ class CoreConfig:
             promote_lag_entries=node.promote_lag_entries,
             reads_waiting_max=node.reads_waiting_max,
             auto_promote=node.auto_promote,
-            # A message for each commit would slow down a lone writer. The next append or tick
-            # carries the commit index as well.
+            # A message per commit would slow down a single writer, and the next append or tick
+            # carries the commit index anyway.
             announce_commit_at_once=False,
             quickest_majority_after=node.quickest_majority_after if cluster.tick_ms <= _SPARED_MS_MAX else 0,
             quiet_after_start=True,

@@ -1,15 +1,4 @@
-"""The Raft core: verbs in, one `Ready` out. No clock, no disk, no socket, no randomness of its own.
-
-Use it in turns:
-
-1. `observe_time`, then the inputs of this turn: `receive`, `propose`, `tick` and so on.
-2. `ready()`. Do what it says, in the order of its fields.
-3. `persisted` and `applied`, once that is done.
-
-Only one write is in progress at a time: call `persisted` before the next `ready()`.
-
-`receive` dispatches each message to a function in `replog.raft.rules`.
-"""
+"""`RaftCore`, the interface of the protocol. The rules themselves are in `replog.raft.rules`."""
 
 from __future__ import annotations
 
@@ -55,7 +44,16 @@ _LEADER = Role.LEADER
 
 @attributes.of_raft_core
 class RaftCore:
-    """A node's part in the protocol."""
+    """One node's Raft state machine, without I/O.
+
+    Drive it in a loop:
+
+    1. Call `observe_time`, then feed it inputs: `receive`, `propose`, `tick` and so on.
+    2. Call `ready`, and process the result in the order of its fields.
+    3. Report completion with `persisted` and `applied`.
+
+    Only one write may be in progress, so call `persisted` before the next `ready`.
+    """
 
     def __init__(
         self,
@@ -75,24 +73,22 @@ class RaftCore:
         maybe_promised: Index = 0,
         is_initial_member: bool = False,
     ) -> None:
-        """Continue from what was recovered; without arguments for the log, start empty.
+        """Create a core from recovered state. The defaults describe an empty log.
 
-        `draw_timeout` returns an election timeout in ticks. It is called whenever role or term
-        change.
-        `membership` is the one in force before `first_index`: the snapshot's, or the initial one.
-        `terms` are the runs of equal term in the log: (first index of the run, term).
-        `memberships` are the membership entries in the log, by index.
-        `log_bytes` is the size of all entries in the log.
-        `applied_index`: a durable state machine has applied the log up to here already.
-        `incarnation`: the number of the data directory.
-        `maybe_promised`: recovery cut the log, and the node may have acknowledged entries up to
-        this index.
-        `is_initial_member`: this node is one of the first members. If its log is empty, that may be
-        its first start, or its disk was lost. Until `bootstrap` is called, its vote counts only if
-        every other member votes the same way.
+        - `draw_timeout` returns a random election timeout in ticks, on each role or term change.
+        - `membership` is the one in effect before `first_index`: the snapshot's or the initial one.
+        - `terms` lists the log's runs of equal term, as (first index, term).
+        - `memberships` lists the log's membership entries, as (index, membership).
+        - `log_bytes` is the total size of the log's entries.
+        - `applied_index` is how far a durable state machine has already applied the log.
+        - `incarnation` identifies the data directory.
+        - `maybe_promised` is the highest index that the node may have acknowledged before recovery
+          truncated its log.
+        - `is_initial_member` marks a founding member. With an empty log it may have lost its disk,
+          so until `bootstrap` is called its vote counts only in a unanimous election.
         """
         log = Log.recovered(first_index, last_index, terms, log_bytes, snapshot, applied_index)
-        # `membership` is in force before the log starts. Entries of the log may change it later.
+        # Entries in the log supersede `membership`.
         in_log = [one for one in memberships if one[0] <= log.last_index]
         history = MembershipHistory(log.first_index - 1, membership, in_log)
         self._s = State(
@@ -101,13 +97,13 @@ class RaftCore:
         self._s.role = non_leading_role(self._s)
         self._s.election_timeout = draw_timeout()
         if self._s.is_only_voter and self._s.promised == NOTHING:
-            # Nobody else can lead. Without a log it would not know: it may have lost its disk.
+            # A sole voter campaigns immediately, unless it may have lost entries or its disk.
             self._s.election_elapsed = self._s.election_timeout
 
-    # -- verbs: time ------------------------------------------------------------------------------
+    # -- time -------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """One tick of the protocol's time. Overdue ticks may be folded into one."""
+        """Advance the logical clock by one tick. Overdue ticks may be coalesced into one."""
         s = self._s
         s.ticks += 1
         if s.role is _LEADER:
@@ -116,20 +112,20 @@ class RaftCore:
             election.tick(s)
 
     def observe_time(self, now_ticks: int) -> None:
-        """Say how many ticks have really elapsed, by a monotonic clock. Only leases use it.
+        """Report the real elapsed time in ticks, from a monotonic clock, for leases and staleness.
 
-        Call it at the start of a turn, after the inbox was drained.
+        Call it after collecting a batch of inputs, and before feeding them to the core.
         """
         s = self._s
         if s.now_ticks is None or now_ticks > s.now_ticks:
             s.now_ticks = now_ticks
 
-    # -- verbs: messages --------------------------------------------------------------------------
+    # -- messages ---------------------------------------------------------------------------------
 
     def receive(self, message: CoreMessage) -> None:
-        """Take a message from a peer.
+        """Process a message from a peer.
 
-        Raises `MalformedMessage` for what no correct peer sends. The core goes on unharmed.
+        Raises `MalformedMessage` if no correct peer could have sent it. The core remains usable.
         """
         s = self._s
         if message.target != s.node_id or message.source == s.node_id:
@@ -172,15 +168,15 @@ class RaftCore:
         if s.transfer_target is not None and s.leader is not None:
             transfer.on_leader_known(s, s.leader)
 
-    # -- verbs: clients ---------------------------------------------------------------------------
+    # -- requests ---------------------------------------------------------------------------------
 
     def propose(self, *, count: int, size_bytes: int, frames: object) -> EntryId:
-        """Append `count` entries of `size_bytes` together; returns the id of the last one.
+        """Append `count` entries with a total of `size_bytes`, and return the id of the last.
 
-        `frames` is opaque and comes back in `Ready.entries`.
+        `frames` is opaque, and is passed through to `Ready.entries`.
 
-        Raises `NotLeader`, also while leadership is being transferred. Raises `Busy` if too much is
-        uncommitted or unapplied. Then nothing was appended.
+        Raises `NotLeader`, also during a leadership transfer, or `Busy` if too much is uncommitted
+        or unapplied. Nothing is appended in either case.
         """
         s = self._s
         if s.role is not _LEADER:
@@ -188,7 +184,7 @@ class RaftCore:
         log = s.log
         config = s.config
         if s.transfer_target is not None:
-            raise NotLeader  # the next leader will take it
+            raise NotLeader  # the next leader will accept it
         uncommitted = log.bytes_upto(log.last_index) - log.bytes_upto(log.committed_index)
         if uncommitted and uncommitted + size_bytes > config.uncommitted_bytes_max:
             raise Busy("uncommitted bytes", uncommitted, config.uncommitted_bytes_max)
@@ -216,14 +212,15 @@ class RaftCore:
         joint: bool | None = None,
         auto_leave: bool = True,
     ) -> EntryId:
-        """Append a new membership. It is in force at once, and final once it is committed.
-        `changes` empty: leave the joint membership.
-        `force`: do not ask whether a majority of the new voters was active lately.
-        `joint`: go through a joint membership. None: only if more than one voter changes.
-        `auto_leave`: the leader leaves the joint membership by itself once that is committed.
+        """Append a membership change. It takes effect immediately, and is final once committed.
 
-        Raises `NotLeader`, `MembershipRefused`, `UnknownNode`, or `Busy` while leadership is being
-        transferred.
+        - Empty `changes` leave joint consensus.
+        - `force` skips the check that a majority of the new voters is reachable.
+        - `joint` selects joint consensus; `None` uses it only if more than one voter changes.
+        - `auto_leave` makes the leader leave joint consensus once it is committed.
+
+        Raises `NotLeader`, `MembershipRefused`, `UnknownNode`, or `Busy` during a leadership
+        transfer.
         """
         s = self._s
         if s.role is not _LEADER:
@@ -231,17 +228,17 @@ class RaftCore:
         return change(s, changes, force=force, joint=joint, auto_leave=auto_leave)
 
     def read_index(self, context: int) -> None:
-        """Begin a linearizable read. Its index comes in `Ready.reads`; None there: begin again.
+        """Start a linearizable read. Its result appears in `Ready.reads` under `context`.
 
-        Raises `Busy` if too many reads wait.
+        Raises `Busy` if too many reads are pending.
         """
         read_index.ask(self._s, context)
 
     def lease_read(self, context: int) -> None:
-        """Begin a read that is answered at once while the leader's lease holds.
+        """Start a read that is confirmed immediately while the leader's lease is valid.
 
-        It is linearizable as long as clocks differ by at most the configured drift. Without a lease
-        it is the same as `read_index`.
+        It is linearizable if clock drift stays within `lease_drift_percent`. Without a lease it
+        behaves like `read_index`.
         """
         s = self._s
         if read_index.lease_is_valid(s, s.now_ticks):
@@ -250,11 +247,10 @@ class RaftCore:
             read_index.ask(s, context)
 
     def fresh_tick(self, applied_index: Index) -> int | None:
-        """The latest tick whose commits a state at `applied_index` is known to hold all of.
+        """The latest tick at which a state at `applied_index` is known to have been up to date.
 
-        Ticks are those of `observe_time`. None: no such tick is known. A leader with a lease
-        answers now. Any other node answers with a time two to three heartbeats ago, while all is
-        well.
+        Ticks are those of `observe_time`; `None` means unknown. A leader with a lease returns the
+        current time, and other healthy nodes a time two to three heartbeats ago.
         """
         s = self._s
         fresh = s.freshness.at(applied_index)
@@ -263,12 +259,10 @@ class RaftCore:
         return fresh
 
     def transfer_leadership(self, target: NodeId | None) -> None:
-        """Hand leadership to `target`; None: to the follower with the longest log.
+        """Transfer leadership to `target`, or to the most up-to-date voter if it is `None`.
 
-        The event `TransferEnded` reports how it went.
-
-        Raises `NotLeader`, `UnknownNode`, `MembershipRefused` (not a voter), or `Unavailable` (no
-        follower can take it).
+        The `TransferEnded` event reports the outcome. Raises `NotLeader`, `UnknownNode`,
+        `MembershipRefused` if the target is not a voter, or `Unavailable` if no voter is reachable.
         """
         s = self._s
         if s.role is not _LEADER:
@@ -276,24 +270,20 @@ class RaftCore:
         transfer.ask(s, target)
 
     def abdicate(self) -> TimeoutNow | None:
-        """The disk has stalled: returns a message that asks the best follower to campaign.
+        """For a leader with a stalled disk: a `TimeoutNow` for the most up-to-date follower.
 
-        Send it at once. None: there is no follower to ask.
-
-        This may be called between `ready` and `persisted`, because the message promises nothing.
-        From here on the leader has no lease: the voters let this election pass in spite of the
-        leader (thesis 3.10).
+        Send it immediately. Returns `None` if there is no such follower. This may be called between
+        `ready` and `persisted`, because the message depends on no durable state. It ends the
+        leader's lease, since a transfer overrides leader stickiness (thesis 3.10).
         """
         return transfer.abdicate(self._s)
 
     def campaign(self, *, force: bool = False) -> None:
-        """Campaign now, without waiting for the election timeout.
+        """Start an election without waiting for the election timeout. For tests and recovery only.
 
-        Nothing happens at a leader, or at a node that may not campaign. `force`: without pre-vote,
-        and even if recovery cut the log.
-
-        For tests and recovery only. The node votes for itself even if it has just confirmed another
-        leader's lease.
+        Does nothing on a leader or an ineligible node. `force` skips the pre-vote, and campaigns
+        even if recovery truncated the log. The node votes for itself even if it has just confirmed
+        another leader's lease.
         """
         s = self._s
         if s.role is _LEADER or not (s.is_elector if force else election.is_promotable(s)):
@@ -301,19 +291,18 @@ class RaftCore:
         election.campaign(s, CAMPAIGN_ASKED, pre_vote=s.config.pre_vote and not force)
 
     def step_down(self) -> None:
-        """Stop leading or campaigning, without a successor. The term stays.
+        """Become a follower in the same term, without choosing a successor.
 
-        Nothing happens at a follower. To lead until there is a successor, use
-        `transfer_leadership`.
+        For an orderly handover, use `transfer_leadership`.
         """
         s = self._s
         if s.role in (Role.LEADER, Role.CANDIDATE, Role.PRE_CANDIDATE):
             step_down(s, s.term, None, STEPPED_DOWN)
 
     def bootstrap(self) -> None:
-        """This is the first start of the cluster: from here on an ordinary majority elects.
+        """Confirm that the cluster is new, so that an ordinary majority can elect a leader.
 
-        Call it once it is known that no member has a log. It does nothing unless
+        Call it once no member is known to have a log. Does nothing unless
         `waits_for_initial_members`.
         """
         s = self._s
@@ -321,19 +310,20 @@ class RaftCore:
             s.promised = NOTHING
 
     def want_commits(self, *, wanted: bool) -> None:
-        """Whether somebody waits here for what is committed next.
+        """Set whether this node has waiters for the next commit.
 
-        A leader announces it to this node at once then, and not with its next append or tick.
+        If so, the leader sends it each new commit index immediately, not with the next append or
+        tick.
         """
         follower.want_commits(self._s, wanted=wanted)
 
-    # -- verbs: the replica -----------------------------------------------------------------------
+    # -- feedback from the driver -----------------------------------------------------------------
 
     def persisted(self, index: Index) -> None:
-        """Step 2 of the last `Ready` is durable: our log is synced up to `index`."""
+        """Report that the last `Ready`'s write is durable, and the log is synced up to `index`."""
         s = self._s
         log = s.log
-        index = min(index, log.handed_index)  # entries that were truncated meanwhile do not count
+        index = min(index, log.handed_index)  # ignore entries that were truncated meanwhile
         if index > log.persisted_index:
             log.persisted_index = index
             s.persist_waiting_ticks = 0
@@ -341,24 +331,23 @@ class RaftCore:
                 leader.on_persisted(s)
 
     def recall_commit(self, index: Index) -> None:
-        """An earlier run of this node knew that its log is committed up to `index`.
+        """Restore a commit index from before a restart, so that replay needs no leader.
 
-        Call it before any other verb. The entries are then applied without waiting for a leader.
+        Call it before any other input.
         """
         if self._s.commit_to(index):
             follow_membership(self._s)
 
     def applied(self, index: Index) -> None:
-        """The state machine has applied everything up to `index`."""
+        """Report that the state machine has applied all entries up to `index`."""
         s = self._s
         assert index <= s.applying_index
         s.log.applied_index = max(s.log.applied_index, index)
 
     def compacted(self, first_index: Index, snapshot: SnapshotMeta) -> None:
-        """A snapshot of our own is durable, and the log begins at `first_index` now.
+        """Report that a local snapshot is durable, and the log now starts at `first_index`.
 
-        `first_index` is at most snapshot.index + 1. A smaller one keeps some entries for slow
-        followers.
+        `first_index` is at most `snapshot.index + 1`; a lower one keeps entries for slow followers.
         """
         s = self._s
         assert snapshot.index <= s.log.applied_index
@@ -369,24 +358,23 @@ class RaftCore:
         s.history.compact(first_index)
 
     def snapshot_sent(self, target: NodeId, index: Index) -> None:
-        """The whole snapshot at `index` has reached `target`.
+        """Report that `target` has received the whole snapshot at `index`.
 
-        Entries behind it follow once `target` acknowledges the snapshot or answers a heartbeat.
+        Replication resumes once it acknowledges the snapshot or answers a heartbeat.
         """
         leader.on_snapshot_sent(self._s, target, index)
 
     def snapshot_failed(self, target: NodeId) -> None:
-        """The snapshot did not reach `target`.
-
-        It is offered again once `target` answers a heartbeat.
+        """Report that a snapshot did not reach `target`. It is retried after the next heartbeat
+        reply.
         """
         leader.on_snapshot_failed(self._s, target)
 
     def limit_in_flight(self, target: NodeId, bytes_max: int) -> None:
-        """Have at most `bytes_max` bytes of entries on their way to `target`.
+        """Set the flow control window for `target` to `bytes_max` unacknowledged bytes.
 
-        One append may exceed it, and carries at most half of it. The limit is what the replica has
-        measured. It holds until this leadership ends, and never raises the configured limits.
+        Each append carries at most half of it, and the last one may exceed it. The window lasts
+        until this leadership ends, and never raises the configured limits.
         """
         peer = self._s.peers.get(target)
         if peer is not None:
@@ -394,9 +382,9 @@ class RaftCore:
             self._s.sends_wanted = True
 
     def peer_lost(self, target: NodeId) -> None:
-        """The connection to `target` broke, or messages to it were dropped.
+        """Report that the connection to `target` broke, or that messages to it were dropped.
 
-        What was in flight may be lost, so the leader looks again where the logs agree.
+        Appends in flight may be lost, so the leader probes its log again.
         """
         leader.on_connection_lost(self._s, target)
 
@@ -408,7 +396,7 @@ class RaftCore:
     # -- output ------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Whether `ready()` would have anything in it."""
+        """Whether `ready()` would return any work."""
         s = self._s
         if (s.sends_wanted and s.role is _LEADER) or s.reads.asked:
             self._flush()
@@ -427,10 +415,7 @@ class RaftCore:
         )
 
     def ready(self) -> Ready:
-        """Take everything there is to do, in the order of the fields of `Ready`.
-
-        The next `Ready` begins empty.
-        """
+        """Return all pending work, and clear it from the core."""
         s = self._s
         if (s.sends_wanted and s.role is _LEADER) or s.reads.asked:
             self._flush()
@@ -440,8 +425,8 @@ class RaftCore:
         given = s.hard_state_given
         if given.term != s.term or given.vote != s.vote:
             s.hard_state_given = hard_state = HardState(term=s.term, vote=s.vote)
-            # No message of a term leaves before that term is durable. So all messages wait for the
-            # sync, and snapshots for the next Ready.
+            # No message may be sent before its term is durable. So all messages wait for the sync,
+            # and snapshots for the next Ready.
             if before:
                 after = before + after
                 before = []
@@ -495,18 +480,18 @@ class RaftCore:
     # the case is not the common one; the caller then uses the general method.
 
     def append_next(self, message: AppendEntries) -> AppendEntriesReply | None:
-        """As `receive`, for an append that simply goes on at the end of the log.
+        """Fast path of `receive` for an append that directly extends the log.
 
-        Make its entries durable, call `persisted`, and then send the returned message: it promises
-        them. Only then call any other verb.
+        Make its entries durable, call `persisted`, and then send the returned acknowledgement. Feed
+        the core no other input before that.
         """
         return follower.append_next(self._s, message)
 
     def read_next(self, context: int) -> list[CoreMessage] | None:
-        """As `read_index`, on a leader where round follows round. Send what is returned."""
+        """Fast path of `read_index` on a leader in thrifty mode. Returns heartbeats to send."""
         s = self._s
         reads = s.reads
-        # `quickest` have answered in this term. So it is durable, and this node leads it.
+        # `quickest` is set only by replies in this term, so the term is durable and we lead it.
         if not reads.quickest or reads.count or s.before_sync:
             return None
         reads.count = 1
@@ -516,7 +501,7 @@ class RaftCore:
         return heartbeats
 
     def answer_heartbeat(self, message: Heartbeat) -> CoreMessage | None:
-        """As `receive`, for a heartbeat that brings no news. Send what is returned."""
+        """Fast path of `receive` for a heartbeat with no new commit. Returns the reply to send."""
         s = self._s
         if (
             message.term != s.term
@@ -531,9 +516,9 @@ class RaftCore:
         return s.before_sync.pop()
 
     def confirm_reads(self, message: HeartbeatReply) -> list[ReadReady] | None:
-        """As `receive`, for an answer to the newest round. Returns what `Ready.reads` would have.
+        """Fast path of `receive` for a reply to the latest round. Returns the confirmed reads.
 
-        There may be a `Ready` behind it.
+        Check `has_ready` afterwards.
         """
         s = self._s
         reads = s.reads
@@ -581,7 +566,7 @@ class RaftCore:
         )
 
     def check(self) -> None:
-        """Assert the invariants. Tests and the simulator call it after every verb."""
+        """Assert the core's invariants. Tests call this after every input."""
         check_state(self._s)
 
     # -- role -------------------------------------------------------------------------------------
@@ -595,17 +580,17 @@ class RaftCore:
         return self._s.role is _LEADER
 
     def hears_quorum(self, within_ticks: int) -> bool:
-        """Whether this node leads, and a quorum has answered it within so many ticks."""
+        """Whether this node is the leader and has heard from a quorum within `within_ticks`."""
         return self._s.role is _LEADER and quorum_is_active(self._s, within_ticks)
 
     def lease_is_valid(self) -> bool:
         return lease_is_valid(self._s, self._s.now_ticks)
 
     def is_newest(self, applied_index: Index, now_ticks: int) -> bool:
-        """Whether a state at `applied_index` has all writes that were acknowledged until now.
+        """Whether the leader's lease proves that a state at `applied_index` is up to date.
 
-        This leader's lease says so. `now_ticks` is the present time, as for `observe_time`. It may
-        be asked between turns, and while one is under way.
+        `now_ticks` is the current time, as for `observe_time`. This may be called at any point of
+        the driver's loop.
         """
         return is_newest(self._s, applied_index, now_ticks)
 
@@ -623,34 +608,33 @@ class RaftCore:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether no message of a leader has come for the largest election timeout."""
+        """Whether no leader has been heard from for the maximum election timeout."""
         s = self._s
         return s.role is not Role.LEADER and s.leaderless_ticks >= s.config.election_timeout_ticks_max
 
     @property
     def leaderless_ticks(self) -> int:
-        """Ticks since the last message of a leader; 0 on the leader."""
+        """Ticks since the last message from a leader; 0 on the leader."""
         return 0 if self._s.role is Role.LEADER else self._s.leaderless_ticks
 
     @property
     def waits_for_initial_members(self) -> bool:
-        """Whether this first member has no log, and does not know if it ever had one.
-
-        See `is_initial_member` of `RaftCore`, and `RaftCore.bootstrap`.
-        """
+        """Whether this founding member has an empty log and still awaits `bootstrap`."""
         return self._s.promised == ANYTHING
 
     def can_wait(self, message: object) -> bool:
-        """Whether nobody loses anything if the core gets `message` only with the next tick."""
+        """Whether delivering `message` can be deferred to the next tick without delaying
+        anything.
+        """
         s = self._s
         kind = type(message)
         if kind is HeartbeatReply:
-            return not s.reads.rounds  # a read waits until a round of heartbeats is answered
+            return not s.reads.rounds  # reads may be waiting for this round
         if kind is not AppendEntriesReply:
             return False
         assert isinstance(message, AppendEntriesReply)
         peer = s.peers.get(message.source)
-        return (  # it acknowledges what is committed already, and nothing has to be sent there
+        return (  # it acknowledges only committed entries, and the peer needs nothing
             peer is not None
             and message.match_index <= s.log.committed_index
             and message.rejected_prev_index is None
@@ -663,7 +647,7 @@ class RaftCore:
 
     @property
     def unapplied_entries(self) -> int:
-        """Committed entries that the state machine does not have yet."""
+        """The number of committed entries that have not been applied."""
         return self._s.log.committed_index - self._s.log.applied_index
 
     # -- log --------------------------------------------------------------------------------------
@@ -689,33 +673,29 @@ class RaftCore:
         return self._s.log.applied_index
 
     def term_at(self, index: Index) -> Term | None:
-        """Term of the entry at `index`; None where the log does not know it."""
+        """The term of the entry at `index`, or `None` if it is not in the log."""
         return self._s.log.term_at(index)
 
     def holds(self, entry: EntryId) -> bool | None:
-        """Whether the log has `entry`, or had it before a snapshot replaced it.
-
-        None: that cannot be told here.
-        """
+        """Whether the log contains `entry`, or did before compaction; `None` if unknown."""
         log = self._s.log
         term = log.term_at(entry.index)
         if term is not None or entry.index > log.last_index:
             return term == entry.term
-        # The entry lies before the start of the log. All that is left of that part is the term of
-        # its last entry, `boundary_term`.
+        # The entry was compacted, and only the term of the last compacted entry is known.
         if log.boundary_term is None or log.boundary_term > entry.term:
             return None
-        # Equal terms: one leader wrote both entries, and a log has all that its leader wrote before
-        # that one. A lower term: terms never fall along a log, so it had another entry there.
+        # If the terms are equal, one leader wrote both, and log matching implies that we had the
+        # entry. If the boundary's is lower, we had another one, as terms never decrease in a log.
         return log.boundary_term == entry.term
 
     @property
     def retain_index(self) -> Index:
-        """Do not purge entries from here on now. INDEX_MAX: all may be purged."""
+        """The first index that must not be compacted now, or `INDEX_MAX` if there is none."""
         s = self._s
-        # A follower that installs a snapshot needs what follows the snapshot.
+        # A follower that is installing a snapshot needs the entries after it.
         wanted = [peer.pending_snapshot + 1 for peer in s.peers.values() if peer.state is SNAPSHOT]
-        # The replica still has to read the entries of an append that has not left.
+        # The driver has yet to read the entries of queued appends.
         wanted += [
             message.entries.first_index
             for message in s.before_sync
@@ -730,28 +710,22 @@ class RaftCore:
         return self._s.membership
 
     def membership_at(self, index: Index) -> Membership:
-        """The membership in force at `index`. A snapshot at `index` must record this one."""
+        """The membership in effect at `index`, which a snapshot at that index must record."""
         return self._s.history.at(index)
 
     @property
     def incarnation(self) -> int:
-        """Number of this node's data directory; 0: none was given.
-
-        The leader records it with `UpdateMember`.
-        """
+        """The identifier of this node's data directory, or 0. Recorded with `UpdateMember`."""
         return self._s.incarnation
 
     @property
     def replicated_index(self) -> Index:
-        """No follower lacks an entry up to here. Where this node does not lead: its last one."""
+        """The highest index that all followers hold. On a non-leader, its own last index."""
         return min([peer.match_index for peer in self._s.peers.values()], default=self._s.log.last_index)
 
     @property
     def peers(self) -> Mapping[NodeId, Member]:
-        """Every other node that this one may have to send to.
-
-        Among them are removed nodes that do not know of their removal yet.
-        """
+        """All nodes that this one may send to, including removed ones that are not yet notified."""
         s = self._s
         known = {node: member for node, member in s.membership.members.items() if node != s.node_id}
         return {**s.removed_members, **known}

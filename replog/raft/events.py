@@ -1,6 +1,6 @@
-"""What the core reports to people, metrics and test traces: the values in `Ready.events`.
+"""The events in `Ready.events`, for logs, metrics and test traces.
 
-The protocol does not need them.
+The protocol does not depend on them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from replog.types import Index, Membership, NodeId, Role, Term
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoleChanged:
-    """The node took `role` in `term`. `leader` is the one it knows at that moment."""
+    """The node assumed `role` in `term`. `leader` is the leader that it knew at that moment."""
 
     role: Role
     term: Term
@@ -22,7 +22,7 @@ class RoleChanged:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeaderChanged:
-    """The node learned who leads `term`; None: nobody is known to."""
+    """The known leader of `term` changed. `None` means that no leader is known."""
 
     leader: NodeId | None
     term: Term
@@ -30,7 +30,7 @@ class LeaderChanged:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CampaignStarted:
-    """The node asks for votes for `term`, or for pre-votes."""
+    """The node started an election or a pre-vote for `term`."""
 
     term: Term
     pre_vote: bool
@@ -39,10 +39,7 @@ class CampaignStarted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConflictTruncated:
-    """Entries `first_index` to `last_index` contradicted the leader's log and were dropped.
-
-    See paper 5.3.
-    """
+    """Entries `first_index` to `last_index` conflicted with the leader's and were truncated."""
 
     first_index: Index
     last_index: Index
@@ -50,9 +47,9 @@ class ConflictTruncated:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MembershipChanged:
-    """Another membership is in force, by the entry at `index`.
+    """The membership entry at `index` took effect.
 
-    `rolled_back`: a newer one was truncated, so this one is in force again.
+    If `rolled_back`, it took effect again because a newer one was truncated.
     """
 
     index: Index
@@ -70,9 +67,9 @@ class MembershipCommitted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProgressChanged:
-    """The leader now treats `peer` by the rules of another state.
+    """The leader changed the replication state of `peer`.
 
-    `state` is "probe", "replicate", "snapshot", or "removed": nothing more is sent to it.
+    `state` is `"probe"`, `"replicate"`, `"snapshot"`, or `"removed"` when replication to it ends.
     """
 
     peer: NodeId
@@ -92,7 +89,7 @@ class SnapshotInstalled:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransferEnded:
-    """The transfer of leadership to `target` is over."""
+    """The leadership transfer to `target` succeeded or failed."""
 
     target: NodeId
     succeeded: bool
@@ -101,7 +98,7 @@ class TransferEnded:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LearnerCaughtUp:
-    """`learner` has nearly the whole log and may be promoted (thesis 4.2.1)."""
+    """`learner` has caught up and can be promoted (thesis 4.2.1)."""
 
     learner: NodeId
     match_index: Index
@@ -109,7 +106,7 @@ class LearnerCaughtUp:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MessageIgnored:
-    """A rule dropped a message; `rule` names it, for example "stale term"."""
+    """A message was dropped. `rule` gives the reason, such as `"stale term"`."""
 
     source: NodeId
     kind: str
@@ -118,7 +115,7 @@ class MessageIgnored:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemovedFromMembership:
-    """A committed membership no longer has this node. It must stop serving."""
+    """A committed membership no longer includes this node, so it must stop serving."""
 
     index: Index
 

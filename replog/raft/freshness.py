@@ -1,18 +1,17 @@
-"""How old a state is: the latest time whose commits it is known to hold all of.
+"""Bounds the staleness of a node's state: the latest local time at which it was up to date.
 
-One heartbeat proves little. It may have been late, and its sender may no longer lead. And clocks of
-two machines are never compared. So a follower puts its own time into each answer, and the leader
-sends it back with the next round::
+A single heartbeat proves little, since it may be delayed or come from a deposed leader, and clocks
+of different machines are never compared. So a follower puts its own time in each reply, and the
+leader echoes it in the next round::
 
-    follower   answers at 7 ---.                             .---> knows: at 7 nothing
-    leader                      '--> round 5 carries the 7,  |     behind 40 was committed
+    follower   replies at 7 ---.                             .---> knows: at time 7 nothing
+    leader                      '--> round 5 carries the 7,  |     after 40 was committed
                                      and commit index 40     |
-                                     a quorum answers it --> round 6 says: round 5 is confirmed
+                                     a quorum replies -----> round 6 says: round 5 is confirmed
 
-A quorum answered round 5, so the leader still led when that round left. That was at 7 or later, by
-the follower's clock. And the commit index of a leader that has committed in its own term is the
-newest there is. This is the argument of `replog.raft.rules.read_index`, for a read that began at 7.
-A leader uses its own rounds in the same way.
+A quorum replied to round 5, so the leader was still the leader when it sent that round, at follower
+time 7 or later. If it has committed in its own term, its commit index was the latest. This is the
+ReadIndex argument for a read that began at time 7. A leader uses its own rounds in the same way.
 """
 
 from __future__ import annotations
@@ -23,10 +22,7 @@ from typing import Final
 from replog.types import Index, Term
 
 ROUNDS_MAX: Final = 1024
-"""Most rounds that are remembered.
-
-If the state is so far behind, new rounds are left out until it has applied some entries.
-"""
+"""The maximum number of tracked rounds. New ones are skipped until the state catches up."""
 
 
 class Freshness:
@@ -38,18 +34,18 @@ class Freshness:
         self.term: Term = 0
         """The term of these rounds."""
         self.rounds: deque[tuple[int, int, Index]] = deque()
-        """(number, tick, commit index) of rounds that are not confirmed yet, or not applied.
+        """(number, tick, commit index) of the rounds that are unconfirmed or unapplied.
 
-        Each left at that tick of our clock, or later.
+        Each was sent at that local tick or later.
         """
         self.confirmed_round = 0
-        """The newest round that a quorum has answered."""
+        """The latest round that a quorum has acknowledged."""
         self.tick: int | None = None
         self.index: Index = 0
         """A state that has applied `index` holds everything that was committed at `tick`."""
 
     def begun(self, term: Term, number: int, tick: int, committed_index: Index) -> None:
-        """Round `number` of the leader of `term` left at `tick` or later."""
+        """Record that round `number` of `term` was sent at `tick` or later."""
         if term != self.term:
             self.term = term
             self.confirmed_round = 0
@@ -68,10 +64,7 @@ class Freshness:
             self.confirmed_round = number
 
     def at(self, applied_index: Index) -> int | None:
-        """The latest known tick whose commits a state at `applied_index` holds all of.
-
-        None: no such tick is known.
-        """
+        """The latest tick at which a state at `applied_index` is known to have been up to date."""
         rounds = self.rounds
         while rounds and rounds[0][0] <= self.confirmed_round and rounds[0][2] <= applied_index:
             _, self.tick, self.index = rounds.popleft()

@@ -1,7 +1,4 @@
-"""The invariants of one core, in the words of the fields that have them.
-
-Tests and the simulator assert them after every verb.
-"""
+"""The invariants of a core's state. Tests and the simulator assert them after every input."""
 
 from __future__ import annotations
 

@@ -1,17 +1,15 @@
-"""Positions, terms and sizes of the log, without its entries.
+"""The log's indexes, terms and sizes, without the entries themselves.
 
-Terms are kept as runs of equal term, sizes as extents, one for each batch::
+Terms are run-length encoded, and sizes are kept as one extent per batch::
 
-    first_index - 1 : its term is `boundary_term`; None: not known, so a follower that ends
-                      there needs a snapshot
-
+    first_index - 1 : its term is `boundary_term`. If that is unknown, a follower whose log
+                      ends there needs a snapshot
     index    1 ........ 40 | 41 ....... 97 | 98 .... 120
     runs     term 1        | term 4        | term 6            (first index, term)
-    extents  |   |   |   |   |   |   |   |   |   |   |         (last index, bytes up to it)
+    extents  |   |   |   |   |   |   |   |   |   |   |         (last index, cumulative bytes)
 
-So no work is done for a single entry: an append adds one extent and at most one run. A size that
-begins or ends inside an extent is an estimate. When there are many extents, old ones are joined, so
-a long log costs little memory.
+There is no per-entry work: an append adds one extent and at most one run. Sizes within an extent
+are interpolated, and old extents are merged to bound memory.
 """
 
 from __future__ import annotations
@@ -22,19 +20,19 @@ from collections.abc import Sequence
 from replog.types import Index, SnapshotMeta, Term, clip_terms
 
 EXTENTS_MAX = 4096
-"""Above so many extents the older half is joined in pairs."""
+"""Above this many extents, the older half is merged pairwise."""
 OWN_ENTRY_BYTES = 64
-"""Estimated size of an entry that the core makes itself. The replica encodes it later."""
+"""The estimated size of an entry that the core creates. The replica encodes it later."""
 
 
 class Log:
-    """Where the log begins and ends, and how far it is synced, committed and applied.
+    """The bounds of the log, and how far it is persisted, committed and applied.
 
     Invariants: runs ascend in index and in term, and::
 
-    applied_index <= committed_index <= last_index
-    persisted_index <= handed_index <= last_index
-    first_index - 1 <= committed_index
+        applied_index <= committed_index <= last_index
+        persisted_index <= handed_index <= last_index
+        first_index - 1 <= committed_index
     """
 
     __slots__ = (
@@ -78,11 +76,11 @@ class Log:
             self.extent_ends.append(last_index)
             self.extent_bytes.append(log_bytes)
         self.handed_index: Index = last_index
-        """Highest index given out in `Ready.entries`: it is written, or being written."""
+        """The highest index handed out in `Ready.entries`, whose write may still be in progress."""
         self.persisted_index: Index = last_index
-        """Highest index that is synced to our disk.
+        """The highest index that is durable locally.
 
-        After a snapshot was installed it may lag behind the log until the replica reports it.
+        After a snapshot is installed, it lags until the replica reports the write.
         """
         self.committed_index: Index = 0
         self.applied_index: Index = 0
@@ -97,10 +95,10 @@ class Log:
         snapshot: SnapshotMeta | None,
         applied_index: Index,
     ) -> Log:
-        """The log as it was found on the disk, behind the newest snapshot or around its end."""
+        """The log as recovered from disk. It starts after the latest snapshot or overlaps it."""
         boundary_term: Term | None = 0 if first_index == 1 else None
         if snapshot is not None:
-            if last_index < snapshot.index:  # a crash came between installing it and emptying the log
+            if last_index < snapshot.index:  # crashed between installing it and resetting the log
                 first_index, last_index, terms, log_bytes = snapshot.index + 1, snapshot.index, (), 0
             if snapshot.index == first_index - 1:
                 boundary_term = snapshot.term
@@ -146,15 +144,15 @@ class Log:
     def find_conflict_by_term(self, index: Index, term: Term) -> tuple[Index, Term]:
         """The last position at or before `index` whose term is at most `term`.
 
-        `term` is what another log has at `index`. Its terms never exceed `term` before that, so no
-        entry of ours behind the returned position can match::
+        `term` is the other log's term at `index`. Its earlier terms are no higher, so none of our
+        entries after the returned position can match::
 
             index        1  2  3  4  5
-            other log    1  3  3  3  3      asked for (index 5, term 3)
+            other log    1  3  3  3  3      called with (index 5, term 3)
             this log     1  2  5  5  5      returns (2, 2)
 
-        So each side skips a whole term of conflict in one round trip (paper 5.3). The term is 0
-        where it is not known.
+        Each side thus skips a whole conflicting term per round trip (paper 5.3). An unknown term is
+        returned as 0.
         """
         index = min(index, self.last_index)
         if index >= self.first_index:
@@ -172,10 +170,9 @@ class Log:
         return index, boundary or 0
 
     def first_conflict(self, first: Index, last: Index, terms: Sequence[tuple[Index, Term]]) -> Index:
-        """The first index of `first` to `last` where our log ends or has another term than `terms`.
+        """The first index from `first` to `last` that we lack or that differs from `terms`.
 
-        Returns last + 1 if it has them all. What lies before `first_index` is committed, and counts
-        as equal.
+        Returns `last + 1` if all match. Compacted entries are committed, and count as matching.
         """
         if first == self.last_index + 1:
             return first
@@ -192,10 +189,9 @@ class Log:
     # -- sizes ------------------------------------------------------------------------------------
 
     def bytes_upto(self, index: Index) -> int:
-        """Bytes of all entries up to and with `index`.
+        """The cumulative size of the entries up to and including `index`.
 
-        Only differences of two results mean something, because compaction does not subtract
-        anything.
+        Only differences are meaningful, because compaction does not rebase it.
         """
         ends = self.extent_ends
         if index >= ends[-1]:
@@ -212,9 +208,9 @@ class Log:
         return self.bytes_upto(last) - self.bytes_upto(first - 1)
 
     def last_within(self, first: Index, last: Index, bytes_max: int, entries_max: int) -> Index:
-        """The last index up to `last` so that `first` to it stay within both limits.
+        """The highest index up to `last` for which the range from `first` fits both limits.
 
-        At least `first`, so that a single large entry can be sent.
+        It is at least `first`, so that a single large entry can be sent.
         """
         if last - first >= entries_max:
             last = first + entries_max - 1
@@ -224,8 +220,7 @@ class Log:
             return last
         position = bisect_right(self.extent_bytes, limit) - 1
         best = self.extent_ends[position]
-        # The limit lies inside the next extent: take the part of its entries that fits, as if all
-        # of them had the same size.
+        # The limit falls inside the next extent. Interpolate, assuming equal-sized entries.
         if position + 1 < len(self.extent_ends):
             begin, end = best, self.extent_ends[position + 1]
             room, whole = (
@@ -326,7 +321,7 @@ class Log:
         self.committed_index = self.applied_index = index
 
     def _join_extents(self) -> None:
-        """Join the older half of the extents in pairs. Sizes there become coarser estimates."""
+        """Merge the older half of the extents pairwise, which coarsens their size estimates."""
         half = len(self.extent_ends) // 2 | 1
         self.extent_ends[:half] = self.extent_ends[0:half:2]
         self.extent_bytes[:half] = self.extent_bytes[0:half:2]
@@ -344,8 +339,8 @@ class Log:
         assert self.last_term == (self.run_terms[-1] if self.run_terms else (self.boundary_term or 0))
         assert self.extent_ends[0] == self.first_index - 1
         assert self.extent_ends[-1] == self.last_index
-        # There are thousands of extents, and tests check them after every verb. To look at each
-        # pair would take half the time of a simulation. Each extent was the newest one once.
+        # Tests check thousands of extents after every input, and a pairwise loop would take half of
+        # a simulation's time. Every extent is checked strictly while it is the newest.
         assert self.extent_ends == sorted(self.extent_ends)
         assert len(self.extent_ends) == 1 or self.extent_ends[-2] < self.extent_ends[-1]
         assert self.extent_bytes == sorted(self.extent_bytes)

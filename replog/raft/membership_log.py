@@ -1,7 +1,7 @@
-"""Which membership is in force at which index.
+"""The membership in effect at each index.
 
-A membership is in force as soon as its entry is in the log, committed or not (thesis 4.1). So
-truncating the log may bring an older one back. A snapshot records the one in force at its index.
+A membership takes effect when its entry is appended, not when it is committed (thesis 4.1), so
+truncation can restore an older one. A snapshot records the one in effect at its index.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from replog.types import Index, Member, Membership, NodeId
 
 
 class MembershipHistory:
-    """The memberships in the log, above the one in force at its start.
+    """The membership at the start of the log, and those in its entries.
 
-    Invariant: indexes ascend, and only the first may lie before the log's first index.
+    Invariant: indexes ascend, and only the first may precede the log's first index.
     """
 
     __slots__ = ("_indexes", "_memberships")
@@ -29,7 +29,7 @@ class MembershipHistory:
 
     @property
     def index(self) -> Index:
-        """Index of the entry (or snapshot) that put the current membership in force."""
+        """The index of the entry or snapshot that established the current membership."""
         return self._indexes[-1]
 
     @property
@@ -37,7 +37,7 @@ class MembershipHistory:
         return self._memberships[-1]
 
     def at(self, index: Index) -> Membership:
-        """The membership in force at `index`; the oldest known one for earlier indexes."""
+        """The membership in effect at `index`; the oldest known one for earlier indexes."""
         return self._memberships[max(bisect_right(self._indexes, index) - 1, 0)]
 
     def between(self, first: Index, last: Index) -> tuple[tuple[Index, Membership], ...]:
@@ -48,7 +48,7 @@ class MembershipHistory:
         return tuple(zip(self._indexes[low:high], self._memberships[low:high], strict=True))
 
     def last_member(self, node: NodeId) -> Member | None:
-        """What the newest membership that has `node` knows of it."""
+        """The record of `node` in the latest membership that includes it."""
         for membership in reversed(self._memberships):
             if node in membership.members:
                 return membership.members[node]
@@ -60,10 +60,7 @@ class MembershipHistory:
         self._memberships.append(membership)
 
     def truncate(self, first_dropped: Index) -> bool:
-        """Forget the memberships at `first_dropped` and after it.
-
-        Returns whether another one is in force now.
-        """
+        """Drop the memberships from `first_dropped` on. Returns whether the current one changed."""
         changed = False
         while self._indexes[-1] >= first_dropped:
             assert len(self._indexes) > 1

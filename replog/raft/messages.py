@@ -1,12 +1,10 @@
-"""The messages between cores, one frozen value a type, in the words of the paper.
+"""The Raft messages, as immutable values. Replicas add more in `replog.replica.messages`.
 
-Every message has `source`, `target` and the sender's `term`. Only pre-vote messages carry another
-term: the one that the sender would campaign in (thesis 9.6). `replog.raft.rules.terms` knows of it.
+Every message has `source`, `target` and the sender's `term`. Pre-vote messages instead carry the
+term in which the sender would campaign (thesis 9.6).
 
-`AppendEntries` leaves the core as a range of indexes (`entries`). The replica adds the bytes
-(`frames`). The receiving core does not look at them, and hands them on in `Ready.entries`.
-
-Replicas have more to say to each other: see `replog.replica.messages`.
+The core describes the entries of an `AppendEntries` as an index range. The replica attaches their
+bytes as `frames`, which the receiving core passes through to `Ready.entries`.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from replog.types import Index, Membership, NodeId, SnapshotMeta, Term
 
 
 class EntryRange(Struct, frozen=True, kw_only=True):
-    """What the core knows of entries that follow each other. Never empty."""
+    """Metadata of a non-empty range of consecutive entries."""
 
     first_index: Index
     last_index: Index
@@ -29,7 +27,7 @@ class EntryRange(Struct, frozen=True, kw_only=True):
     The first run starts at `first_index`.
     """
     size_bytes: int = 0
-    """Length of the frames. An estimate if the range was cut out of a larger batch."""
+    """The size of the frames, estimated if the range is part of a larger batch."""
     memberships: tuple[tuple[Index, Membership], ...] = ()
     """The membership entries among them, by index."""
 
@@ -39,7 +37,7 @@ class EntryRange(Struct, frozen=True, kw_only=True):
 
 
 class PeerMessage(Struct, frozen=True, kw_only=True):
-    """What every message says."""
+    """The fields common to all messages."""
 
     source: NodeId
     target: NodeId
@@ -47,9 +45,9 @@ class PeerMessage(Struct, frozen=True, kw_only=True):
 
 
 class PreVoteRequest(PeerMessage, frozen=True, kw_only=True):
-    """Would you vote for me in `term`, which is mine + 1?
+    """Asks whether the receiver would grant a vote in `term`, the sender's term plus one.
 
-    It changes nothing on either side (thesis 9.6).
+    It changes no state on either side (thesis 9.6).
     """
 
     last_index: Index
@@ -57,9 +55,9 @@ class PreVoteRequest(PeerMessage, frozen=True, kw_only=True):
 
 
 class PreVoteReply(PeerMessage, frozen=True, kw_only=True):
-    """`term` is the proposed one if granted or conditional, otherwise the replier's own.
+    """The reply to a `PreVoteRequest`. For `conditional`, see `VoteReply`.
 
-    `conditional`: see `VoteReply`.
+    `term` is the proposed term if granted or conditional, and otherwise the sender's own.
     """
 
     granted: bool
@@ -67,10 +65,10 @@ class PreVoteReply(PeerMessage, frozen=True, kw_only=True):
 
 
 class VoteRequest(PeerMessage, frozen=True, kw_only=True):
-    """RequestVote (paper 5.2).
+    """The RequestVote RPC (paper 5.2).
 
-    `transfer`: the leader asked for this election, so voters do not refuse it because a leader is
-    there (thesis 3.10).
+    `transfer` marks an election requested by the leader, which overrides leader stickiness (thesis
+    3.10).
     """
 
     last_index: Index
@@ -79,11 +77,10 @@ class VoteRequest(PeerMessage, frozen=True, kw_only=True):
 
 
 class VoteReply(PeerMessage, frozen=True, kw_only=True):
-    """The vote is `granted`, or `conditional`, or neither: then it is refused.
+    """The reply to a `VoteRequest`: `granted`, `conditional`, or refused if neither.
 
-    A conditional vote counts only if every other member votes for the candidate too. The voter has
-    lost entries that it may have acknowledged, and the candidate may lack them as well. See
-    `replog.raft.rules.election`.
+    A conditional vote counts only in a unanimous election. It comes from a voter that has lost
+    entries that it may have acknowledged, and that the candidate may lack too.
     """
 
     granted: bool
@@ -91,9 +88,9 @@ class VoteReply(PeerMessage, frozen=True, kw_only=True):
 
 
 class AppendEntries(PeerMessage, frozen=True, kw_only=True):
-    """AppendEntries (paper 5.3).
+    """The AppendEntries RPC (paper 5.3).
 
-    Without `entries` it asks whether the logs agree at `prev_index`, or announces the commit index.
+    Without `entries` it probes for a match at `prev_index`, or announces the commit index.
     """
 
     prev_index: Index
@@ -105,11 +102,12 @@ class AppendEntries(PeerMessage, frozen=True, kw_only=True):
 
 
 class AppendEntriesReply(PeerMessage, frozen=True, kw_only=True):
-    """Accepted (`rejected_prev_index` is None): my synced log agrees with yours to `match_index`.
+    """The reply to an `AppendEntries` or `InstallSnapshot`.
 
-    Rejected: I have no entry (`rejected_prev_index`, prev_term). The logs may agree at
-    (`hint_index`, `hint_term`) at best, and my log ends at `last_index`. So the leader can skip a
-    whole term of conflict (paper 5.3, last paragraphs).
+    If `rejected_prev_index` is `None`, the follower's durable log matches the leader's up to
+    `match_index`. Otherwise the consistency check failed at that index, and `hint_index` and
+    `hint_term` give the latest possible match, so that the leader can skip a whole term (paper
+    5.3).
     """
 
     match_index: Index = 0
@@ -118,43 +116,42 @@ class AppendEntriesReply(PeerMessage, frozen=True, kw_only=True):
     hint_term: Term = 0
     last_index: Index = 0
     wants_commit: bool = False
-    """Somebody waits here for what is committed next: announce it at once."""
+    """The follower has waiters for the next commit, and wants it announced immediately."""
 
 
 class Heartbeat(PeerMessage, frozen=True, kw_only=True):
-    """Keeps leadership, and announces the commit index.
+    """Maintains leadership, and announces the commit index.
 
-    A quorum of replies to `round` confirms all reads that waited when it began (thesis 6.4). The
-    last three fields tell the follower how old its state is: see `replog.raft.freshness`.
+    Replies to `round` from a quorum confirm all reads that were pending when it began (thesis 6.4).
+    The last three fields let the follower bound its staleness.
     """
 
     committed_index: Index
-    """At most what the follower has acknowledged, so that it can commit this at once."""
+    """Capped at the follower's match index, so that it can commit without a log check."""
     round: int = 0
     confirmed_round: int = 0
-    """The newest round that a quorum has answered."""
+    """The latest round that a quorum has acknowledged."""
     newest_index: Index = 0
-    """The leader's whole commit index.
+    """The leader's uncapped commit index.
 
-    0: this round does not tell. The leader has committed nothing in its term, so there may be a
-    newer one; or the round is for reads alone.
+    It is 0 if the leader has not yet committed in its term, or if the round is only for reads.
     """
     echo: int = 0
-    """`HeartbeatReply.clock` of the follower's last answer; 0: none has come."""
+    """The `clock` of the follower's last `HeartbeatReply`, or 0 if there was none."""
 
 
 class HeartbeatReply(PeerMessage, frozen=True, kw_only=True):
     round: int = 0
     clock: int = 0
-    """The sender's time, in a form that only the sender can read; 0: it has none."""
+    """The sender's time, opaque to the receiver, or 0 if unknown."""
 
 
 class InstallSnapshot(PeerMessage, frozen=True, kw_only=True):
-    """Replace your log and state by the snapshot `meta` (paper 7).
+    """The InstallSnapshot RPC (paper 7), without the snapshot's body.
 
-    It leaves the core in `Ready.snapshots_to_send`, and the replica streams the body in chunks. The
-    receiving core gets it once the whole body has arrived and is verified. The answer is an
-    `AppendEntriesReply` with match_index = meta.index, once the snapshot is durable.
+    It appears in `Ready.snapshots_to_send`, and the driver streams the body. Deliver it to the
+    receiving core once the body is complete and verified. The reply is an `AppendEntriesReply` with
+    `match_index` equal to `meta.index`, sent once the snapshot is durable.
     """
 
     meta: SnapshotMeta
@@ -162,11 +159,11 @@ class InstallSnapshot(PeerMessage, frozen=True, kw_only=True):
 
 
 class TimeoutNow(PeerMessage, frozen=True, kw_only=True):
-    """Campaign at once, without pre-vote: I hand my leadership to you (thesis 3.10)."""
+    """Tells the target of a leadership transfer to campaign without pre-vote (thesis 3.10)."""
 
 
 class ReadIndexRequest(PeerMessage, frozen=True, kw_only=True):
-    """A follower asks for a read index. `context` is its own number for the request."""
+    """A follower's request for a read index. `context` identifies the request."""
 
     context: int
 
@@ -174,7 +171,7 @@ class ReadIndexRequest(PeerMessage, frozen=True, kw_only=True):
 class ReadIndexReply(PeerMessage, frozen=True, kw_only=True):
     context: int
     read_index: Index | None
-    """None: this node cannot confirm it, because it does not lead or is busy. Ask again."""
+    """`None` if the sender is not the leader or is overloaded. The read should be retried."""
 
 
 CoreMessage = (
@@ -191,4 +188,4 @@ CoreMessage = (
     | ReadIndexRequest
     | ReadIndexReply
 )
-"""What `RaftCore.receive` takes."""
+"""The messages that `RaftCore.receive` accepts."""

@@ -1,16 +1,16 @@
-"""What the leader knows of one follower, and how freely it sends to it.
+"""The leader's replication state for one follower.
 
 ::
 
-              rejected, or connection lost          needs what is compacted
+              rejected, or connection lost          needs compacted entries
     REPLICATE ------------------------->  PROBE  ---------------------------->  SNAPSHOT
               <-------------------------         <----------------------------
                      accepted                     snapshot sent, failed or installed
 
-    PROBE      Where do the logs agree? One append, then wait for its answer, or for the answer
-               to a heartbeat in case the append was lost.
-    REPLICATE  Send without waiting: `next_index` runs ahead of `match_index` by the send window.
-    SNAPSHOT   Send nothing but heartbeats.
+    PROBE      Find where the logs match. Send one append, then wait for its reply, or for a
+               heartbeat reply in case the append was lost.
+    REPLICATE  Pipeline appends: `next_index` runs ahead of `match_index` by the send window.
+    SNAPSHOT   Send only heartbeats.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ PROBE, REPLICATE, SNAPSHOT = ProgressState.PROBE, ProgressState.REPLICATE, Progr
 
 
 class Progress:
-    """Invariants: match_index < next_index, and `in_flight_bytes` is the sum over `in_flight`.
+    """Invariants: `match_index < next_index`, and `in_flight_bytes` is the sum over `in_flight`.
 
-    `match_index` never falls during a term. The one exception is a follower that came back without
-    the end of its log (`may_have_lost_tail`).
+    `match_index` never decreases within a term, unless the follower has lost the tail of its log
+    (`may_have_lost_tail`).
     """
 
     __slots__ = (
@@ -64,31 +64,28 @@ class Progress:
         self.node = node
         self.state = PROBE
         self.match_index: Index = 0
-        """The follower's synced log agrees with ours up to here."""
+        """The follower's durable log matches ours up to this index."""
         self.next_index = next_index
         """First index of the next append."""
         self.paused = False
-        """In PROBE: an append was sent and is not answered yet."""
+        """In PROBE: an append is outstanding."""
         self.pending_snapshot: Index = 0
-        """In SNAPSHOT: the index of the snapshot on its way. Otherwise 0."""
+        """In SNAPSHOT: the index of the snapshot in flight. Otherwise 0."""
         self.in_flight: deque[tuple[Index, int]] = deque()
-        """In REPLICATE: (last index, bytes) of each append without an answer."""
+        """In REPLICATE: (last index, bytes) of each unacknowledged append."""
         self.in_flight_bytes = 0
         self.window_bytes = INDEX_MAX
-        """A measured limit for `in_flight_bytes`, below the configured one.
-
-        INDEX_MAX: none was measured.
-        """
+        """The flow control limit on `in_flight_bytes`, or `INDEX_MAX` if none was measured."""
         self.active_at_tick = active_at_tick
         """`State.ticks` when the last message of this follower came."""
         self.commit_sent: Index = 0
         """The commit index that the last append carried."""
         self.commit_held: Index = 0
-        """The commit index that a tick has left for the next append to carry."""
+        """The commit index whose announcement a tick has deferred to the next append."""
         self.wants_commit = False
         """`AppendEntriesReply.wants_commit` of its last answer."""
         self.is_spared = False
-        """It gets new entries with the next tick (`replog.raft.rules.thrifty`)."""
+        """Thrifty replication defers its entries to the next tick."""
         self.acked_round = 0
         """The newest heartbeat round that it has answered."""
         self.last_wanted: Index = INDEX_MAX
@@ -138,11 +135,11 @@ class Progress:
     # -- sending ----------------------------------------------------------------------------------
 
     def lacks_commit(self, committed_index: Index) -> bool:
-        """Whether somebody waits there for a commit index that was not sent yet."""
+        """Whether the follower is waiting for a commit index that has not been sent."""
         return self.wants_commit and committed_index > self.commit_sent
 
     def sent(self, last: Index, size_bytes: int) -> None:
-        """An append up to `last` was sent. REPLICATE goes on behind it, PROBE waits."""
+        """Record an append up to `last`. REPLICATE advances past it; PROBE pauses."""
         if self.state is REPLICATE:
             self.next_index = last + 1
             self.in_flight.append((last, size_bytes))
@@ -150,10 +147,10 @@ class Progress:
         else:
             self.paused = True
 
-    # -- answers ----------------------------------------------------------------------------------
+    # -- replies ----------------------------------------------------------------------------------
 
     def accepted(self, match_index: Index) -> bool:
-        """The follower holds everything up to `match_index`. Returns whether that is news."""
+        """Record an acknowledgement, and return whether it advanced `match_index`."""
         in_flight = self.in_flight
         while in_flight and in_flight[0][0] <= match_index:
             self.in_flight_bytes -= in_flight.popleft()[1]
@@ -165,10 +162,9 @@ class Progress:
         return True
 
     def rejected(self, rejected_prev_index: Index, probe_index: Index) -> bool:
-        """The follower has no entry (`rejected_prev_index`, its term).
+        """Record a rejection. `probe_index` is the best guess at where the logs match.
 
-        `probe_index` is the best guess where the logs agree. Returns False for a stale rejection,
-        which was repeated or overtaken by a later answer.
+        Returns False if the rejection is stale: a duplicate, or superseded by a later reply.
         """
         if self.state is REPLICATE:
             if rejected_prev_index <= self.match_index:

@@ -1,7 +1,7 @@
-"""What a majority has agreed on: pure functions of numbers and votes (paper 5.2, 5.3 and 6).
+"""Quorum arithmetic for commits and votes (paper 5.2, 5.3 and 6).
 
-A joint membership has two halves and needs a majority of each. An empty half agrees to everything,
-so an ordinary membership is a joint one whose second half is empty.
+Joint consensus needs a majority of each half. An empty half agrees to everything, so a simple
+membership is a joint one with an empty second half.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def majority_index(values: Sequence[Index]) -> Index:
                   ^
     """
     count = len(values)
-    if count == 3:  # the usual cluster: the middle one, without sorting
+    if count == 3:  # the common case: the median, without sorting
         a, b, c = values
         if a > b:
             a, b = b, a
@@ -55,7 +55,7 @@ def committed_index(
 
 
 def majority_result(votes: Mapping[NodeId, bool], voters: Collection[NodeId]) -> VoteResult:
-    """Whether a majority of `voters` said yes, or still can."""
+    """Whether a majority of `voters` has granted its vote, or still can."""
     if not voters:
         return VoteResult.WON
     needed = len(voters) // 2 + 1

@@ -1,7 +1,4 @@
-"""The reads that wait for their index.
-
-`replog.raft.rules.read_index` explains how a read is confirmed.
-"""
+"""Bookkeeping of pending reads. The protocol is in `replog.raft.rules.read_index`."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from replog.raft.progress import Progress
 from replog.types import Index, NodeId
 
 ROUNDS_REMEMBERED = 256
-"""For so many unconfirmed rounds the time of sending is kept, for the lease."""
+"""The number of unconfirmed rounds whose send time is kept for the lease."""
 
 
 class Round(Struct, frozen=True):
@@ -25,7 +22,7 @@ class Round(Struct, frozen=True):
 
 
 class Forwarded:
-    """Reads of this follower that one request to the leader stands for."""
+    """A follower's reads that share one `ReadIndexRequest`."""
 
     __slots__ = ("age_ticks", "contexts")
 
@@ -55,9 +52,9 @@ class Reads:
         self.round = 0
         """Number of the newest heartbeat round."""
         self.waiting: list[tuple[NodeId | None, int]] = []
-        """Leader: reads that no round stands for yet, as (asker, context).
+        """Leader: reads not yet assigned to a round, as (requesting node, context).
 
-        The asker is None for a read of this node.
+        The node is None for local reads.
         """
         self.rounds: deque[Round] = deque()
         """Leader: rounds that are not confirmed and have reads."""
@@ -68,12 +65,12 @@ class Reads:
         self.rounds_in_tick = 0
         """Leader: rounds with reads that were confirmed since the last tick."""
         self.quickest: list[Progress] = []
-        """Leader: until the next tick, rounds for reads go to these alone. Empty: to all."""
+        """Leader: the thrifty targets of read rounds until the next tick. Empty means all."""
         self.asked: list[int] = []
-        """Follower: reads that no request stands for yet."""
+        """Follower: reads not yet forwarded."""
         self.forwarded: dict[int, Forwarded] = {}
-        """Follower: requests without an answer, by number."""
+        """Follower: outstanding requests, by number."""
         self.next_request = 0
         """Number of the next request; 0: this process run has made none."""
         self.count = 0
-        """Reads without an answer."""
+        """The total number of pending reads."""

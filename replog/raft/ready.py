@@ -1,16 +1,4 @@
-"""`Ready`: everything that the core wants done. The order of its fields is the order to do it in.
-
-This order is why an acknowledged write survives a crash:
-
-1. `messages_before_sync` leave. They promise nothing that is new in this batch: a leader's appends
-   and heartbeats.
-2. `hard_state`, `snapshot`, `discard_from` and `entries` are made durable: one write, one sync.
-3. `messages_after_sync` leave. They promise what step 2 made durable: votes and acknowledgements.
-4. `committed` is applied, `reads` are answered, `events` are reported.
-
-Call `core.persisted(index)` after step 2, and `core.applied(index)` after step 4. Either may give
-the core more to do.
-"""
+"""`Ready`, the output of the core."""
 
 from __future__ import annotations
 
@@ -24,13 +12,11 @@ from replog.types import EntryKind, HardState, Index, Membership, SnapshotMeta, 
 
 
 class EntriesToWrite(Struct, frozen=True, kw_only=True):
-    """Entries for the log that follow each other.
+    """Consecutive entries to append to the log.
 
-    `frames` came with them, from `propose` or from `AppendEntries.frames`. It may hold more entries
-    than `first_index` to `last_index`.
-
-    `frames` is None for an entry that the core made itself. That is always a single one. Encode it
-    from `kind`, `membership` and its term.
+    `frames` is the value from `propose` or `AppendEntries.frames`, and may hold more entries than
+    `first_index` to `last_index`. It is `None` for a single entry that the core created; encode
+    that one from `kind`, `membership` and its term.
     """
 
     first_index: Index
@@ -42,9 +28,9 @@ class EntriesToWrite(Struct, frozen=True, kw_only=True):
 
 
 class ReadReady(Struct, frozen=True, kw_only=True):
-    """The read `context` may be answered once the state machine has applied `index`.
+    """The read `context` may be served once the state machine has applied `index`.
 
-    None: it was refused, begin it again.
+    If `index` is `None`, the read could not be confirmed and should be retried.
     """
 
     context: int
@@ -52,7 +38,17 @@ class ReadReady(Struct, frozen=True, kw_only=True):
 
 
 class Ready(Struct, frozen=True, kw_only=True):
-    """One batch of work; see the top of this file for its order."""
+    """A batch of work from the core. Safety depends on processing it in this order.
+
+    1. Send `messages_before_sync`, such as a leader's appends and heartbeats. They do not depend on
+       this batch's write.
+    2. Make `hard_state`, `snapshot`, `discard_from` and `entries` durable.
+    3. Send `messages_after_sync`: the votes and acknowledgements that depend on step 2.
+    4. Apply `committed`, serve `reads`, and report `events`.
+
+    Call `RaftCore.persisted` after step 2, and `RaftCore.applied` after step 4. Either may produce
+    more work.
+    """
 
     messages_before_sync: tuple[CoreMessage, ...] = ()
     snapshots_to_send: tuple[InstallSnapshot, ...] = ()
@@ -62,19 +58,16 @@ class Ready(Struct, frozen=True, kw_only=True):
     """
     hard_state: HardState | None = None
     snapshot: SnapshotMeta | None = None
-    """This received snapshot becomes the state, and replaces the log.
+    """A received snapshot that replaces the state and the log.
 
-    If the log on disk has the snapshot's last entry, the entries behind that one stay.
+    If the log on disk contains the snapshot's last entry, the entries after it are kept.
     """
     discard_from: Index | None = None
-    """Drop the entries from this index on before `entries` are written."""
+    """Truncate the log from this index on before writing `entries`."""
     entries: tuple[EntriesToWrite, ...] = ()
     messages_after_sync: tuple[CoreMessage, ...] = ()
     committed: tuple[Index, Index] | None = None
-    """First and last index to apply now.
-
-    These entries are durable here already, or by step 2 of this `Ready`.
-    """
+    """The first and last index to apply. These entries are durable locally after step 2."""
     reads: tuple[ReadReady, ...] = ()
     events: tuple[Event, ...] = ()
 

@@ -1,8 +1,7 @@
-"""All that a core knows, and the out-tray that becomes the next `Ready`.
+"""The state of a core, including the pending output for the next `Ready`.
 
-Here are the values, and the few steps that several rules take: send, commit, truncate. The rules
-themselves are functions of a `State`, in `replog.raft.rules`. Nothing outside `replog.raft` changes
-a `State`.
+It also has the few operations that several rules share: acknowledge, commit and truncate. Nothing
+outside `replog.raft` modifies a `State`.
 """
 
 from __future__ import annotations
@@ -25,13 +24,12 @@ from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, Member, Membersh
 
 NOTHING: Final = (0, 0)
 ANYTHING: Final = (TERM_MAX, INDEX_MAX)
-"""Values of `State.promised`: this node has promised nothing that it lacks, or nobody knows what.
+"""Special values of `State.promised`: no acknowledged entries were lost, or any may have been.
 
-ANYTHING belongs to a first member with an empty log: it may start for the first time, or its disk
-was lost.
+ANYTHING applies to a founding member with an empty log, which may be new or have lost its disk.
 """
 PROCESS_RUN_DRAWS: Final = 16
-"""So many election timeouts are drawn to make `State.process_run`."""
+"""The number of random election timeouts that are mixed into `State.process_run`."""
 
 
 class State:
@@ -114,9 +112,9 @@ class State:
         self.snapshot = snapshot
         """The newest durable snapshot, our own or a received one."""
         self.promised: tuple[Term, Index] = NOTHING
-        """(term, index): the node may have acknowledged entries up to here that its log lacks now.
+        """The last (term, index) that the node may have acknowledged before its log was truncated.
 
-        Recovery cut the log. NOTHING: the log has all that the node ever acknowledged.
+        NOTHING if the log still has everything that the node acknowledged.
         """
         if maybe_promised > log.last_index:
             self.promised = (hard_state.term, maybe_promised)
@@ -127,7 +125,7 @@ class State:
         self.role = Role.FOLLOWER
         self.leader: NodeId | None = None
         self.votes: dict[NodeId, bool] = {}
-        """The answers to our campaign, by node, with our own."""
+        """The replies to our campaign, including our own vote."""
         self.conditional_votes: set[NodeId] = set()
         """Nodes whose vote counts only if every member votes for us.
 
@@ -136,35 +134,37 @@ class State:
 
         # Time.
         self.ticks = 0
-        """Ticks since the start. Overdue ones count as one, so this may be slow but never fast."""
+        """Ticks since the start. Overdue ticks are coalesced, so this can run slow but never
+        fast.
+        """
         self.now_ticks: int | None = None
-        """Time really elapsed, as last observed. None: never observed, so there are no leases."""
+        """The last observed real time in ticks. If None, there are no leases."""
         self.election_elapsed = 0
         """Ticks since the last message of a leader, or our last vote for a candidate."""
         self.election_timeout = 0
         self.leaderless_ticks = 0
-        """Ticks since the last message of a leader, whoever campaigned meanwhile."""
+        """Ticks since the last message from a leader. Campaigns do not reset it."""
         self.heartbeat_elapsed = 0
         self.persist_waiting_ticks = 0
-        """Leader: ticks for which entries are being written without any progress."""
+        """Leader: ticks during which a pending write has made no progress."""
         self.quiet_ticks_left = config.election_timeout_ticks_min if config.quiet_after_start and hard_state.term else 0
-        """Ticks for which this node still votes for nobody.
+        """The remaining ticks during which this node refuses to vote.
 
-        A leader has sent it something, and its answer may be part of that leader's lease. The lease
-        stays valid when the term changes, so this is counted apart from `leader` and `term`.
+        Its last reply to a leader may be part of that leader's lease. The lease outlives a change
+        of term, so this is tracked separately from `leader` and `term`.
         """
 
         self.wants_commit = False
-        """Somebody waits here for what is committed next."""
+        """This node has waiters for the next commit."""
 
         # Leader.
         self.peers: dict[NodeId, Progress] = {}
-        """What the leader knows of every other member.
+        """Leader: the progress of all other members.
 
-        Removed nodes are here too, until they know of their removal. Those have `last_wanted` set.
+        Removed nodes stay here, with `last_wanted` set, until they have learned of their removal.
         """
         self.voter_peers: list[Progress] = []
-        """Leader: the other voters. With this node they make the quorums."""
+        """Leader: the other voters."""
         self.voter_peers_outgoing: list[Progress] = []
         """The same for the outgoing half of a joint membership."""
         self.removed_members: dict[NodeId, Member] = {}
@@ -172,21 +172,17 @@ class State:
         self.transfer_target: NodeId | None = None
         self.transfer_asked_tick = 0
         self.timeout_now_sent = False
-        """The leader has asked a follower to campaign in this term.
-
-        Voters let that election pass although a leader is there, so the leader has no lease any
-        more.
-        """
+        """The leader has sent `TimeoutNow` in this term, which voids its lease."""
         self.commits_in_tick = 0
         """See `replog.raft.rules.thrifty`."""
         self.reads = Reads()
         self.freshness = Freshness()
         self.sends_wanted = False
-        """Something changed that may let the leader send. Looked at once for each Ready."""
+        """The leader may have something to send. Checked once per `Ready`."""
         self.last_range: EntryRange | None = None
-        """The last range that was cut. Usually the next follower wants the same one."""
+        """The last range that was computed. The next follower usually needs the same one."""
 
-        # Out-tray.
+        # Pending output.
         self.hard_state_given = hard_state
         self.before_sync: list[CoreMessage] = []
         self.after_sync: list[CoreMessage] = []
@@ -202,13 +198,13 @@ class State:
         self.reads_ready: list[ReadReady] = []
         self.events: list[Event] = []
 
-    # -- questions --------------------------------------------------------------------------------
+    # -- queries ----------------------------------------------------------------------------------
 
     @property
     def process_run(self) -> int:
-        """A random number of 39 bits that tells this run of the process from earlier ones.
+        """A random 39-bit number that distinguishes this process from earlier runs of the node.
 
-        `draw_timeout` is the only randomness that a core has, so the number is made of that.
+        It is derived from `draw_timeout`, the core's only source of randomness.
         """
         if not self._process_run:
             for _ in range(PROCESS_RUN_DRAWS):
@@ -223,8 +219,8 @@ class State:
     def is_elector(self) -> bool:
         """Whether the node may campaign.
 
-        A voter may. So may a node whose removal or demotion is not committed as far as it knows
-        (thesis 4.2.2). It may be the only one with that entry, and then nobody else could win. It
+        Besides voters, this includes a node whose removal or demotion is not known to be committed
+        (thesis 4.2.2). It may be the only one with that entry, so that no other node could win. It
         does not count its own vote.
         """
         if self.is_voter:
@@ -254,24 +250,24 @@ class State:
         return self.membership.members.get(node) if node else None
 
     def applicable_index(self) -> Index:
-        """The last index that the next `Ready` may hand out to be applied.
+        """The last index that the next `Ready` may hand out for applying.
 
-        It must be committed. And it must be durable here, or be written by that `Ready` itself.
+        It must be committed, and either durable locally or written by that same `Ready`.
         """
         log = self.log
         if log.persisted_index >= log.handed_index:
             return log.committed_index
         return min(log.committed_index, max(log.persisted_index, self.applying_index))
 
-    # -- out --------------------------------------------------------------------------------------
+    # -- output -----------------------------------------------------------------------------------
 
     def ignore(self, message: CoreMessage, rule: str) -> None:
         self.events.append(MessageIgnored(source=message.source, kind=type(message).__name__, rule=rule))
 
     def acknowledge(self, target: NodeId, match_index: Index) -> None:
-        """Say that our log agrees with the leader's up to `match_index`, once that is synced.
+        """Queue an acknowledgement up to `match_index`, to be sent after the sync.
 
-        Only the last acknowledgement of a batch is sent.
+        It replaces an earlier one in the same batch.
         """
         queue = self.after_sync
         reply = AppendEntriesReply(
@@ -294,9 +290,8 @@ class State:
         queue.append(reply)
 
     def withdraw_acknowledgements(self, last_kept: Index) -> None:
-        """The entries behind `last_kept` were dropped: do not acknowledge them any more.
-
-        The disk will never have them.
+        """Drop queued acknowledgements of entries after `last_kept`, which will never be
+        durable.
         """
         if self.after_sync:
             self.after_sync = [
@@ -308,7 +303,7 @@ class State:
             ]
 
     def withdraw_appends(self, last_kept: Index) -> None:
-        """The entries behind `last_kept` were dropped: do not send them any more."""
+        """Drop queued appends of entries after `last_kept`."""
         if self.before_sync:
             self.before_sync = [
                 message
@@ -321,7 +316,7 @@ class State:
     # -- the log ----------------------------------------------------------------------------------
 
     def promises_restored(self) -> None:
-        """The log grew. Check whether it has all again that this node may have acknowledged.
+        """Clear `promised` if the log again has everything that may have been acknowledged.
 
         `replog.raft.rules.election` explains the rule.
         """
@@ -350,11 +345,11 @@ class State:
     def report_membership_committed(
         self, index: Index, before: Membership, membership: Membership, *, more_to_come: bool = False
     ) -> None:
-        """Report a committed membership, and this node's removal if it is final.
+        """Emit the event for a committed membership, and for this node's removal if that is final.
 
-        A node that was added again replays its old removal while it catches up. So its removal is
-        reported only if the newest membership lacks it too, and the leader has nothing more to
-        send. (A removed node gets no entry behind its removal, and no commit index behind it.)
+        A re-added node replays its old removal while catching up. So a removal is reported only if
+        the latest membership also excludes the node, and the leader has nothing more to send. A
+        node that really was removed receives no entries or commit index beyond its removal.
         """
         self.events.append(MembershipCommitted(index=index, membership=membership))
         node = self.node_id
@@ -367,13 +362,13 @@ class State:
             self.events.append(RemovedFromMembership(index=index))
 
     def adopt_membership(self, index: Index, membership: Membership) -> None:
-        """Let `membership` be in force. It is from its own entry on (thesis 4.1)."""
+        """Put `membership` into effect from its own entry on (thesis 4.1)."""
         self.history.append(index, membership)
         self.membership = membership
         self.events.append(MembershipChanged(index=index, membership=membership))
 
     def truncate(self, first_dropped: Index) -> None:
-        """Drop the entries from `first_dropped` on, with all that followed from them."""
+        """Truncate the log from `first_dropped` on, and undo those entries' effects."""
         log = self.log
         if first_dropped <= log.handed_index and (self.discard_from is None or first_dropped < self.discard_from):
             self.discard_from = first_dropped
@@ -395,5 +390,5 @@ class State:
                 self.node_id not in self.membership.nodes and self.history.last_member(self.node_id) is not None
             )
             if is_lacking and self.history.index <= log.committed_index:
-                # This node was removed and added again. The second entry is lost, so it is removed.
+                # This node was removed and re-added, and the re-addition was just truncated.
                 self.events.append(RemovedFromMembership(index=self.history.index))

@@ -9,26 +9,26 @@ from replog.types import Index, Membership, NodeId, Term
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerStatus:
-    """What a leader knows of one follower."""
+    """The leader's replication progress for one follower."""
 
     node: NodeId
     state: str
-    """"probe", "replicate" or "snapshot"; see `replog.raft.progress`."""
+    """The replication state: `probe`, `replicate` or `snapshot`."""
     match_index: Index
     next_index: Index
     in_flight_messages: int
     in_flight_bytes: int
     window_bytes: int = 0
-    """Most bytes that may be in flight: the configured limit, or a lower one that was measured."""
+    """The send window: the configured limit, or a lower one from flow control."""
     recently_active: bool
     is_learner: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreStatus:
-    """Everything about a core that a person may want to know.
+    """A point-in-time view of a core.
 
-    Invariant: snapshot_index <= applied_index <= committed_index <= last_index.
+    Invariant: `snapshot_index <= applied_index <= committed_index <= last_index`.
     """
 
     node: NodeId
@@ -44,7 +44,7 @@ class CoreStatus:
     applied_index: Index
     membership: Membership
     membership_index: Index
-    """Where the membership in force stands in the log."""
+    """The log index of the current membership."""
     peers: tuple[PeerStatus, ...] = ()
     """Empty unless this node leads."""
     transfer_target: NodeId | None = None

@@ -1,5 +1,5 @@
-"""The rules of Raft: a function of a `State` for each message, tick or request.
+"""The rules of Raft, as functions of a `State`, one for each message, tick or request.
 
-Begin with `roles`, the table of who may become what. `terms` decides which messages are looked at,
-and `RaftCore.receive` calls the rule for each of them.
+Start with `roles`, the table of role transitions. `terms` filters messages by term, and
+`RaftCore.receive` dispatches the rest.
 """

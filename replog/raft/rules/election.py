@@ -1,38 +1,36 @@
-"""Elections: pre-vote, vote, and the answers (paper 5.2, 5.4.1; thesis 9.6, 4.2.3).
+"""Leader election with pre-vote (paper 5.2, 5.4.1; thesis 9.6, 4.2.3).
 
-A candidate first asks whether it could win (pre-vote). That changes nobody's term or vote. Only
-then does it raise the term. A node that has had a message of a leader within the least election
-timeout refuses both questions, unless that leader asked for the election (leader stickiness).
+A node first runs a pre-vote, which changes no term or vote, and increments its term only if it
+could win. A node that has heard from a leader within the minimum election timeout refuses both
+kinds of request, unless that leader initiated the election (leader stickiness).
 
-A learner votes like a voter. The candidate's membership may have made it a voter already, by an
-entry that the learner does not have yet. Without its vote there might never be a leader.
+Learners vote when asked. The candidate's membership may already count one as a voter, by an entry
+that the learner lacks, and without its vote there might never be a leader.
 
-A node may have lost entries that it has acknowledged: recovery cut the damaged end of its log, or
-its disk is empty and nobody can tell a first start from a loss. `State.promised` is the last
-position (term, index) that it may have acknowledged. It votes as usual only for a log that ends
-there or later::
+A node may have lost entries that it acknowledged: recovery truncated its log, or its disk is empty
+and a first start cannot be told from data loss. `State.promised` is the last (term, index) that it
+may have acknowledged. It grants an ordinary vote only to a log that ends there or later::
 
     promised (term 2, index 5)     last entry of the candidate's log
-    term 3, any index              yes: the leader of term 3 had all that was committed before
+    term 3, any index              yes: the leader of term 3 had all earlier commits
     term 2, index 5 or more        yes: it has all that the leader of term 2 sent up to there
     term 2, index 4                it may lack entry 5
-    term 1, index 9                it may lack entry 5: its own entry 5 is another one
+    term 1, index 9                it may lack entry 5: its own entry 5 is a different one
 
-If the candidate may lack something, but its log is up to date, it gets a *conditional* vote. Such a
-vote counts only if every member votes for the candidate, conditionally or not. Then no log that is
-left has an entry that the candidate lacks. So whatever was committed and is still on any disk
-survives (paper 5.4.3, with "every" for "a majority"). Learners are asked as well, because a lost
-entry may have made one a voter. A conditional vote is kept like any other, so a term has one
-leader.
+A candidate that may lack such entries, but is otherwise up to date, gets a *conditional* vote,
+which counts only if every member votes for it. Then no surviving log has an entry that the
+candidate lacks, so every committed entry that is still on any disk is preserved (paper 5.4.3, with
+"every" for "a majority"). Learners are asked too, because a lost entry may have promoted one. A
+conditional vote is persisted like any other, so a term still has at most one leader.
 
-This does not save an entry whose every copy is lost. Nor does it help in one rare case: a new node
-became a voter without being a learner first, the number of voters is even, and the half that had
-that change lost it. So add nodes as learners.
+This cannot save an entry whose every copy is lost. It also fails in one rare case: a node was added
+directly as a voter, the number of voters is even, and the half that had the change lost it. So add
+nodes as learners first.
 
-`State.promises_restored` makes the node an ordinary voter again, once a leader has brought its log
-to the promised index or to an entry of a later term. That leader had everything, because its term
-is not below any in which the node acknowledged something. A first member with an empty log waits
-for an entry of the present leader's term, because nothing is known of its promises.
+`State.promises_restored` makes the node an ordinary voter again once a leader has brought its log
+to the promised index, or to an entry of a later term. That leader had all committed entries,
+because its term is at least that of any acknowledgement. A founding member with an empty log waits
+for an entry of the current leader's term, because its acknowledgements are unknown.
 """
 
 from __future__ import annotations
@@ -48,18 +46,18 @@ from replog.raft.state import ANYTHING, NOTHING, State
 from replog.types import NodeId, Role
 
 LAST_RESORT_TIMEOUTS = 10
-"""Election timeouts without a leader after which a node campaigns in spite of lost promises.
+"""Election timeouts without a leader after which a node with lost entries campaigns anyway.
 
-By then every other node may be in the same state.
+By then, all other nodes may be in the same state.
 """
 
 
 def is_promotable(state: State) -> bool:
     """Whether the node may campaign now.
 
-    A node that lacks what it may have acknowledged leaves that to the others, until
-    `LAST_RESORT_TIMEOUTS`. There are two exceptions. An only voter has nobody to get the entries
-    from. And first members with empty logs must elect somebody at the first start.
+    A node that may have lost acknowledged entries defers to the others for `LAST_RESORT_TIMEOUTS`.
+    The exceptions are a sole voter, which cannot get them back, and founding members with empty
+    logs, which must elect the first leader.
     """
     if not state.is_elector:
         return False
@@ -68,7 +66,7 @@ def is_promotable(state: State) -> bool:
 
 
 def tick(state: State) -> None:
-    """One tick of a node that does not lead."""
+    """Advance a non-leader by one tick."""
     state.election_elapsed += 1
     state.leaderless_ticks += 1
     if state.quiet_ticks_left:
@@ -99,7 +97,7 @@ def become_pre_candidate(state: State, reason: str) -> None:
 
 
 def become_candidate(state: State, reason: str, *, transfer: bool) -> None:
-    """Raise the term and vote for oneself. Both are durable before any request leaves."""
+    """Increment the term and vote for ourselves. Both are durable before requests are sent."""
     become(state, Role.CANDIDATE, state.term + 1, None, reason)
     state.events.append(CampaignStarted(term=state.term, pre_vote=False, reason=reason))
     state.vote = state.node_id
@@ -143,10 +141,9 @@ def vote_for_oneself(state: State) -> None:
 
 
 def count(state: State) -> VoteResult:
-    """The result so far.
+    """The election's result so far.
 
-    Conditional votes count only if every member has voted for us. An only voter has nobody to wait
-    for.
+    Conditional votes count only if every member has voted for us, or if we are the sole voter.
     """
     membership, conditional = state.membership, state.conditional_votes
     votes: Mapping[NodeId, bool] = state.votes
@@ -158,7 +155,7 @@ def count(state: State) -> VoteResult:
 
 
 def on_grant(state: State, message: PreVoteReply | VoteReply) -> VoteResult:
-    """Note the first answer of each node, and count."""
+    """Record each node's first reply, and tally the votes."""
     if message.source not in state.votes:
         state.votes[message.source] = message.granted
         if message.conditional:
@@ -172,9 +169,9 @@ def on_grant(state: State, message: PreVoteReply | VoteReply) -> VoteResult:
 
 
 def refuses_by_stickiness(state: State, message: VoteRequest | PreVoteRequest) -> bool:
-    """Whether a leader was there too recently to help elect another one (thesis 4.2.3).
+    """Whether a leader was heard from too recently to vote for another (thesis 4.2.3).
 
-    Checked before the term is taken over, so that the message leaves no trace.
+    This is checked before adopting the message's term, so that the request has no effect.
     """
     if isinstance(message, VoteRequest) and message.transfer:
         return False
@@ -203,7 +200,7 @@ def evaluate_vote(state: State, message: VoteRequest | PreVoteRequest, *, may_vo
 
 
 def on_vote_request(state: State, message: VoteRequest) -> None:
-    """One vote a term, conditional or not, first come first served."""
+    """Grant at most one vote per term, conditional or not, first come first served."""
     may_vote = state.vote == message.source or (state.vote is None and state.leader is None)
     granted, conditional = evaluate_vote(state, message, may_vote=may_vote)
     if granted or conditional:
@@ -217,16 +214,16 @@ def on_vote_request(state: State, message: VoteRequest) -> None:
 
 
 def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
-    """Neither term nor vote changes. `message.term` is the term that would come."""
+    """Reply without changing term or vote. `message.term` is the proposed term."""
     may_vote = (
         message.term > state.term or state.vote == message.source or (state.vote is None and state.leader is None)
     )
     granted, conditional = evaluate_vote(state, message, may_vote=may_vote)
     is_behind = may_vote and not (granted or conditional)
-    is_free = state.role is Role.FOLLOWER and not state.quiet_ticks_left  # no lease counts on us
+    is_free = state.role is Role.FOLLOWER and not state.quiet_ticks_left  # no lease depends on us
     if is_behind and is_free and state.config.quickest_majority_after:
-        # Neither of us hears a leader, and the other one cannot win: it may have been spared the
-        # last entries. So do not wait much longer. What is left keeps several of us apart.
+        # Neither node hears a leader, and the requester cannot win, perhaps because thrifty
+        # replication skipped it. Shorten our timeout, but keep some jitter against split votes.
         state.election_elapsed += max(0, state.election_timeout - state.election_elapsed) * 7 // 8
     term = message.term if granted or conditional else state.term
     state.after_sync.append(
@@ -234,7 +231,7 @@ def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     )
 
 
-# -- answers -------------------------------------------------------------------------------------
+# -- replies -------------------------------------------------------------------------------------
 
 
 def on_pre_vote_reply(state: State, message: PreVoteReply) -> None:

@@ -1,12 +1,11 @@
-"""What a node does with a leader's messages (paper 5.3, 7; thesis 3.10).
+"""A follower's handling of appends, heartbeats, snapshots and `TimeoutNow` (paper 5.3, 7).
 
-Those are appends, heartbeats, snapshots, and the request to campaign. An append is compared with
-the log::
+An append is compared with the log::
 
     log        [ committed ][ uncommitted      ]
-    message          prev|-- entries ------|     prev is unknown here: reject, with a hint
-                         |--same--|              these stay: a repeated message erases nothing
-                                  |--differ-|    ours are dropped from here on, committed ones never
+    message          prev|-- entries ------|     no match at prev: reject, with a hint
+                         |--same--|              kept, so a duplicate message erases nothing
+                                  |--differ-|    ours are truncated, but never committed ones
 """
 
 from __future__ import annotations
@@ -31,14 +30,14 @@ from replog.raft.state import NOTHING, State
 from replog.types import Index, NodeId, Role, clip_terms
 
 CLOCK_BITS: Final = 24
-"""`HeartbeatReply.clock` is `State.process_run`, followed by the ticks in so many bits.
+"""`HeartbeatReply.clock` is `State.process_run` followed by this many bits of ticks.
 
-So a time that an earlier run of this process sent out is not taken for one of this run.
+The prefix keeps timestamps from before a restart from being mistaken for current ones.
 """
 
 
 def follow_leader(state: State, source: NodeId) -> None:
-    """`source` leads the current term: follow it, and start the election timeout anew."""
+    """Accept `source` as the leader of the current term, and reset the election timer."""
     if state.leader != source:
         if state.role is Role.LEADER or state.leader is not None:
             raise MalformedMessage(f"{source} claims to lead term {state.term}, but its leader is {state.leader}")
@@ -53,7 +52,7 @@ def follow_leader(state: State, source: NodeId) -> None:
 
 
 def on_append_entries(state: State, message: AppendEntries) -> None:
-    """Append what is new, drop what contradicts it, and acknowledge (paper 5.3)."""
+    """Truncate conflicting entries, append the new ones, and acknowledge (paper 5.3)."""
     entries = message.entries
     if entries is not None:
         check_range(message, entries)
@@ -70,7 +69,7 @@ def on_append_entries(state: State, message: AppendEntries) -> None:
             raise MalformedMessage(
                 f"{message.source}: entry {prev_index} is committed here with a term other than {message.prev_term}"
             )
-        # `prev_index` lies before the start of our log. That part is committed, so it is equal.
+        # `prev_index` is compacted. It was committed, so it matches.
 
     if entries is not None:
         conflict = log.first_conflict(entries.first_index, last, entries.terms)
@@ -90,11 +89,11 @@ def on_append_entries(state: State, message: AppendEntries) -> None:
 
 
 def append_next(state: State, message: AppendEntries) -> AppendEntriesReply | None:
-    """As `on_append_entries`, for the usual case: the entries go on where our log ends.
+    """Fast path of `on_append_entries` for entries that directly extend the log.
 
-    The leader and the term are known, no membership changes, and nothing else is under way. Returns
-    the acknowledgement, which may leave once the entries are synced. None: it is not that case, and
-    nothing was changed.
+    It requires the same leader and term, no membership change, and no pending output. Returns the
+    acknowledgement to send once the entries are durable, or None, with nothing changed, if it does
+    not apply.
     """
     log, entries, term = state.log, message.entries, state.term
     last = log.last_index
@@ -141,7 +140,7 @@ def want_commits(state: State, *, wanted: bool) -> None:
     """See `RaftCore.want_commits`."""
     state.wants_commit = wanted
     if wanted:
-        read_index.ask_for_commit(state)  # our last answer did not say so, and the leader may spare us
+        read_index.ask_for_commit(state)  # the leader does not know yet, and may be skipping us
 
 
 def check_range(message: AppendEntries, entries: EntryRange) -> None:
@@ -180,10 +179,7 @@ def append(state: State, message: AppendEntries, entries: EntryRange, first: Ind
 
 
 def reject(state: State, message: AppendEntries) -> None:
-    """Say where the logs may agree at best.
-
-    So the leader can skip a whole term of ours at once (paper 5.3).
-    """
+    """Reject the append, with a hint that lets the leader skip a whole term (paper 5.3)."""
     hint_index, hint_term = state.log.find_conflict_by_term(message.prev_index, message.prev_term)
     state.after_sync.append(
         AppendEntriesReply(
@@ -199,14 +195,14 @@ def reject(state: State, message: AppendEntries) -> None:
 
 
 def on_heartbeat(state: State, message: Heartbeat) -> None:
-    """Commit what the leader says, and answer with the round and our time."""
+    """Advance the commit index, and reply with the round and our clock."""
     follow_leader(state, message.source)
     if message.committed_index <= state.log.last_index:
         if state.commit_to(message.committed_index):
             follow_membership(state)
     else:
-        # The leader believes that we hold more than we do, because recovery cut our log. It will
-        # find out with its next append.
+        # Recovery truncated our log below the leader's match index. Its next append will reveal
+        # that.
         state.ignore(message, "commit beyond the last entry")
     clock = 0
     if state.now_ticks is not None:
@@ -242,8 +238,8 @@ def on_install_snapshot(state: State, message: InstallSnapshot) -> None:
     state.withdraw_appends(0)
     state.entries.clear()
     if state.discard_from is not None:
-        # This batch has already dropped entries, but they are still on the disk. If the snapshot's
-        # last entry is among them, the disk would keep what follows it. So drop that too.
+        # This batch has truncated entries that are still on disk. If the snapshot's last entry is
+        # among them, storage would keep its successors, so discard those too.
         state.discard_from = meta.index + 1
     state.install = state.snapshot = meta
     state.last_range = None
@@ -258,7 +254,7 @@ def on_install_snapshot(state: State, message: InstallSnapshot) -> None:
 
 
 def on_timeout_now(state: State, message: TimeoutNow) -> None:
-    """The leader hands its leadership to us: campaign at once, without pre-vote."""
+    """Accept a leadership transfer: campaign immediately, without pre-vote."""
     follow_leader(state, message.source)
     if not election.is_promotable(state):
         state.ignore(message, "cannot campaign now")

@@ -1,8 +1,6 @@
-"""The leader: how it begins, its ticks, and what its followers answer.
+"""The leader: taking office, ticks, and replies from followers (paper 5.3, 5.4, 8; thesis 6.2).
 
-See paper 5.3, 5.4 and 8, and thesis 6.2.
-
-What it sends is in `replog.raft.rules.replication`.
+Sending is in `replog.raft.rules.replication`.
 """
 
 from __future__ import annotations
@@ -27,10 +25,10 @@ from replog.types import EntryKind, Index, NodeId, Role
 
 
 def become_leader(state: State) -> None:
-    """Begin to lead, with an entry of the new term.
+    """Become the leader, and append a no-op entry.
 
-    Once that is committed, so is everything before it, and the leader knows that its commit index
-    is the newest (paper 8).
+    Committing it commits all earlier entries, and proves that the commit index is current (paper
+    8).
     """
     become(state, Role.LEADER, state.term, state.node_id, ELECTION_WON)
     next_index = state.log.last_index + 1
@@ -56,9 +54,10 @@ def after_commit(state: State) -> None:
 
 
 def flush(state: State) -> None:
-    """Send what followers may get now.
+    """Send what the followers may receive now.
 
-    Called once a turn, after all inputs. A later input may take back what an earlier one allowed.
+    Runs once per `Ready`, after all inputs, because a later input can revoke what an earlier one
+    allowed.
     """
     replication.flush(state)
     reconfiguration.hand_over(state)
@@ -67,13 +66,12 @@ def flush(state: State) -> None:
 
 
 def on_persisted(state: State) -> None:
-    """The leader's own log is synced further. It counts like any other voter's."""
+    """The leader's own durable index advanced. It counts like any other voter's."""
     if maybe_commit(state):
         after_commit(state)
 
 
 def tick(state: State) -> None:
-    """One tick of a leader."""
     config = state.config
     if config.check_quorum and not quorum_is_active(state):
         step_down(state, state.term, None, QUORUM_LOST)
@@ -94,10 +92,9 @@ def tick(state: State) -> None:
 
 
 def on_stalled_disk(state: State) -> bool:
-    """Give up leadership if the disk makes no progress.
+    """Give up leadership if the disk has stalled. Returns whether the leader stepped down.
 
-    After one election timeout the leader hands over, after a second one it steps down. Returns
-    whether it stepped down.
+    It starts a transfer after one election timeout, and steps down after two.
     """
     limit = state.config.election_timeout_ticks_min
     if state.persist_waiting_ticks >= 2 * limit:
@@ -110,7 +107,7 @@ def on_stalled_disk(state: State) -> bool:
     return False
 
 
-# -- answers -------------------------------------------------------------------------------------
+# -- replies -------------------------------------------------------------------------------------
 
 
 def on_append_reply(state: State, message: AppendEntriesReply) -> None:
@@ -135,7 +132,7 @@ def on_append_reply(state: State, message: AppendEntriesReply) -> None:
             change_progress(state, peer, "accepted", replicate=True)
     elif peer.state is SNAPSHOT:
         if match_index >= state.log.first_index - 1:
-            # Our log continues from what it holds. It does not matter how it got that.
+            # Our log continues where its log ends, however it got there.
             change_progress(state, peer, "snapshot installed", replicate=True)
         elif match_index >= peer.pending_snapshot:
             change_progress(state, peer, "snapshot installed, but what follows it is compacted")
@@ -145,7 +142,7 @@ def on_append_reply(state: State, message: AppendEntriesReply) -> None:
             after_commit(state)
         transfer.on_match(state, peer)
         reconfiguration.on_match(state, peer)
-    # The send window may have room again, or the follower waits for a commit that it does not know.
+    # The send window may have opened, or the follower is waiting for the commit index.
     if peer.next_index <= state.log.last_index or peer.lacks_commit(state.log.committed_index):
         state.sends_wanted = True
 
@@ -187,19 +184,18 @@ def on_heartbeat_reply(state: State, message: HeartbeatReply) -> None:
     if state.transfer_target is not None:
         transfer.on_match(state, peer)
     elif peer.match_index == state.log.last_index and peer.state is REPLICATE:
-        return  # it lacks nothing
+        return  # fully caught up
     wanted = min(state.log.last_index, peer.last_wanted)
     if peer.state is PROBE and peer.paused:
-        peer.paused = False  # the probe or its answer may be lost
+        peer.paused = False  # the probe or its reply may have been lost
         state.sends_wanted = True
     elif (
         peer.state is REPLICATE
         and peer.match_index < wanted
         and (peer.next_index > wanted or window_is_full(state, peer))
     ):
-        # Everything is sent, but not everything is answered, so something may be lost. An append
-        # without entries finds out. If an append was lost, the follower rejects this one. If only
-        # an answer was lost, it is given again.
+        # Everything is sent but not acknowledged, so a message may have been lost. An empty append
+        # is rejected if an append was lost, and otherwise repeats the lost reply.
         send_append(state, peer, 0)
 
 

@@ -1,14 +1,13 @@
 """Membership changes as pure functions (paper section 6; thesis chapter 4).
 
-A *simple* change moves at most one node into or out of the voters. So any majority of the old
-voters and any majority of the new ones share a node. Every other change goes through a *joint*
-membership, where each decision needs a majority of both halves::
+A *simple* change adds or removes at most one voter, so any old and new majorities overlap. Every
+other change uses *joint consensus*, where each decision needs a majority of both halves::
 
     voters     --enter_joint-->  voters && voters_outgoing  --leave_joint-->  voters
     (1 2 3)                      (3 4 5) && (1 2 3)                           (3 4 5)
 
-A voter that is to become a learner waits in `learners_next`. It votes in the outgoing half until
-the joint membership is left.
+A voter that is being demoted waits in `learners_next`, and votes in the outgoing half until joint
+consensus ends.
 """
 
 from __future__ import annotations
@@ -22,9 +21,9 @@ from replog.types import Member, Membership, NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddVoter:
-    """Make `node` a voter: a new one, or a learner that is promoted.
+    """Add `node` as a voter, or promote it if it is a learner.
 
-    A known address and incarnation are kept unless given.
+    An existing member keeps its address and incarnation unless they are given.
     """
 
     node: NodeId
@@ -34,16 +33,16 @@ class AddVoter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddLearner:
-    """Make `node` a learner: a new one, or a voter that is demoted.
+    """Add `node` as a non-voting learner, or demote it if it is a voter.
 
-    A known address and incarnation are kept unless given.
+    An existing member keeps its address and incarnation unless they are given.
     """
 
     node: NodeId
     address: str = ""
     incarnation: int = 0
     stays: bool = False
-    """It is never promoted by itself."""
+    """Keep it as a read replica that is never promoted automatically."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,9 +52,9 @@ class RemoveNode:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpdateMember:
-    """Change what is recorded of a member. None keeps the field.
+    """Change a member's address or incarnation. `None` leaves a field unchanged.
 
-    The incarnation of a voter is recorded only once.
+    A voter's incarnation can be set only once.
     """
 
     node: NodeId
@@ -126,7 +125,7 @@ def voters_changed(current: Membership, changes: Sequence[MembershipChange]) -> 
 
 
 def _apply(current: Membership, changes: Sequence[MembershipChange]) -> Membership:
-    """`current` after `changes`, one after another. A change that changes nothing is no error."""
+    """Apply `changes` in order. A change without effect is not an error."""
     voters, learners, learners_next = set(current.voters), set(current.learners), set(current.learners_next)
     outgoing = frozenset(current.voters_outgoing)
     members = dict(current.members)

@@ -1,18 +1,18 @@
-"""Linearizable reads that write nothing to the log (thesis 6.4), and leases (thesis 6.4.1).
+"""Linearizable reads by ReadIndex (thesis 6.4) and by leader lease (thesis 6.4.1).
 
-A read may see the state at the leader's commit index, if the leader knows two things:
+A read may be served at the leader's commit index if two conditions hold:
 
-1. It has committed an entry of its own term. So its commit index is the newest there is.
-2. It still led after the read began. A quorum that answers a later heartbeat shows that.
+1. The leader has committed an entry of its own term, so its commit index is current.
+2. It was still the leader after the read began, as shown by a quorum's replies to a later round.
 
-One round of heartbeats confirms every read that waited when it began. Rounds are numbered, and an
-answer to a round also answers all rounds before it. The next round begins when the last one is
-confirmed. A follower sends its reads to the leader in the same way: all that wait, in one request.
+One heartbeat round confirms all reads that were pending when it began. Rounds are numbered, and a
+reply to one acknowledges all earlier ones. The next round starts when the previous one is
+confirmed. A follower batches its reads in the same way, into one request to the leader.
 
-A confirmed round is also a lease. Nobody in that quorum votes for the least election timeout after
-the round was *sent* (`State.quiet_ticks_left`). So for this time, shortened by the drift of the
-clocks, there is no other leader and reads are answered at once. A transfer of leadership lets
-voters vote earlier. So the first `TimeoutNow` of a term ends its leases.
+A confirmed round also grants a lease. No node in that quorum votes for the minimum election timeout
+after the round was *sent* (`State.quiet_ticks_left`). For that time, less the clock drift, no other
+leader can exist, and reads are served immediately. A leadership transfer lets nodes vote earlier,
+so the first `TimeoutNow` ends all leases of the term.
 """
 
 from __future__ import annotations
@@ -28,22 +28,22 @@ from replog.raft.state import State
 from replog.types import Index, NodeId, Role
 
 REQUESTS_BITS = 24
-"""The number of a request is `State.process_run`, followed by a count in so many bits.
+"""A request number is `State.process_run` followed by this many bits of counter.
 
-With the count alone a read could be stale:
+A bare counter would allow a stale read:
 
 1. A follower sends request 1, and restarts.
-2. It sends request 1 again, for a read that began later.
-3. The answer to the first one arrives, with an index from before that read.
+2. It sends request 1 again, for a later read.
+3. The reply to the first request arrives, with an index from before that read.
 """
 _LEADER = Role.LEADER
 
 
-# -- asking --------------------------------------------------------------------------------------
+# -- requests ------------------------------------------------------------------------------------
 
 
 def ask(state: State, context: int) -> None:
-    """Begin a read of this node. Raises `Busy` above the limit."""
+    """Start a local read. Raises `Busy` above the limit."""
     reads = state.reads
     limit = state.config.reads_waiting_max
     if reads.count >= limit:
@@ -60,7 +60,7 @@ def ask(state: State, context: int) -> None:
 
 
 def on_request(state: State, message: ReadIndexRequest) -> None:
-    """A follower asks for its reads (paper 8; thesis 6.4)."""
+    """Handle a follower's request for a read index."""
     reads = state.reads
     if state.role is not Role.LEADER or reads.count >= state.config.reads_waiting_max:
         state.before_sync.append(
@@ -72,7 +72,7 @@ def on_request(state: State, message: ReadIndexRequest) -> None:
     reads.count += 1
     reads.waiting.append((message.source, message.context))
     if message.source in state.peers:
-        state.peers[message.source].is_spared = False  # it needs the entries to answer
+        state.peers[message.source].is_spared = False  # it needs the entries to serve the read
     state.sends_wanted = True
 
 
@@ -91,10 +91,7 @@ def on_reply(state: State, message: ReadIndexReply) -> None:
 
 
 def ask_for_commit(state: State) -> None:
-    """Somebody waits on this follower for what the leader has committed already, or will soon.
-
-    This repeats an acknowledgement, which says so.
-    """
+    """Ask the leader for its commit index, by repeating an acknowledgement with `wants_commit`."""
     if state.role is Role.LEADER or state.leader is None:
         return
     log = state.log
@@ -128,10 +125,7 @@ def forward(state: State) -> None:
 
 
 def tick_follower(state: State) -> None:
-    """Repeat open requests with every heartbeat period, because they may be lost.
-
-    After an election timeout they are refused.
-    """
+    """Resend outstanding requests every heartbeat interval; fail them after an election timeout."""
     reads = state.reads
     for request, forwarded in list(reads.forwarded.items()):
         forwarded.age_ticks += 1
@@ -148,16 +142,13 @@ def tick_follower(state: State) -> None:
 
 
 def wants_round(state: State) -> bool:
-    """Whether a round is to begin at once."""
+    """Whether a new round should start immediately."""
     reads = state.reads
     return bool(reads.waiting) and not reads.rounds and state.committed_in_term
 
 
 def begin_round(state: State) -> int:
-    """Let the next heartbeat round stand for the reads that wait; returns its number.
-
-    The caller sends the heartbeats.
-    """
+    """Assign the pending reads to a new round, and return its number. The caller sends it."""
     reads = state.reads
     reads.round += 1
     if reads.waiting and state.committed_in_term:
@@ -169,7 +160,7 @@ def begin_round(state: State) -> int:
 
 
 def confirm(state: State) -> None:
-    """Answer every read whose round a quorum has answered."""
+    """Complete the reads of all rounds that a quorum has acknowledged."""
     reads = state.reads
     membership = state.membership
     confirmed = _confirmed(state, membership.voters, state.voter_peers)
@@ -199,9 +190,9 @@ def is_newest(state: State, applied_index: Index, now_ticks: int | None) -> bool
 
 
 def lease_is_valid(state: State, now_ticks: int | None) -> bool:
-    """Whether no other leader can have been elected until `now_ticks`, of the observed time.
+    """Whether no other leader can have been elected by the observed time `now_ticks`.
 
-    This relies on clocks that differ by no more than the configured drift.
+    This assumes that clock drift stays within the configured bound.
     """
     reads = state.reads
     config = state.config
@@ -209,21 +200,18 @@ def lease_is_valid(state: State, now_ticks: int | None) -> bool:
         return False
     if reads.lease_start is None or now_ticks is None or not state.committed_in_term:
         return False
-    # Clocks are read in whole ticks. So one more tick may have passed here, and one less at a
-    # voter: its first tick may have come right after the heartbeat.
+    # Clocks have a resolution of one tick. One more may have elapsed here, and one fewer at a voter
+    # whose first tick came right after the heartbeat.
     elapsed_max = now_ticks - reads.lease_start + 1
     promised_min = config.election_timeout_ticks_min - 1
     return elapsed_max * 100 <= promised_min * (100 - config.lease_drift_percent)
 
 
-# -- giving up -----------------------------------------------------------------------------------
+# -- failure -------------------------------------------------------------------------------------
 
 
 def fail_all(state: State) -> None:
-    """Role, term or leader changed, so nobody will confirm the open reads: refuse them.
-
-    Whoever began them may begin again.
-    """
+    """Fail all pending reads after a change of role, term or leader. Callers may retry."""
     reads = state.reads
     for done in reads.rounds:
         for asker, context in done.waiters:

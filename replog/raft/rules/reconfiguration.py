@@ -1,11 +1,10 @@
-"""Changing the membership: what the leader allows, and what follows from it (paper 6; thesis 4).
+"""The leader's rules for membership changes (paper 6; thesis 4).
 
-- One change at a time, and none before an entry of the leader's own term is committed. Otherwise
-  two changes of different terms could overlap, and have quorums without a common node (thesis 4.1
-  and its erratum).
-- The leader leaves a joint membership by itself once it is committed.
-- A leader that is removed or demoted leads until that is committed. Then it hands over.
-- A removed node is still sent its removal and the commit of it, so that it knows.
+- One change at a time, and none before an entry of the leader's term is committed. Otherwise
+  changes from different terms could have disjoint quorums (thesis 4.1 and its erratum).
+- The leader leaves joint consensus automatically once it is committed.
+- A removed or demoted leader continues until the change is committed, then transfers leadership.
+- A removed node still receives its removal and the commit of it, so that it can stop.
 """
 
 from __future__ import annotations
@@ -32,12 +31,12 @@ from replog.raft.state import State
 from replog.types import INDEX_MAX, EntryId, EntryKind, Member, Membership, NodeId
 
 REMOVED_MAX = 16
-"""Most removed nodes that are still sent their removal at one time."""
+"""The maximum number of removed nodes that are being notified concurrently."""
 REMOVED_TIMEOUTS = 10
-"""After so many (largest) election timeouts without an answer, a removed node is given up."""
+"""The number of maximum election timeouts after which a silent removed node is abandoned."""
 
 
-# -- the verb ------------------------------------------------------------------------------------
+# -- validation ----------------------------------------------------------------------------------
 
 
 def change(
@@ -67,7 +66,7 @@ def change(
 
 
 def check_change(current: Membership, one: MembershipChange) -> None:
-    """Raise if the change makes no sense for the member that it names."""
+    """Raise if the change is invalid for the member that it names."""
     known = current.members.get(one.node)
     if isinstance(one, UpdateMember) and known is None:
         raise UnknownNode(one.node, current.nodes)
@@ -81,12 +80,12 @@ def check_change(current: Membership, one: MembershipChange) -> None:
 
 
 def check_health(state: State, membership: Membership) -> None:
-    """Raise unless a quorum of each half of `membership` was active lately, and stays in reach.
+    """Raise unless a quorum of each half of `membership` is reachable.
 
-    Whether a node that is to move runs at its new address already, nobody knows.
+    A node whose address changes counts as unreachable, since it may not run there yet.
     """
     if state.is_only_voter and len(membership.voters) <= 2:
-        return  # a new second voter has had no chance to answer yet, and there is no other way to two
+        return  # the second voter cannot have replied yet, and two voters need this step
     for voters in (membership.voters, membership.voters_outgoing):
         silent = [
             node
@@ -112,11 +111,11 @@ def node_is_active(state: State, node: NodeId) -> bool:
     return peer is not None and is_active(state, peer)
 
 
-# -- what a membership in force means for the leader ---------------------------------------------
+# -- applying a change ---------------------------------------------------------------------------
 
 
 def append_membership(state: State, membership: Membership) -> EntryId:
-    """Append a membership entry, and let it be in force at once."""
+    """Append a membership entry, which takes effect immediately."""
     before = state.membership
     index = append_own_entry(state, EntryKind.MEMBERSHIP, membership)
     state.adopt_membership(index, membership)
@@ -137,7 +136,7 @@ def append_membership(state: State, membership: Membership) -> EntryId:
         returns = state.removed_members.pop(node, None) is not None
         old, new = before.members.get(node), membership.members[node]
         if returns or (old is not None and old.incarnation and old.incarnation != new.incarnation):
-            # Its data directory is a new one, or may be. What the old one acknowledged is void.
+            # It may have a new data directory, so earlier acknowledgements are void.
             peer.lost_tail()
             peer.become_probe(index)
     for peer in state.peers.values():
@@ -149,7 +148,7 @@ def append_membership(state: State, membership: Membership) -> EntryId:
 
 
 def index_voters(state: State) -> None:
-    """Note whose progress counts in each half, besides this node's own log."""
+    """Rebuild the lists of peers that count toward each half's quorum."""
     thrifty.ask_all(state)
     peers = state.peers
     state.voter_peers = [peers[node] for node in state.membership.voters if node != state.node_id]
@@ -169,10 +168,10 @@ def after_commit(state: State) -> None:
 
 
 def hand_over(state: State) -> None:
-    """A leader that is no voter any more, by a committed membership, gives up leadership.
+    """Give up leadership if a committed membership excludes this node from the voters.
 
-    `leader.flush` calls this after it has sent the news of that commit. When the commit index rises
-    it would be too early: other inputs of this turn are still to come.
+    `leader.flush` calls this after announcing that commit. Doing it when the commit index rises
+    would be too early, since the batch may have more inputs.
     """
     if state.node_id in state.membership.voters or state.transfer_target is not None or not transfer.must_go(state):
         return
@@ -210,7 +209,7 @@ def promote(state: State, learner: NodeId) -> None:
 
 
 def tick(state: State) -> None:
-    """Promote learners that could not be promoted before. Give up silent removed nodes."""
+    """Retry pending promotions, and abandon silent removed nodes."""
     if state.config.auto_promote:
         for node in state.membership.learners:
             peer = state.peers.get(node)
@@ -228,16 +227,16 @@ def tick(state: State) -> None:
 
 
 def report_removal(state: State, node: NodeId) -> None:
-    """A node asks for votes and is no member. So it does not know of its removal: send it that."""
+    """A non-member is requesting votes, so it has missed its removal. Send it that entry."""
     member = state.history.last_member(node)
     if member is not None and state.history.index <= state.log.committed_index:
         replicate_to_removed(state, node, member)
 
 
 def report_last_removals(state: State) -> None:
-    """A new leader sends their removal to the nodes that the newest membership removed.
+    """As a new leader, notify the nodes that the latest membership removed.
 
-    The old leader may have been one of them, and may not have done it.
+    The previous leader may have been one of them, and may not have finished.
     """
     index = state.history.index
     if index >= state.log.first_index:

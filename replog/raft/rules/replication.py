@@ -1,8 +1,7 @@
-"""What a leader sends to its followers (paper 5.3, 7).
+"""The leader's outgoing appends, heartbeats and snapshots, and the commit rule (paper 5.3, 7).
 
-`flush` runs once for each `Ready`. So all proposals of a turn leave in one message to each
-follower. It sends each follower what its state of progress allows (`replog.raft.progress`).
-`broadcast_heartbeat` begins a round of heartbeats.
+`flush` runs once per `Ready`, so a batch of proposals reaches each follower in one message, as far
+as its `Progress` allows.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from replog.raft.state import State
 from replog.types import INDEX_MAX, EntryKind, Index, Membership
 
 LARGE_BATCH_ENTRIES: Final = 256
-"""To apply more than these takes longer than a round trip."""
+"""Applying more entries than this takes longer than a round trip."""
 
 
 def append_own_entry(state: State, kind: EntryKind, membership: Membership | None) -> Index:
@@ -42,10 +41,7 @@ def append_own_entry(state: State, kind: EntryKind, membership: Membership | Non
 
 
 def flush(state: State) -> None:
-    """Send each follower the entries that it may get now.
-
-    If there are none, send it the commit index if that is new to it, and somebody waits for it.
-    """
+    """Send each follower the entries that it may receive, or else a commit index that it wants."""
     state.sends_wanted = False
     if read_index.wants_round(state):
         broadcast_heartbeat(state, state.reads.quickest)
@@ -67,7 +63,7 @@ def flush(state: State) -> None:
 
 
 def window_is_full(state: State, peer: Progress) -> bool:
-    """Whether as much is on its way to the follower as may be."""
+    """Whether the follower's send window is exhausted."""
     config = state.config
     return (
         len(peer.in_flight) >= config.in_flight_messages_max
@@ -77,12 +73,10 @@ def window_is_full(state: State, peer: Progress) -> bool:
 
 
 def announce_commit(state: State) -> None:
-    """Send the commit index to every follower that no append has brought it to.
+    """Send the commit index to the followers that no append has carried it to, or soon will.
 
-    Followers that will get entries soon are left out: those appends carry it.
-
-    Behind a large batch the next one is likely to come soon, and would wait while the follower
-    applies. So the news waits for one more tick, unless somebody there waits for it.
+    After a large batch another is likely to follow, and would have to wait while the follower
+    applies. So the announcement is deferred by one tick, unless the follower has waiters.
     """
     committed = state.log.committed_index
     for peer in state.peers.values():
@@ -99,12 +93,10 @@ def announce_commit(state: State) -> None:
 
 
 def send_append(state: State, peer: Progress, end: Index) -> bool:
-    """Send one append with the entries from `next_index` up to `end`, or up to the limits.
+    """Send one append with the entries from `next_index` to `end`, within the size limits.
 
-    If `end` lies before `next_index`, the append has no entries.
-
-    Returns False if our log has been compacted there. Then the follower gets a snapshot instead,
-    and nothing more can be sent to it now.
+    The append is empty if `end` precedes `next_index`. Returns False if those entries are
+    compacted; the follower then gets a snapshot instead.
     """
     log = state.log
     first = peer.next_index
@@ -116,13 +108,13 @@ def send_append(state: State, peer: Progress, end: Index) -> bool:
     entries: EntryRange | None = None
     frames: Any = None
     if first <= end:
-        # Half of the send window: one append is on its way while the follower syncs the other.
+        # Half the window, so that one append is in flight while the follower syncs the other.
         bytes_max = min(state.config.append_bytes_max, peer.window_bytes // 2)
         entries = range_of(state, first, end, bytes_max)
         if state.entries:
             proposed = state.entries[-1]
             if proposed.first_index == first and proposed.last_index == entries.last_index:
-                frames = proposed.frames  # as nearly always; else the replica looks for them
+                frames = proposed.frames  # the common case; otherwise the replica fetches them
     state.before_sync.append(
         AppendEntries(
             source=state.node_id,
@@ -144,10 +136,7 @@ def send_append(state: State, peer: Progress, end: Index) -> bool:
 
 
 def range_of(state: State, first: Index, end: Index, bytes_max: int) -> EntryRange:
-    """Describe the entries from `first` up to `end`, or up to the limits.
-
-    Followers in step share one value.
-    """
+    """The range from `first` to `end`, within the size limits. Followers in step share it."""
     cached, entries_max = state.last_range, state.config.append_entries_max
     if (
         cached is not None
@@ -175,7 +164,7 @@ def send_snapshot(state: State, peer: Progress) -> None:
     meta = state.snapshot
     assert meta is not None, "a log that does not begin at 1 has a snapshot before it"
     if not is_active(state, peer):
-        # A snapshot is large, and nobody is there to take it. Wait for the answer to a heartbeat.
+        # Do not send a large snapshot to an unresponsive follower; wait for a heartbeat reply.
         peer.become_probe(peer.next_index)
         peer.paused = True
         return
@@ -192,10 +181,10 @@ def send_snapshot(state: State, peer: Progress) -> None:
 
 
 def broadcast_heartbeat(state: State, only: Sequence[Progress] = ()) -> None:
-    """Begin a round: send a heartbeat to every follower, or `only` to some.
+    """Start a round: send a heartbeat to all followers, or to those in `only`.
 
-    Each gets the commit index only as far as it is known to hold the log, so that it can commit at
-    once.
+    The commit index is capped at each follower's match index, so that it can commit without a log
+    check.
     """
     number = read_index.begin_round(state)
     committed = state.log.committed_index
@@ -221,18 +210,18 @@ def broadcast_heartbeat(state: State, only: Sequence[Progress] = ()) -> None:
         )
     if not only:
         state.heartbeat_elapsed = 0
-        read_index.confirm(state)  # for a leader that is a quorum alone
+        read_index.confirm(state)  # the leader alone may be a quorum
 
 
 def is_active(state: State, peer: Progress) -> bool:
-    """Whether a message of this follower came within the least election timeout."""
+    """Whether the follower was heard from within the minimum election timeout."""
     return state.ticks - peer.active_at_tick < state.config.election_timeout_ticks_min
 
 
 def quorum_is_active(state: State, within_ticks: int | None = None) -> bool:
-    """Whether a majority of each half, this node included, has sent a message `within_ticks`.
+    """Whether a majority of each half, counting this node, was heard from `within_ticks`.
 
-    The default is the least election timeout, as in `is_active`.
+    The default is the minimum election timeout.
     """
     since = state.ticks - (within_ticks or state.config.election_timeout_ticks_min)
     for voters, peers in (
@@ -246,9 +235,9 @@ def quorum_is_active(state: State, within_ticks: int | None = None) -> bool:
 
 
 def maybe_commit(state: State) -> bool:
-    """Commit what a quorum has synced, if it is of our own term (paper 5.4.2, figure 8).
+    """Commit the highest durable index of a quorum, if it is of our term (paper 5.4.2).
 
-    The leader counts only what it has synced itself.
+    The leader counts only its own durable entries.
     """
     log = state.log
     persisted = log.persisted_index
@@ -276,7 +265,7 @@ def change_progress(
     probe_from: Index = 0,
     snapshot_index: Index = 0,
 ) -> None:
-    """Move a follower to another state of progress, and report it.
+    """Change a follower's replication state, and emit the event.
 
     The new state is PROBE unless `replicate` or `snapshot_index` is given.
     """

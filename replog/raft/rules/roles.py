@@ -1,4 +1,4 @@
-"""Roles, and the table of who may become what (paper figure 4; thesis 9.6 and 4.2.1).
+"""Roles and their transition table (paper figure 4; thesis 9.6 and 4.2.1).
 
 ::
 
@@ -8,8 +8,8 @@
          |  +-- leader known, vote lost ----+------------------+                     |
          +------ higher term, quorum lost, handed over, disk stalled, stepped down --+
 
-A learner is a follower that the membership names a learner. It never campaigns. Only `become` and
-`follow_membership` change the role, and only as the table says.
+A learner is a follower that never campaigns. Only `become` and `follow_membership` change the role,
+and only as the table allows.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEADER, LEARNER = (
 
 
 class TermRule(Enum):
-    """What a transition does to the term. The vote is forgotten whenever the term rises."""
+    """A transition's effect on the term. The vote is cleared whenever the term increases."""
 
     SAME = "same"
     NEXT = "term + 1"
@@ -91,16 +91,16 @@ TRANSITIONS: tuple[Transition, ...] = (
     *_rows(MEMBERSHIP, (FOLLOWER,), (LEARNER,)),
     *_rows(MEMBERSHIP, (LEARNER,), (FOLLOWER,)),
 )
-"""Every transition there is, with its reason."""
+"""All permitted transitions."""
 
 _TABLE = {(row.reason, row.before, row.after): row.term for row in TRANSITIONS}
 
 
 def non_leading_role(state: State) -> Role:
-    """What the node is while it neither campaigns nor leads.
+    """The node's role when it is neither campaigning nor leading.
 
-    A demoted voter becomes a learner once its demotion is committed. Until then it may have to
-    campaign.
+    A demoted voter becomes a learner only once the demotion is committed, because it may have to
+    campaign until then.
     """
     return LEARNER if state.node_id in state.membership.learners and not state.is_elector else FOLLOWER
 
@@ -150,10 +150,7 @@ def step_down(state: State, term: Term, leader: NodeId | None, reason: str) -> N
 
 
 def follow_membership(state: State) -> None:
-    """Become a learner or a follower, if the membership says so now.
-
-    Called when a membership comes into force or is committed.
-    """
+    """Switch between follower and learner when a membership takes effect or is committed."""
     if state.role is not LEARNER and not state.membership.learners:
         return
     role = non_leading_role(state)

@@ -1,13 +1,12 @@
-"""The one place where terms are compared (paper 5.1).
+"""Term comparison for incoming messages (paper 5.1).
 
-`RaftCore.receive` asks here about every message whose term is not ours::
+`RaftCore.receive` calls this for every message whose term differs from ours::
 
-    term of the message
-    higher   take it over and follow. Not for a pre-vote, whose term is only a proposal, and not for
-             a candidate that is refused because a leader is there.
-    lower    do not look at the message. Answer with our term, so that its sender catches up.
+    higher   Adopt it and become a follower, except for a pre-vote, whose term is only proposed,
+             and for a vote request that leader stickiness refuses.
+    lower    Drop the message, and reply with our term so that the sender catches up.
 
-So every rule may assume that a message has the node's own term, apart from pre-votes.
+All other rules can therefore assume the current term, except for pre-votes.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from replog.raft.state import State
 
 
 def take_term(state: State, message: CoreMessage) -> bool:
-    """Compare terms; says whether the rule for this message is to be called."""
+    """Handle a differing term, and return whether the message should be processed."""
     if message.term > state.term:
         return _take_higher_term(state, message)
     _answer_old_term(state, message)
@@ -44,7 +43,7 @@ def _take_higher_term(state: State, message: CoreMessage) -> bool:
         case PreVoteRequest():
             return True  # its term is a proposal
         case PreVoteReply() if message.granted or message.conditional:
-            return True  # our own proposal comes back
+            return True  # it echoes our proposed term
         case AppendEntries() if message.entries is not None:
             follower.check_range(message, message.entries)  # a malformed message must not raise our term
         case _:
@@ -57,9 +56,9 @@ def _take_higher_term(state: State, message: CoreMessage) -> bool:
 def _answer_old_term(state: State, message: CoreMessage) -> None:
     match message:
         case AppendEntries() | Heartbeat() | InstallSnapshot():
-            # The sender is an old leader, or we campaigned in vain while we were cut off. Either
-            # way it must learn our term. It may even lead our term by the time the answer arrives.
-            # So we reject index 0, which says nothing about any log.
+            # The sender is a deposed leader, or our term rose while we were partitioned. It must
+            # learn our term, and may even lead it by the time the reply arrives. So reject index 0,
+            # which says nothing about either log.
             state.after_sync.append(
                 AppendEntriesReply(
                     source=state.node_id,
@@ -70,7 +69,7 @@ def _answer_old_term(state: State, message: CoreMessage) -> None:
                 )
             )
         case PreVoteRequest():
-            # With no answer, the pre-candidate would ask for ever.
+            # Without a reply, the pre-candidate would retry forever.
             state.after_sync.append(
                 PreVoteReply(source=state.node_id, target=message.source, term=state.term, granted=False)
             )

@@ -1,18 +1,18 @@
-"""Where one small request follows another, the leader asks only the quickest majority at once.
+"""Thrifty replication: for sequential small requests, contact only the fastest majority.
 
-A commit needs a majority, and so does a read. To ask the other voters costs the leader as many
-messages again, and each of them a sync for every command. So they are spared until the next tick::
+Commits and reads need only a majority. Contacting the other voters doubles the leader's messages,
+and costs each of them an fsync per command. So they are skipped ("spared") until the next tick::
 
     tick                                         tick
     B   1  2  3  4  5  6  7  8  9 10 11 12 13    14 15 16 ...
     C   1  2  3  4  5  6  .  .  .  .  .  .  .  7-14 15  . ...
 
-The first requests of each tick go to all, and show who is quickest now. A slow disk or a long way
-never gets further. Appends and reads choose for themselves, as only appends need the disk.
+The first requests of each tick go to all voters, to find the fastest. With a slow disk or network a
+tick never gets past them. Appends and reads choose separately, since only appends involve the disk.
 
-For the protocol this is a slow network, so no promise depends on it. The price: if a chosen
-follower falls silent, callers wait until the next tick. Learners get every entry at once, and so
-does a follower on which somebody waits.
+To the protocol this is just network delay, so safety does not depend on it. The cost is that if a
+chosen follower stops responding, requests wait until the next tick. Learners, and followers with
+waiters, are never skipped.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from typing import Final
 from replog.raft.state import State
 
 _TO_ALL_WHEN_BUSY: Final = 2
-"""Behind a busy tick, so many requests go to all. The first one may have left before the tick."""
+"""Requests that go to all voters after a busy tick. The first may predate the tick."""
 SMALL_BYTES_MAX: Final = 16 * 1024
 """A larger proposal is worth its own message and sync."""
 
 
 def on_commit(state: State) -> None:
-    """The commit index rose. It counts if nothing else is under way."""
+    """Count a commit, if it leaves nothing else in flight."""
     committed = state.log.committed_index
     if committed == state.log.last_index:
         state.commits_in_tick += 1
@@ -38,7 +38,7 @@ def on_commit(state: State) -> None:
 
 
 def on_round(state: State, number: int) -> None:
-    """A majority has answered this round, for which reads waited."""
+    """Count a confirmed read round."""
     reads = state.reads
     reads.rounds_in_tick += 1
     if reads.rounds_in_tick == state.config.quickest_majority_after and not state.membership.is_joint:
@@ -46,7 +46,7 @@ def on_round(state: State, number: int) -> None:
 
 
 def tick(state: State) -> None:
-    """Those who were spared catch up, and the choice begins anew."""
+    """Let the skipped followers catch up, and restart the selection."""
     commits, rounds = state.commits_in_tick, state.reads.rounds_in_tick
     ask_all(state)
     to_all = state.config.quickest_majority_after
@@ -56,7 +56,7 @@ def tick(state: State) -> None:
 
 
 def ask_all(state: State) -> None:
-    """Spare nobody any more. If reads wait for some followers alone, a heartbeat is due."""
+    """Leave thrifty mode. If reads are waiting on a subset, schedule a full heartbeat round."""
     append_to_all(state)
     reads = state.reads
     if reads.quickest and reads.rounds:
@@ -65,7 +65,7 @@ def ask_all(state: State) -> None:
 
 
 def append_to_all(state: State) -> None:
-    """Every follower gets the entries that it lacks, and the next ones."""
+    """Resume appends to all followers."""
     state.commits_in_tick = 0
     for peer in state.peers.values():
         if peer.is_spared:

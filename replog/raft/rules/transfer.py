@@ -1,9 +1,9 @@
-"""Handing leadership to another voter (thesis 3.10).
+"""Leadership transfer (thesis 3.10).
 
-1. The leader takes no more proposals, and brings the target up to date.
-2. It asks the target to campaign at once (`TimeoutNow`).
-3. The transfer ends when this node learns of the next leader. If that takes longer than an election
-   timeout, the leader gives up and leads on.
+1. The leader stops accepting proposals, and brings the target up to date.
+2. It sends the target `TimeoutNow`.
+3. The transfer ends when this node learns of the next leader. After an election timeout, the leader
+   aborts it and resumes.
 """
 
 from __future__ import annotations
@@ -20,10 +20,7 @@ from replog.types import NodeId, Role
 
 
 def ask(state: State, target: NodeId | None) -> None:
-    """Begin a transfer to `target`; None: to the best follower.
-
-    Raises `UnknownNode`, `MembershipRefused` (not a voter), or `Unavailable` (nobody can take it).
-    """
+    """See `RaftCore.transfer_leadership`."""
     membership = state.membership
     if target is None:
         target = best_target(state)
@@ -51,7 +48,7 @@ def best_target(state: State) -> NodeId | None:
 
 
 def abdicate(state: State) -> TimeoutNow | None:
-    """See `RaftCore.abdicate`: this leader can bring no follower up to date any more."""
+    """See `RaftCore.abdicate`. It does not wait for the target to catch up."""
     target = best_target(state) if state.role is Role.LEADER else None
     if target is None:
         return None
@@ -73,9 +70,9 @@ def start(state: State, target: NodeId) -> None:
 
 
 def on_match(state: State, peer: Progress) -> None:
-    """The target may hold the whole log now: then ask it to campaign.
+    """Send `TimeoutNow` if the target has the whole log.
 
-    This is repeated with each answer to a heartbeat, because the request may be lost.
+    It is repeated on each heartbeat reply, in case it was lost.
     """
     if state.transfer_target != peer.node or peer.match_index != state.log.last_index:
         return
@@ -101,7 +98,7 @@ def tick(state: State) -> bool:
 
 
 def must_go(state: State) -> bool:
-    """Whether a committed membership has this leader as no voter (thesis 4.2.2)."""
+    """Whether a committed membership excludes this leader from the voters (thesis 4.2.2)."""
     return not state.is_voter and state.history.index <= state.log.committed_index
 
 
