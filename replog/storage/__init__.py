@@ -1,6 +1,7 @@
-"""One durable thing out of log, hard state and snapshots.
+"""A node's durable storage: hard state, log and snapshots.
 
-`interface` is what a replica asks for, `data_directory` answers it on a disk."""
+`interface` defines what the replica needs, and `data_directory` implements it on disk.
+"""
 
 from typing import TYPE_CHECKING
 

@@ -59,7 +59,7 @@ def load(fs: FileSystem, directory: str, owner: StoredHardState) -> AppliedMark 
     if (magic, version, incarnation) != (MAGIC, VERSION, owner.incarnation):
         return None
     if is_final and run == owner.run.number:
-        # The disk was too full to count this run, so the next one would take the mark for ours.
+        # The disk was too full to record this run, so the next would think that we wrote the mark.
         try:
             fs.remove(path)
             fs.sync_dir(directory)

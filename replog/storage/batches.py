@@ -1,4 +1,4 @@
-"""Several batches of entries as one, or in few writes."""
+"""Concatenation of entry batches, in memory and for writing."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from replog.types import EntryFrames, Index, Origin, Term
 from replog.wal import Log
 
 _JOINED_BYTES_MAX: Final = 128 * KIB
-"""Smaller batches are joined into one write: a system call costs as much as copying them."""
+"""Smaller batches are joined into one write, because copying is cheaper than a system call."""
 
 
 def append_several(log: Log, batches: Sequence[EntryFrames]) -> None:
-    """Write batches that follow each other."""
+    """Write consecutive batches with few system calls."""
     small: list[EntryFrames] = []
     for frames in batches:
         if frames.size_bytes < _JOINED_BYTES_MAX:
@@ -27,7 +27,6 @@ def append_several(log: Log, batches: Sequence[EntryFrames]) -> None:
 
 
 def _write_joined(log: Log, batches: Sequence[EntryFrames]) -> None:
-    """Write small batches at once."""
     if len(batches) == 1:
         log.append_frames(batches[0].buffer, batches[0].ends)
     elif batches:
@@ -35,7 +34,7 @@ def _write_joined(log: Log, batches: Sequence[EntryFrames]) -> None:
 
 
 def join(batches: Sequence[EntryFrames]) -> EntryFrames:
-    """Contiguous batches as one. They are of one codec; at least one."""
+    """Concatenate one or more contiguous batches of the same codec."""
     assert batches
     if len(batches) == 1:
         return batches[0]

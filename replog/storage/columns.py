@@ -1,7 +1,7 @@
-"""A field of every entry of a batch, read and written at once.
+"""Columnar access to one field in all entries of a batch.
 
-If every entry has `stride` bytes, then byte `offset` of all entries is ``data[offset::stride]``: a
-column. A field of 8 bytes is 8 columns.
+If every entry is `stride` bytes long, `data[offset::stride]` is byte `offset` of each entry: a
+column. An 8-byte field is 8 columns.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ _SWAP: Final = sys.byteorder == "big"
 
 
 def little_endian(values: array[int]) -> bytes:
-    """The bytes of the numbers, one behind the other."""
+    """The array as little-endian bytes. May byte-swap `values` in place."""
     if _SWAP:
         values.byteswap()
     return values.tobytes()
 
 
 def numbers_of(typecode: str, data: bytes) -> array[int]:
-    """The way back from `little_endian`."""
+    """The inverse of `little_endian`."""
     numbers = array(typecode, data)
     if _SWAP:
         numbers.byteswap()
@@ -40,9 +40,9 @@ _SAME_BYTES: Final = tuple([bytes((value,)) * 256 for value in range(256)])
 
 
 def _index_columns(first_index: Index, count: int) -> list[bytes]:
-    """The columns of the indexes that are not the same in all entries, the lowest byte first.
+    """The index columns that vary within the batch, least significant first.
 
-    They are put together from blocks of 256 indexes, in which only the lowest byte changes.
+    They are built from blocks of 256 indexes, in which only the lowest byte changes.
     """
     last_index = first_index + count - 1
     blocks = range(first_index >> 8, (last_index >> 8) + 1)
@@ -55,13 +55,13 @@ def _index_columns(first_index: Index, count: int) -> list[bytes]:
 
 
 def fill_indexes(buffer: bytearray, offset: int, stride: int, first_index: Index, count: int) -> None:
-    """Write the indexes. All entries have that of the first one until now."""
+    """Write consecutive indexes into entries that all still have `first_index`."""
     for column, values in enumerate(_index_columns(first_index, count), offset):
         buffer[column::stride] = values
 
 
 def check_indexes(data: bytes, offset: int, stride: int, first_index: Index, count: int) -> None:
-    """Raise `MalformedMessage` unless the indexes follow each other from `first_index` on."""
+    """Raise `MalformedMessage` unless the indexes are consecutive from `first_index`."""
     first = first_index.to_bytes(8, "little")
     if data[offset : offset + 8] == first:
         columns = _index_columns(first_index, count)
@@ -85,7 +85,7 @@ def _cutters(before: int, length: int, behind: int) -> tuple[Struct, Struct]:
 
 
 def cut_out(data: bytes, before: int, length: int, behind: int) -> list[bytes]:
-    """Of each entry, the `length` bytes that have so many `before` and `behind` them."""
+    """Extract `length` bytes from each entry, skipping `before` and `behind` bytes around them."""
     one, many = _cutters(before, length, behind)
     view, rest = memoryview(data), len(data) - len(data) % many.size
     found: list[bytes] = []
@@ -100,7 +100,7 @@ def are_equal(data: bytes, width: int, stride: int, count: int) -> bool:
 
 
 def term_runs(data: bytes, offset: int, stride: int, first_index: Index, count: int) -> tuple[tuple[Index, Term], ...]:
-    """Runs of equal term. Raises `MalformedMessage` if a term is lower than before, or no term."""
+    """Runs of equal term. Raises `MalformedMessage` if a term decreases or is out of range."""
     columns = [data[offset + column :: stride] for column in range(8)]
     if all(column == column[:1] * count for column in columns):
         term = int.from_bytes(data[offset : offset + 8], "little")

@@ -1,4 +1,4 @@
-"""The durable storage of a node: one directory with hard state, log and snapshots.
+"""`DiskStorage`: a node's data directory, with hard state, log and snapshots.
 
 ::
 
@@ -8,18 +8,17 @@
     wal/<20 digits>.wal                     `replog.wal`; sequence number = Raft index
     snapshots/<20 digits>-<term>.snap       `replog.storage.snapshots`
 
-A persist is one write and one data sync. Only an election (term, vote), a conflict, a rollover or
-an installation costs more.
+`persist` normally costs one write and one fdatasync. Only elections, conflicts, rollovers and
+snapshot installations cost more.
 
-The first write or sync that fails is final. Nothing is tried again, every later call gets the
-error, and what was written before stays readable. To go on, open the directory again: that reads
-the disk afresh.
+A failed write or sync is permanent and never retried. Later writes raise the same error, and
+earlier data stays readable. Reopening the directory rereads it from disk.
 
-Installing a received snapshot, and what a crash after each step leaves::
+The steps of installing a received snapshot, and what a crash after each leaves::
 
-    1  hard state: installing = N, durable <= N     the old state; the next open forgets the mark
+    1  hard state: installing = N, durable <= N     the old state; the next open clears the marker
     2  N.part renamed to N.snap, directory synced   the new state; the next open does step 3
-    3  log reset to N + 1, or cut in front          the new state
+    3  log reset to N + 1, or its prefix removed    the new state
     4  hard state: installing = none
 """
 
@@ -65,7 +64,7 @@ from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWr
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
 _SYSTEM = int(EntryKind.SYSTEM)
 _FEW_BLOCKS_BYTES = range(1024, 32 * 1024)
-"""Smaller writes rarely begin a block. For larger ones, zeros ahead cost more than they save."""
+"""Write sizes that gain from `zero_ahead`. Smaller ones rarely enter a new block."""
 
 
 def _draw_incarnation() -> int:
@@ -78,7 +77,7 @@ def _draw_run_key() -> int:
 
 @attributes.of_disk_storage
 class DiskStorage:
-    """Implements `replog.storage.interface.Storage`. Made by `open`."""
+    """The on-disk implementation of `Storage`. Create it with `open`."""
 
     def __init__(
         self,
@@ -140,18 +139,15 @@ class DiskStorage:
         prepare_segments: bool = True,
         check_snapshot: Callable[[BinaryIO], None] | None = None,
     ) -> DiskStorage:
-        """Open the directory, or create it.
+        """Open or create the data directory, verify its contents, and truncate any torn write.
 
-        Everything in it is read and verified. A torn write at the end of the log is cut.
+        `draw_incarnation` generates the id (1 to 2^63 - 1) of a new directory, and `draw_run_key`
+        the 32-bit key of this run. `prepare_segments` creates segments in a background thread.
+        `check_snapshot` receives the latest snapshot's body before anything is written, and may
+        reject it by raising.
 
-        `draw_incarnation` gives the number (1 to 2^63 - 1) of a new directory, `draw_run_key` the
-        key (32 bits) of this run. `prepare_segments`: make segments in a thread. `check_snapshot`
-        gets the body of the newest snapshot before anything is written, and may refuse it.
-
-        Raises DirectoryLocked; DirectoryExposed when another user could write in it;
-        IdentityMismatch for another node's or cluster's directory; HardStateDamaged;
-        CommittedEntriesLost when the log ends before what was durable; WalError; DiskFull;
-        StorageFailed when the disk cannot be read or written.
+        Raises `DirectoryLocked`, `DirectoryExposed`, `IdentityMismatch`, `HardStateDamaged`,
+        `CommittedEntriesLost`, `WalError`, `DiskFull` or `StorageFailed`.
         """
         try:
             fs.make_dirs(directory)
@@ -210,16 +206,16 @@ class DiskStorage:
 
     @property
     def hard_state(self) -> StoredHardState:
-        """All that the hard state's file holds now."""
+        """The current contents of the `hard_state` file."""
         return self._kept.state
 
     @property
     def repairs(self) -> tuple[Repair, ...]:
-        """As `Storage.repairs`."""
+        """See `Storage.repairs`."""
         return (*self._restored, *self._repairs, *map(snapshot_repair, tuple(self._snapshots.passed_over)))
 
     def persist(self, write: Write) -> None:
-        """As `Storage.persist`. Raises DiskFull, StorageFailed, WalError; each is final."""
+        """See `Storage.persist`. `DiskFull`, `StorageFailed` and `WalError` are permanent."""
         self._check()
         try:
             if (
@@ -241,10 +237,10 @@ class DiskStorage:
             raise
 
     def _persist_note(self, write: Write) -> None:
-        """Write what helps to notice a loss later.
+        """Write metadata that only serves to detect a later data loss.
 
-        The log may have room left where a new file has none. So on a full disk the node goes on,
-        and this is written with the next change of the hard state.
+        A full disk is not fatal here, since the preallocated log may still have space. The peers'
+        runs are then written with the next change of the hard state.
         """
         try:
             self._persist_rare(write)
@@ -314,9 +310,9 @@ class DiskStorage:
                 self._kept.epoch = max(self._kept.epoch, decode_membership(frames.payloads[position]).epoch)
 
     def read_frames(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
-        """As `Storage.read_frames`; they may also end with a segment. Works after a failure.
+        """See `Storage.read_frames`. It also stops at a segment's end, and works after a failure.
 
-        Raises WalDamaged, WalFailed, WalClosed.
+        Raises `WalDamaged`, `WalFailed` or `WalClosed`.
         """
         assert self.first_index <= first <= last <= self.last_index
         found = self._log.read_frames(first, last, bytes_max)
@@ -335,10 +331,7 @@ class DiskStorage:
         return info.first_sequence - 1
 
     def compact(self, upto: Index) -> Index:
-        """As `Storage.compact`, but what the oldest usable snapshot needs stays.
-
-        That one is the way back if the newer ones do not verify.
-        """
+        """See `Storage.compact`. Keeps what the oldest usable snapshot needs, as a fallback."""
         self._check()
         metas = self._snapshots.all()
         assert metas
@@ -359,17 +352,14 @@ class DiskStorage:
     # -- snapshots --
 
     def write_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter) -> SnapshotMeta:
-        """As `Storage.write_snapshot`.
-
-        An error (DiskFull, StorageFailed, the writer's own) leaves no file, and is not final.
-        """
+        """See `Storage.write_snapshot`. A failure leaves no file, and is not permanent."""
         return self._snapshots.write(meta, writer)
 
     def newest_snapshot(self) -> SnapshotMeta | None:
         return self._snapshots.newest()
 
     def snapshots(self) -> tuple[SnapshotMeta, ...]:
-        """All that are kept, oldest first."""
+        """All retained snapshots, oldest first."""
         return self._snapshots.all()
 
     def open_snapshot(self, meta: SnapshotMeta) -> BinaryIO:
@@ -385,10 +375,10 @@ class DiskStorage:
         return self._snapshots.receive(meta, offset, data, checksum=checksum, body_checksum=body_checksum, done=done)
 
     def import_snapshot(self, path: str) -> SnapshotMeta:
-        """Make an exported snapshot the state of this directory, as if a leader had sent it.
+        """Install an exported snapshot, as if a leader had sent it. The node must be stopped.
 
-        For an operator, with no node running. Raises SnapshotDamaged; MalformedMessage when it is
-        not newer than what is here; DiskFull; StorageFailed.
+        Raises `SnapshotDamaged`, `DiskFull`, `StorageFailed`, or `MalformedMessage` if it is not
+        newer than the latest snapshot here.
         """
         self._check()
         meta = self._snapshots.import_file(path)
@@ -400,7 +390,7 @@ class DiskStorage:
     # -- closing --
 
     def close(self) -> None:
-        """As `Storage.close`. The lock is released in any case. Raises StorageFailed."""
+        """See `Storage.close`. The lock is released even if it raises `StorageFailed`."""
         if not self._is_open:
             return
         self._is_open = False

@@ -1,20 +1,18 @@
-"""Entries as frames: encoded once by whoever proposes, verified once by each follower.
+"""Batch encoding of Raft entries, shared by the log and the network.
 
-They are written and sent as they are::
+The leader encodes a batch once, and each follower verifies it once::
 
     | length 1..10 | term u64 | index u64 | kind u8 | origin 24 | payload ... | checksum 4 or 8 |
       `wal.format`   `replog.codec`, 41 bytes                                   `wal.format`
 
-This is the hot path of the whole system, so nothing is done per entry that C can do per batch:
+This is the system's hottest path, so per-entry work is pushed into C:
 
-* If all payloads have the same length, the buffer is one ``gap.join(payloads)``. The gap is what
-  stands between two payloads, a checksum and the next head. Indexes and checksums are then filled
-  in by column (`replog.storage.columns`).
-* The checksum of a head needs no call per entry (`replog.storage.head_checksums`).
-* One checksum over a whole frame verifies it (see `replog.wal.format`). What a batch has in its
-  heads is compared by column.
+* With equal-length payloads, the buffer is one `gap.join(payloads)`, where the gap is a checksum
+  and the next head. Indexes and checksums are then filled in by column (`replog.storage.columns`).
+* The heads' checksums are computed in bulk (`replog.storage.head_checksums`).
+* One CRC over a whole frame verifies it (`replog.wal.format`), and heads are compared by column.
 
-Batches of mixed lengths and small batches take a plain loop. Both ways give the same bytes.
+Small and mixed-length batches use a plain loop. Both paths produce the same bytes.
 """
 
 from __future__ import annotations
@@ -43,13 +41,13 @@ from replog.wal.options import ChecksumType, LengthEncoding
 from replog.wal.segment_set import Frames
 
 DATA_BYTES_MAX: Final = 64 * MIB + ENTRY_HEAD_BYTES
-"""Longest data of an entry: the largest `entry_bytes_max` that can be configured, and the head."""
+"""The maximum data length: the highest allowed `entry_bytes_max` plus the entry head."""
 
 _COLUMNS_ENTRIES_MIN: Final = 12
 _COLUMNS_DECODED_MIN: Final = 32
 """Below these counts the plain loops are faster than the columns."""
 _LONG_RUN_BYTES_MIN: Final = _COLUMNS_DECODED_MIN * ENTRY_HEAD_BYTES
-"""Fewer bytes are fewer entries than `_COLUMNS_DECODED_MIN`."""
+"""A shorter buffer cannot hold `_COLUMNS_DECODED_MIN` entries."""
 _CHAINS_MAX: Final = 16
 _COLUMNS_PAYLOAD_BYTES_MAX: Final = 512
 """Above it the two copies of the buffer that the columns need cost more than they save."""
@@ -65,10 +63,7 @@ _TERM_OFFSET, _INDEX_OFFSET, _KIND_OFFSET, _ORIGIN_OFFSET = 0, 8, 16, 17
 
 
 class EntryFrameCodec:
-    """Implements `replog.storage.interface.FrameCodec` for one length encoding and checksum type.
-
-    Any thread may use it.
-    """
+    """The thread-safe `FrameCodec` for one length encoding and checksum type."""
 
     __slots__ = (
         "_chains",
@@ -92,7 +87,7 @@ class EntryFrameCodec:
         self._pack_check: Callable[[int], bytes] = Struct("<" + self._check_typecode).pack
         self._head_checksums = HeadChecksums(self.codec)
         self._chains: dict[int, list[int]] = {}
-        """By size of a frame: the checksum of so many right ones."""
+        """By frame size: the CRC of n consecutive valid frames, indexed by n."""
 
     @classmethod
     def of(cls, cluster: ClusterConfig) -> EntryFrameCodec:
@@ -115,8 +110,8 @@ class EntryFrameCodec:
     ) -> EntryFrames:
         """Frame and checksum a batch of one kind and term.
 
-        A list of `payloads` is kept, so the caller must not change it any more. Raises
-        `WalEntryTooLarge` for a payload that is too long for the length encoding.
+        A list of `payloads` is retained, so the caller must not modify it. Raises
+        `WalEntryTooLarge` if a payload exceeds the length encoding's limit.
         """
         count = len(payloads)
         assert 1 <= first_index <= INDEX_MAX - count
@@ -173,7 +168,7 @@ class EntryFrameCodec:
     # -- decoding --
 
     def decode(self, buffer: bytes, first_index: Index) -> EntryFrames:
-        """As `FrameCodec.decode`. Raises `MalformedMessage` with the entry and what is wrong."""
+        """See `FrameCodec.decode`. A `MalformedMessage` names the entry and its defect."""
         stride = self._stride_of_long_run(buffer) if len(buffer) >= _LONG_RUN_BYTES_MIN else 0
         if stride:
             if self.codec.crc(buffer) == self._checksum_of_run(stride, len(buffer) // stride):
@@ -193,7 +188,7 @@ class EntryFrameCodec:
         return self._extract(buffer, first_index, ends)
 
     def _stride_of_long_run(self, buffer: bytes) -> int:
-        """The size of each frame, if all have one size and are so many that columns pay. Else 0."""
+        """The frame size if the buffer is a long run of equal-sized frames, or else 0."""
         decoded = self.codec.decode_length(buffer, 0, len(buffer))
         if decoded is None:
             return 0
@@ -204,10 +199,10 @@ class EntryFrameCodec:
         return stride if is_run else 0
 
     def _checksum_of_run(self, stride: int, count: int) -> int:
-        """The checksum of `count` frames of `stride` bytes that are right, whatever they hold.
+        """The CRC of `count` valid frames of `stride` bytes, whatever their contents.
 
-        A right frame takes a given checksum to the same next one, whatever is in it. So one call
-        verifies them all.
+        A valid frame maps a given CRC state to the same next state regardless of its data, so one
+        call verifies the whole run.
         """
         chain = self._chains.get(stride)
         if chain is None:
@@ -215,7 +210,7 @@ class EntryFrameCodec:
                 self._chains.clear()
             chain = self._chains[stride] = [0]
         if len(chain) <= count:
-            chain = chain.copy()  # another thread may be at it too
+            chain = chain.copy()  # another thread may be extending it
             length = stride - self.codec.check_bytes
             data = bytes(length)
             frame = data + self._pack_check(self.codec.crc(data))
@@ -225,9 +220,9 @@ class EntryFrameCodec:
         return chain[count]
 
     def _decode_alike(self, buffer: bytes, first_index: Index, ends: range) -> EntryFrames | None:
-        """Verified frames whose heads differ only in the index. None: they differ in more.
+        """Decode verified frames whose heads differ only in the index; otherwise return None.
 
-        To frame the payloads again, and to compare, is quicker than to look at 41 columns.
+        Re-encoding the payloads and comparing is faster than checking 41 columns.
         """
         stride, width = ends.step, self.codec.check_bytes
         before = self.codec.head_bytes + ENTRY_HEAD_BYTES
@@ -245,7 +240,7 @@ class EntryFrameCodec:
         return EntryFrames(first_index, first.terms, first.origins, first.kinds * len(ends), buffer, ends, payloads)
 
     def _decode_one(self, buffer: bytes, first_index: Index) -> EntryFrames | None:
-        """A batch of one entry, as a lone caller makes it. None: it is none, or is wrong."""
+        """Decode a valid batch of exactly one entry; otherwise return None."""
         codec, size = self.codec, len(buffer)
         payload_offset = codec.head_bytes + ENTRY_HEAD_BYTES
         if size < payload_offset + codec.check_bytes:
@@ -272,10 +267,7 @@ class EntryFrameCodec:
         )
 
     def _decode_each(self, buffer: bytes, first_index: Index) -> EntryFrames | None:
-        """The plain loop, for small and mixed batches.
-
-        None when anything is wrong: `decode` then finds out what.
-        """
+        """Decode a small or mixed batch. Returns None on any defect, which `decode` diagnoses."""
         unpack, crc, residue = self._unpack_head, self.codec.crc, self.codec.residue
         assert unpack is not None
         entry_head_bytes, check_bytes = ENTRY_HEAD_BYTES, self.codec.check_bytes
@@ -320,10 +312,9 @@ class EntryFrameCodec:
         return EntryFrames(first_index, tuple(runs), tuple(origins), bytes(kinds), buffer, ends, payloads)
 
     def from_wal(self, frames: Frames) -> EntryFrames:
-        """Frames that were read from the log, and verified.
+        """Convert verified frames from the log, re-encoding them if their segment's codec differs.
 
-        They are encoded anew if their segment has another encoding. Raises `MalformedMessage` when
-        they are no entries of Raft, or not in their places.
+        Raises `MalformedMessage` if they are not Raft entries, or have the wrong indexes.
         """
         codec = frames.codec
         if (codec.length_encoding, codec.checksum_type) == (self.codec.length_encoding, self.codec.checksum_type):
@@ -332,7 +323,7 @@ class EntryFrameCodec:
         return self._extract(buffer, frames.first_sequence, ends)
 
     def _extract(self, buffer: bytes, first_index: Index, ends: Sequence[int]) -> EntryFrames:
-        """The entries in frames whose lengths and checksums are right."""
+        """Parse frames whose lengths and checksums are already verified."""
         count = len(ends)
         if not count:
             return EntryFrames(first_index, (), (), b"", buffer, (), [])
@@ -382,7 +373,7 @@ class EntryFrameCodec:
 
 def _without_checksums(head: bytes, payloads: list[bytes], check_bytes: int, first_index: Index) -> bytearray:
     """Frames of `payloads` of one length, with zeros for checksums. `head` is the first one's."""
-    buffer = bytearray(bytes(check_bytes) + head).join([b"", *payloads, b""])  # one copy, and then without both ends
+    buffer = bytearray(bytes(check_bytes) + head).join([b"", *payloads, b""])  # one copy; both ends are trimmed below
     del buffer[:check_bytes], buffer[-len(head) :]
     count = len(payloads)
     fill_indexes(buffer, len(head) - ENTRY_HEAD_BYTES + _INDEX_OFFSET, len(buffer) // count, first_index, count)

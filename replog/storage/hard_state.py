@@ -1,4 +1,4 @@
-"""The file `hard_state`: what a node has promised, who it is, how far its log reached.
+"""The `hard_state` file: term and vote, the node's identity, and the log's durable index.
 
 ::
 
@@ -6,24 +6,24 @@
     | term u64 | incarnation u64 | epoch u64 | durable u64 | maybe promised u64 |
     | installing index u64 | installing term u64 |
     | copied from u64 | file number u64 | run u64 |
-    | keys: count u8, each u32 |                              of this run and those before it
+    | keys: count u8, each u32 |                              of this run and earlier ones
     | vote: length u8, text | cluster id: length u8, text | node id: length u8, text |
     | met: count u8, each: length u8, node id | incarnation u64 | run u64 | key u32 |
-    | CRC-32 of all before it u32 |                           the file ends here
+    | CRC-32 of all preceding bytes u32 |                     end of file
 
-It is replaced as a whole (``hard_state.tmp``, sync, rename, directory sync), so term and vote are
-never seen apart. A file that does not verify has rotted. It is refused, and not replaced by a
-guess: a node that forgot its vote could vote twice in a term.
+The file is replaced atomically (write `hard_state.tmp`, sync, rename, sync the directory). An
+invalid file is therefore corrupt, and is refused rather than reconstructed: a node that forgot its
+vote could vote twice in one term.
 
-`durable` makes a lost end of the log visible, which the log itself cannot know. It is raised now
-and then after a sync (a rollover, a compaction, a clean close), and lowered before anything is
-discarded on purpose. Invariant: the log, or a snapshot, reaches at least to `durable`.
+`durable` detects the loss of the log's tail, which the log cannot detect itself. It is raised
+occasionally (at rollover, compaction and clean close), and lowered before any deliberate
+truncation. Invariant: the log or a snapshot reaches at least `durable`.
 
-At cluster version 2 the file is written in version 3, which has zero in place of the cluster
-version. So the previous release opens the directory exactly as long as it can read all of it.
+At cluster version 2 the file is written as version 3, with zero in place of the cluster version.
+The previous release thus opens the directory exactly as long as it can read all of it.
 
-The file contains its own number (`replog.filesystem.file_number`). A copy of the file has another
-one. So a copied directory is recognised.
+The file stores its own `replog.filesystem.file_number`. A copy has a different one, which reveals a
+copied directory.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ MAGIC: Final = b"RPHS"
 VERSION: Final = 4
 _WITHOUT_CLUSTER_VERSION: Final = 3
 KEYS_MAX: Final = 64
-"""A copy is recognised by its keys until it has run so many times since it was made."""
+"""The keys reveal a copy for this many runs after it was made."""
 MET_MAX: Final = 255
 
 _BEGINNING: Final = struct.Struct("<4sH")
@@ -64,7 +64,7 @@ _READ_BYTES_MAX: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredHardState:
-    """All that the file holds."""
+    """The contents of the file."""
 
     cluster_id: str
     node_id: NodeId
@@ -72,21 +72,18 @@ class StoredHardState:
     """Never 0."""
     hard_state: HardState = field(default_factory=HardState)
     epoch: int = 0
-    """The highest cluster epoch that was met."""
+    """The highest cluster epoch seen."""
     durable_index: Index = 0
-    """The log, or a snapshot, reached at least this far, durably."""
+    """The log or a snapshot was durable at least up to this index."""
     maybe_promised: Index = 0
-    """Set where recovery has cut the log: up to here it may have acknowledged entries. Else 0."""
+    """After recovery truncated the log: the highest index that may have been acknowledged, or 0."""
     installing: tuple[Index, Term] | None = None
-    """A received snapshot that is being installed. Until this is None again, the log may be old."""
+    """The snapshot that is being installed. While it is set, the log may be outdated."""
     copied_from: int = 0
-    """0, or for a copy the incarnation of the directory that was copied.
-
-    That one may have promised more since.
-    """
+    """For a copied directory, the incarnation of the original; otherwise 0."""
     run: Run = NO_RUN
     met: tuple[Met, ...] = ()
-    """The newest run of each other node that was met."""
+    """The latest known run of each peer."""
     cluster_version: int = VERSION_2
     """No entry or snapshot in the directory has a higher one. Raised before either is written."""
     is_copy: bool = field(default=False, compare=False)
@@ -94,7 +91,7 @@ class StoredHardState:
 
 
 def encode(state: StoredHardState, number: int = 0) -> bytes:
-    """The bytes of the file that has this `number`."""
+    """Encode the file whose file number is `number`."""
     assert state.incarnation
     assert len(state.run.keys) <= KEYS_MAX
     assert len(state.met) <= MET_MAX
@@ -125,10 +122,7 @@ def _text(text: str) -> bytes:
 
 
 class _Fields:
-    """Reads the fields of varying length one after another.
-
-    Raises `IndexError` or `struct.error` behind the end.
-    """
+    """Reads variable-length fields in order. Raises `IndexError` or `struct.error` at the end."""
 
     def __init__(self, data: bytes, position: int) -> None:
         self._data = data
@@ -151,7 +145,7 @@ class _Fields:
 
 
 def _other_version(data: bytes) -> int | None:
-    """The version of a whole file that another replog wrote. All versions begin and end alike."""
+    """The version of an intact file of another release. Magic and checksum never move."""
     if len(data) <= _BEGINNING.size + _CHECK.size:
         return None
     magic, version = _BEGINNING.unpack_from(data)
@@ -160,10 +154,7 @@ def _other_version(data: bytes) -> int | None:
 
 
 def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
-    """What the bytes of the file with this `number` say.
-
-    Raises `HardStateDamaged` naming `path` and what is wrong; `FormatUnknown`.
-    """
+    """Decode the file whose file number is `number`. Raises `HardStateDamaged`, `FormatUnknown`."""
     other = _other_version(data)
     if other is not None:
         raise FormatUnknown(path, other, VERSION)
@@ -226,7 +217,7 @@ def exists(fs: FileSystem, directory: str) -> bool:
 def load(fs: FileSystem, directory: str) -> StoredHardState:
     """Read and verify the file.
 
-    Raises `HardStateDamaged`, also when there is none; `FormatUnknown`; `StorageFailed`.
+    Raises `HardStateDamaged` (also if it is missing), `FormatUnknown` or `StorageFailed`.
     """
     path = join(directory, FILE_NAME)
     try:
@@ -242,17 +233,14 @@ def load(fs: FileSystem, directory: str) -> StoredHardState:
 
 
 def store(fs: FileSystem, directory: str, state: StoredHardState) -> None:
-    """Replace the file. Durable on return; after a crash the old one or the new one is there.
-
-    Raises DiskFull, StorageFailed.
-    """
+    """Replace the file atomically and durably. Raises `DiskFull` or `StorageFailed`."""
     path, temporary = join(directory, FILE_NAME), join(directory, TEMPORARY_NAME)
     try:
         if fs.exists(temporary):
             fs.remove(temporary)
         file = fs.create(temporary)
         try:
-            # A copy stays one until somebody has decided what it is: its file gets a wrong number.
+            # Store a wrong file number for an unresolved copy, so that it is still detected.
             write_all(file, encode(state, file_number(file) ^ state.is_copy), 0)
             file.sync()
         finally:
@@ -269,7 +257,7 @@ def next_run(state: StoredHardState, key: int) -> StoredHardState:
 
 
 def remember(state: StoredHardState, met: Iterable[Met]) -> StoredHardState:
-    """The state with the newest run of these nodes. Of too many, those that were met last stay."""
+    """Record the peers' latest runs, keeping the `MET_MAX` most recently seen peers."""
     newest = {one.node: one for one in state.met}
     for one in met:
         newest.pop(one.node, None)
@@ -278,10 +266,10 @@ def remember(state: StoredHardState, met: Iterable[Met]) -> StoredHardState:
 
 
 def changed(state: StoredHardState, write: Write, last_index: Index) -> StoredHardState:
-    """The state that has to be durable before anything else of `write` is done.
+    """The hard state that must be durable before the rest of `write`.
 
-    `last_index`: where the log ends. What is durable is lowered before the log is cut: a crash in
-    between must not look like lost entries.
+    `last_index` is the end of the log. `durable_index` is lowered before a truncation, so that a
+    crash in between does not look like data loss.
     """
     if write.hard_state is not None:
         state = replace(state, hard_state=write.hard_state)
@@ -305,15 +293,15 @@ class HardStateFile:
         self._fs = fs
         self._directory = directory
         self.state = state
-        """What the file says now."""
+        """The file's current contents."""
         self.epoch = epoch
-        """The highest cluster epoch that was met. The file has it from the next write on."""
+        """The highest cluster epoch seen. It is persisted with the next write."""
         self._met_later: dict[NodeId, Met] = {}
 
     def write(self, state: StoredHardState, last_index: Index) -> None:
-        """Write the file anew, unless it would be the same. `last_index`: where the log ends.
+        """Store `state` if it has changed. `last_index` is the end of the log.
 
-        Raises DiskFull, StorageFailed.
+        Raises `DiskFull` or `StorageFailed`.
         """
         if state.maybe_promised and state.maybe_promised <= last_index:
             state = replace(state, maybe_promised=0)
@@ -327,7 +315,7 @@ class HardStateFile:
         self._met_later.clear()
 
     def record_durable(self, last_index: Index) -> None:
-        """Write down that the log is durable up to `last_index`: a later loss is then noticed."""
+        """Record that the log is durable up to `last_index`, so that a later loss is detected."""
         self.write(replace(self.state, durable_index=last_index), last_index)
 
     def record_cluster_version(self, version: int, last_index: Index) -> None:
@@ -335,5 +323,5 @@ class HardStateFile:
         self.write(replace(self.state, cluster_version=max(self.state.cluster_version, version)), last_index)
 
     def remember_later(self, met: Iterable[Met]) -> None:
-        """There was no room to write this. It goes with the next write."""
+        """Defer these runs to the next write, because the disk is full."""
         self._met_later.update((one.node, one) for one in met)

@@ -1,8 +1,8 @@
-"""The checksums of what stands before the payloads, for a whole batch at once.
+"""Bulk computation of the checksums of a batch's entry heads.
 
-Two heads of a batch differ only in their index. If they differ only in its lowest byte, then their
-checksums differ by a value that depends on that byte alone. So one call gives the checksums of 256
-heads: they stand side by side in one long number, and one operation changes them all.
+The heads in a batch differ only in their index. A CRC is linear, so heads that differ only in the
+index's lowest byte have CRCs that differ by a function of that byte alone. One CRC call and one XOR
+on a big integer thus yield 256 checksums.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ _INDEX_BYTES: Final = 8
 
 @cache
 def _changes_of(crc: Callable[..., int], width: int) -> int:
-    """By lowest byte of the index: how it changes the checksum of a head that has 0 there."""
+    """The 256 CRC differences for the index's lowest byte, packed into one integer."""
     zero = crc(bytes(ENTRY_HEAD_BYTES))
     changes = [crc(ENTRY_HEAD.pack(0, low, 0, 0, 0, 0)) ^ zero for low in range(256)]
     return int.from_bytes(b"".join([change.to_bytes(width, "little") for change in changes]), "little")
 
 
 class HeadChecksums:
-    """For one kind of frame. Any thread may use it."""
+    """Head checksums for one codec. Thread-safe."""
 
     __slots__ = ("_changes", "_codec", "_ones")
 
@@ -41,10 +41,10 @@ class HeadChecksums:
         width = codec.check_bytes
         self._changes = _changes_of(codec.crc, width)
         self._ones = int.from_bytes((1).to_bytes(width, "little") * 256, "little")
-        """Times a checksum, this is that checksum 256 times."""
+        """Multiplying a checksum by this repeats it 256 times."""
 
     def of(self, first_index: Index, count: int, head: bytes) -> array[int]:
-        """The checksum of each entry's length and head. `head` is both of the first one."""
+        """The CRC of each entry's length and head. `head` holds those of the first entry."""
         crc, width = self._codec.crc, self._codec.check_bytes
         index_at = len(head) - ENTRY_HEAD_BYTES + _TERM_BYTES
         before, behind = crc(head[:index_at]), head[index_at + _INDEX_BYTES :]

@@ -1,7 +1,7 @@
-"""What a replica asks of its storage: one durable thing made of hard state, log and snapshots.
+"""The storage interface of a replica: hard state, log and snapshots.
 
-All implementations pass one suite of tests. All calls are synchronous and come from one caller at a
-time. A node runs `persist` in a thread, and touches the storage no more until that has returned.
+All implementations pass the same test suite. Calls are synchronous and not concurrent: while
+`persist` runs in a thread, the node does not touch the storage.
 """
 
 from __future__ import annotations
@@ -41,18 +41,18 @@ class AppliedMark(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recovered:
-    """What was found when the storage was opened. The core and the replica start from it."""
+    """The state recovered when the storage was opened."""
 
     hard_state: HardState
     incarnation: int
-    """The number of this directory, drawn when it was made; never 0."""
+    """The directory's random, nonzero identifier."""
     epoch: int = 0
-    """The highest cluster epoch that was ever met.
+    """The highest cluster epoch seen.
 
-    It is above that of the newest membership only if a recovery has shut this node out.
+    It exceeds the latest membership's only if a quorum recovery has fenced this node.
     """
     snapshot: SnapshotMeta | None
-    """The newest snapshot that verifies; its body is `open_snapshot(snapshot)`."""
+    """The latest valid snapshot."""
     first_index: Index
     """First entry in the log, 1 for a new one; `last_index` + 1 when the log is empty."""
     last_index: Index
@@ -62,15 +62,15 @@ class Recovered:
     """The membership entries in the log."""
     log_bytes: int
     maybe_promised: Index = 0
-    """Set where recovery has cut the log: up to here it may have acknowledged entries. Else 0.
+    """After recovery truncated the log: the highest index that may have been acknowledged, or 0.
 
-    Until the log reaches it again, the node's vote for itself, or for a candidate that may lack
-    these entries too, counts only if every member grants.
+    Until the log regains it, the node's vote for a candidate that may lack those entries, including
+    itself, counts only in a unanimous election.
     """
     run: Run = NO_RUN
     """This run of the process."""
     met: tuple[Met, ...] = ()
-    """The newest run of each other node that this one has met."""
+    """The latest known run of each peer."""
     cluster_version: int = VERSION_2
     """The highest one that an entry or snapshot here has had. It rises while this is open."""
     applied: AppliedMark | None = None
@@ -78,57 +78,51 @@ class Recovered:
 
 
 class Write(Struct, frozen=True, kw_only=True):
-    """Step 2 of a `Ready`, made durable by one `persist`, in the order of the fields."""
+    """Step 2 of a `Ready`: the changes that one `persist` makes durable, in field order."""
 
     hard_state: HardState | None = None
     install: SnapshotMeta | None = None
-    """A received snapshot, complete, becomes the newest one.
+    """A fully received snapshot to install.
 
-    If the log has the snapshot's last entry, what is behind it stays. Else the log is emptied.
+    If the log contains its last entry, later entries are kept. Otherwise the log is emptied.
     """
     discard_from: Index | None = None
     """Entries from here on are discarded."""
     frames: Sequence[EntryFrames] = ()
     will_be_read: bool = False
-    """A hint: somebody is far behind, and will need these entries from the log."""
+    """A hint that a lagging follower or reader will soon read these entries from the log."""
     epoch: int = 0
-    """A cluster epoch that was met, to be remembered if it is the highest."""
+    """A cluster epoch to record, if it is the highest seen."""
     met: tuple[Met, ...] = ()
-    """Newer runs of other nodes, to be remembered."""
+    """Newer runs of peers to record."""
     record_durable_index: bool = False
-    """Write into the hard state how far the log reaches now.
-
-    A later loss, or an older copy in its place, is then noticed at the next start.
-    """
+    """Record the log's current end in the hard state, so that a later loss is detected."""
     is_restored: bool = False
-    """Others know of promises that this directory lacks. So it gets a new incarnation.
-
-    Under that one it has promised nothing.
-    """
+    """Peers know of votes or entries that this directory lacks, so it needs a new incarnation."""
     applied: AppliedMark | None = None
     """A hint for the next start, in a write of its own. It need not be durable, or kept at all."""
 
     @property
     def size_bytes(self) -> int:
-        """Of its entries."""
+        """The size of its entries."""
         frames = self.frames
         return frames[0].size_bytes if len(frames) == 1 else sum([each.size_bytes for each in frames])
 
 
 class Storage(Protocol):
-    """Durable when a call returns, unless its docstring says otherwise.
+    """A node's durable storage. Changes are durable on return, unless stated otherwise.
 
-    Errors: `DiskFull`, `StorageFailed`, `WalError`; all final until reopened.
+    `DiskFull`, `StorageFailed` and `WalError` are permanent until the storage is reopened.
     """
 
     @property
     def recovered(self) -> Recovered:
-        """What was found at the opening. Only incarnation and cluster version may change."""
+        """The state found on opening. Only its incarnation and cluster version change later."""
         ...
 
     @property
     def repairs(self) -> tuple[Repair, ...]:
-        """What was cut off, put aside or passed over at the opening and since, in this order."""
+        """The repairs made during and since opening, in order."""
         ...
 
     @property
@@ -150,9 +144,9 @@ class Storage(Protocol):
         ...
 
     def read_frames(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
-        """Entries from `first`, at least one, up to `last` or as many as fit into `bytes_max`.
+        """Entries from `first` to `last`, limited by `bytes_max` but at least one.
 
-        The caller asks only for what is in the log.
+        The range must be in the log.
         """
         ...
 
@@ -161,27 +155,27 @@ class Storage(Protocol):
         ...
 
     def compact(self, upto: Index) -> Index:
-        """Entries up to `upto` may go, because a durable snapshot covers them.
+        """Remove whole segments up to `upto`, which a durable snapshot must cover.
 
-        Whole segments are removed. Returns the new first index.
+        Returns the new first index.
         """
         ...
 
     # -- snapshots --
 
     def write_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter) -> SnapshotMeta:
-        """Write a snapshot, and keep the newest ones. Returns `meta` with the size.
+        """Write a snapshot and prune old ones. Returns `meta` with the size filled in.
 
-        May run in another thread beside every other call.
+        May run in another thread, concurrently with any other call.
         """
         ...
 
     def newest_snapshot(self) -> SnapshotMeta | None: ...
 
     def open_snapshot(self, meta: SnapshotMeta) -> BinaryIO:
-        """The verified body, at its start. Raises `SnapshotDamaged`.
+        """Open the verified body for reading. Raises `SnapshotDamaged`.
 
-        It stays readable while it is open, even if the snapshot is removed.
+        The file stays readable even if the snapshot is removed.
         """
         ...
 
@@ -194,9 +188,9 @@ class Storage(Protocol):
     ) -> tuple[int, bool]:
         """Store a chunk of an incoming snapshot.
 
-        Returns the offset that is wanted next, and whether all has come and verified. A chunk at
-        another offset is not stored. A chunk of another snapshot begins anew. Raises
-        `MalformedMessage` for a bad checksum, `DiskFull`, `StorageFailed`.
+        Returns the next expected offset, and whether the snapshot is complete and verified. A chunk
+        at another offset is ignored, and the first chunk of another snapshot restarts the transfer.
+        Raises `MalformedMessage` on a checksum mismatch, `DiskFull` or `StorageFailed`.
         """
         ...
 
@@ -221,9 +215,9 @@ class FrameCodec(Protocol):
         ...
 
     def decode(self, buffer: bytes, first_index: Index) -> EntryFrames:
-        """Verify every frame of `buffer`. Raises `MalformedMessage`.
+        """Verify and decode the frames in `buffer`. Raises `MalformedMessage`.
 
-        Checked are length, checksum, kind, that indexes follow each other from `first_index` on,
-        and that no term is lower than the one before it.
+        It checks lengths, checksums and kinds, that indexes are consecutive from `first_index`, and
+        that terms never decrease.
         """
         ...

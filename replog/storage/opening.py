@@ -1,18 +1,18 @@
-"""How a data directory is made and opened: what must agree before a node may promise anything.
+"""Creating and opening a data directory, and the consistency checks between its parts.
 
 ::
 
-    hard_state   durable = 120                  the log, or a snapshot, reached 120 at least
-    snapshots                [..... 100]        the newest that verifies
+    hard_state   durable = 120                  the log or a snapshot reached at least 120
+    snapshots                [..... 100]        the latest valid one
     wal             [61 ................ 131]   first <= 101, last >= 120 and >= 100,
                                                 entry 100 has the snapshot's term
 
-They are read in this order, under the lock. Nothing in the log is changed before all of it was
-read. A directory is made in the opposite order, the hard state last. So if there is a hard state
-and something else is missing, it was lost.
+The parts are read in this order, under the lock, and the log is not modified until all of it has
+been read. A new directory gets its hard state last, so if that exists and another part is missing,
+the part was lost.
 
-A crash can interrupt the installation of a received snapshot. The hard state's `installing` tells
-that from a loss (see `DiskStorage`), and the installation is finished here.
+An interrupted snapshot installation is recognized by the hard state's `installing`, and completed
+here.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ _READ_BYTES = 1 << 20
 
 
 def lock_directory(fs: FileSystem, directory: str) -> Lock:
-    """Keep every other process out. Raises DirectoryLocked, or what the disk says."""
+    """Lock the directory exclusively. Raises `DirectoryLocked` or another `StorageError`."""
     try:
         return fs.lock(join(directory, LOCK_NAME))
     except LockHeld as held:
@@ -64,7 +64,7 @@ def lock_directory(fs: FileSystem, directory: str) -> Lock:
 
 @dataclass(slots=True, kw_only=True)
 class Opened:
-    """A data directory that agrees with itself."""
+    """The parts of an opened, consistent data directory."""
 
     stored: StoredHardState
     snapshots: SnapshotStore
@@ -97,11 +97,8 @@ def open_directory(
     draw_run_key: Callable[[], int],
     check_snapshot: Callable[[BinaryIO], None] | None = None,
 ) -> Opened:
-    """Open the directory, or create it. The caller holds its lock.
-
-    Raises StorageError, as `DiskStorage.open` says.
-    """
-    from replog.compat import migration  # it is built on the checks of this module
+    """Open or create the directory, whose lock the caller holds. See `DiskStorage.open`."""
+    from replog.compat import migration  # it imports this module
 
     path = join(directory, WAL_DIRECTORY)
     if not hard_state_file.exists(fs, directory):
@@ -113,7 +110,7 @@ def open_directory(
             raise
         stored = hard_state_file.load(fs, directory)
     try:
-        # The process before this one may have been killed between a rename and its sync.
+        # The previous process may have died between a rename and its sync.
         fs.sync_dir(directory)
     except OSError as error:
         raise storage_error(error, f"{directory}: syncing the directory") from error
@@ -157,9 +154,9 @@ def _create(
     options: wal.WalOptions,
     draw_incarnation: Callable[[], int],
 ) -> None:
-    """Make the parts that are missing: an attempt before this one may have been interrupted.
+    """Create the missing parts, which may include those of an interrupted earlier attempt.
 
-    Raises HardStateDamaged when there are entries or snapshots: then the hard state was lost.
+    Raises `HardStateDamaged` if there are entries or snapshots, as the hard state was then lost.
     """
     path, snapshots = join(directory, WAL_DIRECTORY), join(directory, SNAPSHOT_DIRECTORY)
     try:
@@ -197,7 +194,7 @@ def check_identity(directory: str, stored: StoredHardState, cluster_id: str, nod
 def _remember_promises(
     fs: FileSystem, directory: str, stored: StoredHardState, options: wal.WalOptions
 ) -> StoredHardState:
-    """Write down what may have been acknowledged and is about to be cut (`truncation_bound`)."""
+    """Record which entries may have been acknowledged, before recovery truncates them."""
     try:
         promised = possible_end(fs, join(directory, WAL_DIRECTORY), options)
     except OSError as error:
@@ -216,10 +213,7 @@ def _finish_install(
     newest: SnapshotMeta | None,
     codec: EntryFrameCodec,
 ) -> StoredHardState:
-    """Do the rest of an installation that a crash has interrupted.
-
-    Forget it if the crash came before the snapshot had its name.
-    """
+    """Complete an interrupted installation, or abandon it if the snapshot was not yet renamed."""
     if stored.installing is None:
         return stored
     if newest is not None and (newest.index, newest.term) == stored.installing:
@@ -238,38 +232,38 @@ def _begin_run(
     draw_incarnation: Callable[[], int],
     draw_run_key: Callable[[], int],
 ) -> StoredHardState:
-    """Count this run of the process, before it promises anything.
+    """Record a new run of the process, before it votes or acknowledges anything.
 
-    A copied directory gets an incarnation of its own, because the original may have promised more
-    since. Raises `DirectoryCopied` if it is the only voter: nobody could refuse it.
+    A copied directory gets a new incarnation, because the original may have advanced since. Raises
+    `DirectoryCopied` for a sole voter, which no peer could fence.
     """
     before = stored
     stored = hard_state_file.next_run(stored, draw_run_key())
     member = membership.members.get(stored.node_id) if membership is not None else None
     voters = membership.all_voters if membership is not None else frozenset(cluster.initial_members)
     if stored.is_copy and voters == {stored.node_id}:
-        # It would elect itself at once, whoever the voters are by now.
+        # It would elect itself immediately, even if the cluster has grown since.
         raise DirectoryCopied(directory, stored.node_id)
     if stored.is_copy:
         stored = replace(stored, copied_from=stored.copied_from or stored.incarnation, incarnation=draw_incarnation())
     elif stored.copied_from and member is not None and member.incarnation == stored.incarnation:
-        stored = replace(stored, copied_from=0)  # it was taken back under its new number
+        stored = replace(stored, copied_from=0)  # readmitted under its new incarnation
     stored = replace(stored, is_copy=False)
     try:
         hard_state_file.store(fs, directory, stored)
     except DiskFull:
         if stored.incarnation != before.incarnation:
             raise
-        # The node can still read, and goes on when there is room. This run counts as the last one.
+        # The node can still serve reads, and resumes when space is freed. Reuse the last run.
         return before
     return stored
 
 
 def claim_copy(fs: FileSystem, directory: str) -> StoredHardState:
-    """Give a copy the incarnation of the directory that it was made of.
+    """Give a copied directory the incarnation of its original.
 
-    Only an operator knows that it is as new, and that the other one will not run again. The caller
-    holds the lock. Raises HardStateDamaged, DiskFull, StorageFailed.
+    Only an operator can know that the copy is current, and that the original will never run again.
+    The caller holds the lock. Raises `HardStateDamaged`, `DiskFull` or `StorageFailed`.
     """
     stored = hard_state_file.load(fs, directory)
     stored = replace(stored, incarnation=stored.copied_from or stored.incarnation, copied_from=0, is_copy=False)
@@ -278,13 +272,13 @@ def claim_copy(fs: FileSystem, directory: str) -> StoredHardState:
 
 
 def adapt_log(log: wal.Log, meta: SnapshotMeta, codec: EntryFrameCodec) -> None:
-    """Keep of the log what follows the installed snapshot `meta` (paper figure 13, 6-7).
+    """Reconcile the log with the installed snapshot `meta` (paper figure 13, steps 6 and 7).
 
-    That is nothing, unless the log has the snapshot's last entry::
+    Later entries are kept only if the log contains the snapshot's last entry::
 
-        log  [61 ..... 131], snapshot 100, same term at 100    segments before 101 go
-        log  [61 .. 90] or another term at 100                 all goes, the next entry is 101
-        log  [101 ..]                                          that was done already
+        log  [61 ..... 131], snapshot 100, same term at 100    remove the segments before 101
+        log  [61 .. 90] or another term at 100                 reset the log to 101
+        log  [101 ..]                                          already done
     """
     if log.first_sequence == meta.index + 1:
         return
@@ -299,10 +293,7 @@ def adapt_log(log: wal.Log, meta: SnapshotMeta, codec: EntryFrameCodec) -> None:
 def check_ends(
     path: str, first: Index, last: Index, newest: SnapshotMeta | None, snapshots: SnapshotStore | None
 ) -> None:
-    """Raise `CommittedEntriesLost` if there is a gap between snapshot and log.
-
-    Also if the log ends before the snapshot does.
-    """
+    """Raise `CommittedEntriesLost` if the log starts after the snapshot or ends before it."""
     damaged = "".join(f"; {error}" for error in snapshots.passed_over) if snapshots is not None else ""
     if newest is None:
         if first != 1:
@@ -321,10 +312,9 @@ def check_ends(
 def read_log(
     log: wal.Log, codec: EntryFrameCodec
 ) -> tuple[tuple[tuple[Index, Term], ...], tuple[tuple[Index, Membership], ...]]:
-    """Runs of equal term, and the memberships, of the whole log.
+    """Scan the log for its runs of equal term and its memberships, in bounded memory.
 
-    Memory does not grow with the log. Raises `WalDamaged` for an entry that is not in its place,
-    `FormatUnknown` for one of a newer release.
+    Raises `WalDamaged` for a misplaced entry, and `FormatUnknown` for one from a newer release.
     """
     terms: list[tuple[Index, Term]] = []
     memberships: list[tuple[Index, Membership]] = []
@@ -377,7 +367,7 @@ def cluster_version_in(frames: EntryFrames, where: str) -> int:
 def check_terms(
     directory: str, stored: StoredHardState, newest: SnapshotMeta | None, terms: tuple[tuple[Index, Term], ...]
 ) -> None:
-    """Raise if the hard state is older than log and snapshot, or these two have other entries."""
+    """Raise if the hard state's term is behind, or the log contradicts the snapshot."""
     last_term = max(terms[-1][1] if terms else 0, newest.term if newest is not None else 0)
     if last_term > stored.hard_state.term:
         path = join(directory, hard_state_file.FILE_NAME)

@@ -70,24 +70,24 @@ class LostQuorumPlan:
     cluster_id: str
     node_id: NodeId
     address: str
-    """Where the others will reach this node."""
+    """The address that the recovered node will advertise."""
     former: Membership
     """The newest membership that this directory knows of."""
     epoch: int
-    """The new one."""
+    """The new cluster epoch."""
     term: Term
-    """The new one."""
+    """The new term."""
     last_index: Index
     """The end of this log. Everything up to here becomes committed."""
     last_term: Term
     committed_at_least: Index
-    """The newest snapshot's index. What is behind it may or may not have been acknowledged."""
+    """The latest snapshot's index. Later entries may or may not have been committed."""
     cut_bytes: int = 0
-    """So many bytes of a torn write at the log's end will be cut."""
+    """The size of a torn write that will be truncated."""
     maybe_promised: Index = 0
-    """Set if this log has lost its end: up to here it may have acknowledged entries. Else 0."""
+    """If the log has lost its tail: the highest index that may have been acknowledged, or 0."""
     snapshot_alone: bool = False
-    """The log does not fit the newest snapshot. That becomes the state, and the log is emptied."""
+    """The log is inconsistent with the latest snapshot, and will be discarded."""
 
     @property
     def uncertain(self) -> tuple[Index, Index] | None:
@@ -96,11 +96,11 @@ class LostQuorumPlan:
 
     @property
     def lost_nodes(self) -> tuple[NodeId, ...]:
-        """The former members that are shut out for good."""
+        """The former members that will be permanently fenced."""
         return tuple(node for node in self.former.nodes if node != self.node_id)
 
     def describe(self) -> str:
-        """The plan in words, for the operator to read before saying yes."""
+        """The plan as text, for the operator to review."""
         kept = (
             f"entries {self.uncertain[0]} to {self.uncertain[1]} become committed, acknowledged or not"
             if self.uncertain
@@ -162,11 +162,11 @@ class _Survey:
 def plan_lost_quorum_recovery(
     directory: str, *, address: str | None = None, fs: FileSystem = OS_FILE_SYSTEM
 ) -> LostQuorumPlan:
-    """What a recovery of this stopped node's directory would do. Changes nothing.
+    """Plan the recovery of a stopped node's directory, without changing it.
 
-    `address`: where the node will be reached, if not where the membership says. It is needed if the
-    directory knows no membership yet. Raises DirectoryLocked while the node runs, UnknownNode when
-    it is no member, and what `DiskStorage.open` raises.
+    `address` overrides the node's address, and is required if the directory has no membership yet.
+    Raises `DirectoryLocked` if the node is running, `UnknownNode` if it is not a member, and the
+    errors of `DiskStorage.open`.
     """
     with _locked(fs, directory):
         try:
@@ -176,10 +176,10 @@ def plan_lost_quorum_recovery(
 
 
 def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FILE_SYSTEM) -> LostQuorumRecovery:
-    """Do what `plan` says, if the directory is still as it was planned. Durable on return.
+    """Execute `plan`. Durable on return; if interrupted, plan and execute again.
 
-    If it is interrupted, plan and execute it again. Raises CommittedEntriesLost when the directory
-    has changed since, and what `DiskStorage.open` and `persist` raise.
+    Raises `CommittedEntriesLost` if the directory has changed since it was planned, and the errors
+    of `DiskStorage.open` and `persist`.
     """
     survey = _survey(fs, plan.directory)
     now = _plan(plan.directory, survey, plan.address)
@@ -323,7 +323,7 @@ def _survey(fs: FileSystem, directory: str) -> _Survey:
 
 
 def _without_log(directory: str, path: str, stored: StoredHardState, newest: SnapshotMeta | None) -> str:
-    """What is left to do when the whole log is gone."""
+    """The error message, with recovery steps, for a directory without a log."""
     if newest is None:
         return f"{path}: no log and no usable snapshot found; nothing can be recovered from this directory"
     new = quote(directory.rstrip("/") + ".new")

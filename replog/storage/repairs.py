@@ -1,7 +1,7 @@
-"""What was cut off, put aside or passed over so that a node could go on. It is always reported.
+"""Reports of automatic repairs: truncated tails, removed files and skipped snapshots.
 
-A repair loses nothing that was promised, or the node would not start. It is still a sign that a
-disk or a machine needs a look.
+A repair never compromises acknowledged data, or the node would refuse to start. It still indicates
+that the disk or host needs checking.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class RepairKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Repair:
-    """One thing that was done, and in words what somebody should do now."""
+    """One repair, with advice for the operator in `text`."""
 
     kind: str
     """A value of `RepairKind`."""
@@ -45,7 +45,7 @@ class Repair:
 
 
 def log_repairs(recovery: Recovery, maybe_promised: Index) -> list[Repair]:
-    """What opening the log has changed. Files that were only being prepared are left out."""
+    """The repairs made while opening the log, not counting removed temporary files."""
     repairs: list[Repair] = []
     if recovery.cut_at is not None:
         promised = (
@@ -68,13 +68,13 @@ def log_repairs(recovery: Recovery, maybe_promised: Index) -> list[Repair]:
 
 
 def snapshot_repair(error: SnapshotDamaged | StorageFailed) -> Repair:
-    """The report of a snapshot that is not used."""
+    """The report for a skipped snapshot."""
     kind = RepairKind.SNAPSHOT_DAMAGED if isinstance(error, SnapshotDamaged) else RepairKind.SNAPSHOT_UNREADABLE
     return Repair(kind.value, f"{error}. Falling back to an older snapshot or the log. Check the disk.")
 
 
 def restored(directory: str, node_id: str, former: int, incarnation: int) -> Repair:
-    """The report of a directory that is a copy, and takes part under an incarnation of its own."""
+    """The report for a copied directory that now has a new incarnation."""
     text = (
         f"{directory}: this is a copy of the data directory {former} of {node_id}, "
         "and may lack votes and entries that the original acknowledged. "
@@ -87,9 +87,9 @@ def restored(directory: str, node_id: str, former: int, incarnation: int) -> Rep
 
 
 def with_way_back(error: StorageError, directory: str, node_id: str) -> StorageError:
-    """The same error with what to do, for a node that cannot start from its directory.
+    """Add recovery steps to an error that prevents a node from starting.
 
-    `error` itself if it says that already.
+    Returns `error` itself if they do not apply.
     """
     cause = error.__cause__
     is_unreadable = isinstance(error, StorageFailed) and isinstance(cause, OSError) and is_medium_error(cause)

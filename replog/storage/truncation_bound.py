@@ -1,19 +1,18 @@
-"""How far a log may have reached before recovery cut it: the bound behind `maybe_promised`.
+"""Computes `maybe_promised`: how far the log may have reached before recovery truncated it.
 
-A torn write was not acknowledged, so cutting it breaks no promise. But this picture has two
-explanations::
+A torn write was never acknowledged, so truncating it is safe. But this pattern is ambiguous::
 
-    | good entries | bad entry .. 0000 (a sector) 0000 .. | more bytes that are there |   zeros ...
-                     ^ the log is cut here
+    | valid entries | invalid entry .. a zeroed sector .. | more nonzero bytes |   zeros ...
+                      ^ truncated here
 
-1. The power went while this batch was written, and one of its sectors never came.
-2. The batch was synced and acknowledged, and a sector of it has rotted since.
+1. Power failed while the batch was being written, and one sector was not persisted.
+2. The batch was synced and acknowledged, and the sector was corrupted later.
 
-The log assumes the first (`replog.wal.recovery.torn_write`). If it was the second, the entries up
-to the last one in those bytes were promised to a leader. So the node remembers that index. Until
-its log reaches it again, it helps to elect nobody who may lack those entries.
+The log assumes the first (`replog.wal.recovery.torn_write`). In the second case the entries in
+those bytes were acknowledged to a leader, so the node records the last index among them. Until its
+log regains that index, it casts no ordinary vote for a candidate that may lack them.
 
-A killed process leaves a prefix, with nothing behind the gap. Then nothing is remembered.
+A killed process leaves a prefix with nothing after the gap, and then nothing is recorded.
 """
 
 from __future__ import annotations
@@ -29,16 +28,16 @@ from replog.wal.options import WalOptions
 from replog.wal.segment import last_nonzero_end, parse_segment_name, scan_segment, segment_name
 
 _SEARCH_BYTES_MAX: Final = 1 << 20
-"""Further bytes are not searched, as that is slow. Their size alone gives the bound."""
+"""Searching is slow, so further bytes contribute to the bound by their size alone."""
 _FRAMING_BYTES_MIN: Final = 1 + 4
 
 
 def possible_end(
     fs: FileSystem, wal_directory: str, options: WalOptions, *, entry_head_bytes: int = ENTRY_HEAD_BYTES
 ) -> Index:
-    """The last index that recovery will cut off and that may have been acknowledged; 0 for none.
+    """The highest possibly acknowledged index that recovery will truncate, or 0.
 
-    Changes nothing. Raises OSError.
+    Read-only. Raises `OSError`.
     """
     firsts = sorted(first for name in fs.list(wal_directory) if (first := parse_segment_name(name)) is not None)
     if not firsts:
@@ -63,17 +62,14 @@ def possible_end(
 
 
 def _has_hole(rest: bytes, offset: int) -> bool:
-    """Whether some sector's share of `rest` is all zeros. `rest` stands at `offset` of the file."""
+    """Whether one sector's part of `rest`, which starts at file offset `offset`, is all zeros."""
     first = -offset % SECTOR_BYTES
     cuts = [0, *range(first, len(rest), SECTOR_BYTES), len(rest)]
     return any(start < stop and not any(rest[start:stop]) for start, stop in pairwise(cuts))
 
 
 def _last_index_in(codec: Codec, rest: bytes, first_index: Index, entry_head_bytes: int) -> Index:
-    """The highest index of a good entry in `rest`.
-
-    At least `first_index`: that of the bad entry with which `rest` begins.
-    """
+    """The highest index of a valid entry in `rest`; at least `first_index`, the invalid one's."""
     found = first_index
     highest = first_index + len(rest) // (_FRAMING_BYTES_MIN + entry_head_bytes)
     position, size = 1, len(rest)

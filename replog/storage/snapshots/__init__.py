@@ -1,5 +1,5 @@
-"""Snapshots on the disk.
+"""Snapshot files.
 
-Begin with `store`: all snapshots of one directory. `format` has the bytes of a file, and
-`receiving` keeps one that still arrives.
+`store` manages a directory of them, `format` defines their layout, and `receiving` stores an
+incoming one.
 """

@@ -1,17 +1,16 @@
-"""A snapshot that comes in pieces: what a chunk must be, and how far the body has come.
+"""Validation and progress tracking for the chunks of an incoming snapshot.
 
 ::
 
     body     0 ......... received_bytes ........................ size_bytes
-             | on disk   | wanted next  |
-    chunk                | offset, data |                 done: its end is the body's end
+             | on disk   | expected next |
+    chunk                | offset, data  |                done: it ends where the body ends
 
-Chunks arrive in order. A chunk that begins elsewhere is answered with the offset that is wanted. So
-a sender goes on where the connection broke, and a repeated chunk does no harm.
+Chunks arrive in order. An out-of-order chunk is answered with the expected offset, so transfers
+resume after a disconnect and duplicates are harmless.
 
-Each chunk has a checksum of its own. The checksum of the whole body grows as the pieces come, so
-nothing is read twice. Index, term, size and checksum together say which body it is: two nodes may
-write different bytes for the same state.
+Each chunk has its own checksum, and the body's is computed incrementally. Index, term, size and
+checksum together identify a body, because two nodes may serialize the same state differently.
 """
 
 from __future__ import annotations
@@ -35,10 +34,7 @@ def check_chunk(
     done: bool,
     newest: SnapshotMeta | None,
 ) -> None:
-    """Raise `MalformedMessage` for a chunk that no honest sender makes.
-
-    Also if its snapshot is not newer than the `newest` one here.
-    """
+    """Raise `MalformedMessage` if the chunk is invalid, or its snapshot is not after `newest`."""
     name = f"chunk at {offset} of snapshot {meta.index}-{meta.term} ({meta.size_bytes} bytes)"
     if not 1 <= meta.index <= INDEX_MAX or not 0 <= meta.term <= TERM_MAX or not 0 <= meta.size_bytes <= SIZE_BYTES_MAX:
         raise MalformedMessage(f"{name}: index, term or size is out of range")
@@ -61,9 +57,9 @@ def check_chunk(
 
 
 class IncomingSnapshot:
-    """How far one incoming snapshot has come.
+    """The progress of one incoming snapshot.
 
-    Invariant: `checksum` is that of the first `received_bytes` of the body.
+    Invariant: `checksum` covers the first `received_bytes` of the body.
     """
 
     __slots__ = ("body_checksum", "checksum", "is_complete", "meta", "received_bytes")
@@ -74,7 +70,7 @@ class IncomingSnapshot:
         self.received_bytes = 0
         self.checksum = 0
         self.is_complete = False
-        """All of it has come and verified."""
+        """The whole body has arrived and is verified."""
 
     def is_same(self, meta: SnapshotMeta, body_checksum: int) -> bool:
         """Whether a chunk of (`meta`, `body_checksum`) belongs to this body."""
@@ -93,7 +89,7 @@ class IncomingSnapshot:
         self.received_bytes += len(data)
 
     def complete(self) -> None:
-        """All has come. Raises `MalformedMessage` unless it is the body that was promised."""
+        """Verify the complete body. Raises `MalformedMessage` on a checksum mismatch."""
         assert self.received_bytes == self.meta.size_bytes
         if self.checksum != self.body_checksum:
             raise MalformedMessage(

@@ -1,8 +1,4 @@
-"""A snapshot's body as the file object that a state machine reads or writes.
-
-Memory stays flat. What is written is buffered, counted and checksummed on the way. What is read is
-read where it is wanted.
-"""
+"""File objects through which a state machine streams a snapshot's body, in constant memory."""
 
 from __future__ import annotations
 
@@ -20,33 +16,30 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 
 _MEDIUM_ERRORS: Final = {errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}
-"""The disk cannot read a sector, or the file's checksums (btrfs, ZFS) or structure are wrong.
+"""Media errors: an unreadable sector, or corruption that the filesystem detected (btrfs, ZFS).
 
 macOS has no EUCLEAN.
 """
 BUFFER_BYTES: Final = 1 << 20
 SYNC_BYTES: Final = 8 << 20
-"""After so many bytes that were received there is a sync, so that the one at the end is short."""
+"""The sync interval for a received snapshot, which keeps the final sync short."""
 _OWN_SYNC_BYTES: Final = 1 << 20
-"""The same for a node's own snapshot. Fewer, as the syncs of its log wait behind these."""
+"""The same for a local snapshot. It is smaller, because log syncs queue behind these."""
 
 
 def storage_error(error: OSError, doing: str) -> StorageError:
-    """The named error for what the disk said: DiskFull, or StorageFailed."""
+    """Translate an `OSError` to `DiskFull` or `StorageFailed`."""
     full = error.errno in (errno.ENOSPC, errno.EDQUOT)
     return DiskFull(f"{doing}: no space left") if full else StorageFailed(f"{doing}: {error}")
 
 
 def is_medium_error(error: OSError) -> bool:
-    """Whether the disk could not read the file, and not, say, a permission was missing."""
+    """Whether the error comes from the storage medium, rather than from permissions or the like."""
     return error.errno in _MEDIUM_ERRORS
 
 
 class BodySink(io.RawIOBase):
-    """Writes a body behind the room for its header.
-
-    Not seekable; closing it does not close the file.
-    """
+    """Writes and checksums a body at `offset`. Not seekable; `close` leaves the file open."""
 
     def __init__(self, file: File, offset: int) -> None:
         super().__init__()
@@ -68,8 +61,8 @@ class BodySink(io.RawIOBase):
         if self._unsynced_bytes >= _OWN_SYNC_BYTES:
             self._file.sync()
             self._unsynced_bytes = 0
-            # The next part gets this memory. Else the snapshot pushes the application's files out
-            # of the cache, and fresh pages cost a virtual machine up to 20 ms for each MiB.
+            # Recycle the pages. Otherwise the snapshot evicts the application's files from the page
+            # cache, and fresh pages cost up to 20 ms per MiB in a virtual machine.
             with suppress(OSError):  # only a hint
                 self._file.drop_cache()
         return len(view)
@@ -121,10 +114,7 @@ def reader(file: File, header: SnapshotHeader) -> BinaryIO:
 
 
 def read_header(file: File) -> SnapshotHeader:
-    """The header of a snapshot file. Raises OSError, `SnapshotDamaged`.
-
-    The latter also if the file is not as long as the header says.
-    """
+    """Read the header and check the file's size. Raises `SnapshotDamaged` or `OSError`."""
     header = decode_header(file.pread(min(file.size(), HEADER_BYTES_MAX), 0), file.path)
     found, expected = file.size(), header.body_offset + header.meta.size_bytes
     if found != expected:

@@ -1,19 +1,19 @@
-"""The bytes of a snapshot file: a header, and the state machine's bytes behind it.
+"""The layout of a snapshot file.
 
 ::
 
     | magic "RSNP" | version u16 = 2 | cluster version u16 | index u64 | term u64 |
     | body bytes u64 | body CRC-32 u32 | membership bytes u32 |
     | membership (canonical JSON, `replog.codec`) ... |
-    | CRC-32 of all before it u32 |
-    | body ... |                                                     ends where the file ends
+    | CRC-32 of all preceding bytes u32 |
+    | body ... |                                                     to the end of the file
 
-Numbers are little-endian. At cluster version 2 the header is written in version 1, which has zero
-in place of the cluster version, so that the previous release reads it.
+Numbers are little-endian. At cluster version 2 the header is written as version 1, with zero in
+place of the cluster version, so that the previous release can read it.
 
-The header is written last, over zeros, because size and checksum of the body are known only then.
-So a file that was left half-written has no magic. A file that is still arriving from another node
-(``.part``) has its header from the start: the sender knows both.
+The header is written last, over zeros, because it needs the body's size and checksum. An incomplete
+file therefore has no magic number. An incoming `.part` file has its header from the start, since
+the sender knows both.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _WITHOUT_CLUSTER_VERSION: Final = 1
 _PLAUSIBLE_VERSION_MAX: Final = 127
 """Without a checksum that verifies, a higher number is taken for corruption."""
 MEMBERSHIP_BYTES_MAX: Final = 1 << 20
-"""No membership is longer. A length above it counts as damage."""
+"""A larger membership length counts as corruption."""
 
 _FIXED: Final = struct.Struct("<4sHHQQQII")
 _CHECK: Final = struct.Struct("<I")
@@ -45,11 +45,11 @@ _NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,20})\.snap")
 _PART: Final = re.compile(r"([0-9]{20})-([0-9]{1,20})\.part")
 _TEMPORARY: Final = re.compile(r"[0-9]{20}-[0-9]{1,20}\.(?:snap|part)\.tmp")
 DAMAGED_SUFFIX: Final = ".damaged"
-"""Appended to the name of a snapshot that did not verify. It is kept for the operator."""
+"""Appended to the name of a corrupt snapshot, which is kept for the operator."""
 
 
 class SnapshotHeader(NamedTuple):
-    """What stands in front of a body."""
+    """A decoded snapshot header."""
 
     meta: SnapshotMeta
     body_checksum: int
@@ -78,7 +78,7 @@ def parse_part_name(name: str) -> tuple[Index, Term] | None:
 
 
 def is_temporary_name(name: str) -> bool:
-    """Whether this is a file of ours that was being made."""
+    """Whether this is the temporary file of an unfinished snapshot."""
     return _TEMPORARY.fullmatch(name) is not None
 
 
@@ -91,7 +91,7 @@ def _parse(pattern: re.Pattern[str], name: str) -> tuple[Index, Term] | None:
 
 
 def header_bytes(meta: SnapshotMeta) -> int:
-    """Length of the header of this snapshot, whatever its size."""
+    """The size of this snapshot's header, which does not depend on the body."""
     return HEADER_BYTES_MIN + len(encode_membership(meta.membership))
 
 
@@ -121,9 +121,9 @@ def _is_newer(data: bytes, version: int, end: int) -> bool:
 
 
 def decode_header(data: bytes, path: str) -> SnapshotHeader:
-    """The header that `data` (the file's first `HEADER_BYTES_MAX` bytes, or all) begins with.
+    """Decode the header from the file's first `HEADER_BYTES_MAX` bytes.
 
-    Raises `SnapshotDamaged` naming `path` and the field; `FormatUnknown`.
+    Raises `SnapshotDamaged` or `FormatUnknown`.
     """
     if len(data) < HEADER_BYTES_MIN:
         raise SnapshotDamaged(f"{path}: header is truncated: {len(data)} of at least {HEADER_BYTES_MIN} bytes")

@@ -1,13 +1,11 @@
-"""The one snapshot that is arriving from another node, on disk from its first chunk.
+"""Stores an incoming snapshot on disk as it arrives.
 
-Its file is ``<index>-<term>.part``. It has the layout of a finished snapshot
-(`replog.storage.snapshots.format`), so that installing it is a rename::
+The file `<index>-<term>.part` has the layout of a finished snapshot, so installing it is a rename::
 
     | header | body 0 .... synced .... received |                 .... size
 
-It is synced every few megabytes. So the sync at the end is short, and after a crash everything up
-to the last of these marks is there. The next run of the process reads that much once, for the
-checksum, and asks for the rest.
+It is synced every few megabytes. That keeps the final sync short, and lets a restarted node resume
+from the last sync point after rereading that prefix for its checksum.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ from replog.types import SnapshotMeta
 
 
 class SnapshotReceiver:
-    """Stores the chunks of one incoming snapshot. For one caller at a time."""
+    """Stores the chunks of one incoming snapshot. Not thread-safe."""
 
     def __init__(self, fs: FileSystem, directory: str, *, sync_bytes: int = SYNC_BYTES) -> None:
         self._fs = fs
@@ -45,12 +43,14 @@ class SnapshotReceiver:
 
     @property
     def path(self) -> str:
-        """Of the part; only while there is one."""
+        """The path of the partial file, which must exist."""
         assert self._arrival is not None
         return join(self._directory, part_name(self._arrival.meta.index, self._arrival.meta.term))
 
     def resume(self, names: list[str], newest: SnapshotMeta | None) -> None:
-        """Go on with the newest usable part among `names`, remove the others. Raises OSError."""
+        """Resume the latest usable partial file in `names`, and remove the rest. Raises
+        `OSError`.
+        """
         parts = sorted((found, name) for name in names if (found := parse_part_name(name)) is not None)
         for (index, _), name in reversed(parts):
             path = join(self._directory, name)
@@ -63,14 +63,14 @@ class SnapshotReceiver:
         try:
             header = decode_header(file.pread(min(file.size(), HEADER_BYTES_MAX), 0), path)
             arrival = self._measure(file, header)
-        except (SnapshotDamaged, FormatUnknown):  # nothing depends on a part
+        except (SnapshotDamaged, FormatUnknown):  # a partial file is expendable
             file.close()
             return False
         except OSError as error:
             file.close()
             if not is_medium_error(error):
                 raise
-            return False  # it is only a part, and its sender still has the whole
+            return False  # the sender can resend it
         if join(self._directory, part_name(header.meta.index, header.meta.term)) != path:
             file.close()
             return False
@@ -78,10 +78,7 @@ class SnapshotReceiver:
         return True
 
     def _measure(self, file: File, header: SnapshotHeader) -> IncomingSnapshot:
-        """How much of a part that an earlier run has left can be relied on.
-
-        All of it if it is whole, else up to the last mark that was synced.
-        """
+        """The reliable prefix of an earlier run's partial file: all of it, or to the last sync."""
         arrival = IncomingSnapshot(header.meta, header.body_checksum)
         held = min(max(0, file.size() - header.body_offset), header.meta.size_bytes)
         if held == header.meta.size_bytes and checksum_of(file, header.body_offset, held) == header.body_checksum:
@@ -104,7 +101,7 @@ class SnapshotReceiver:
         done: bool,
         newest: SnapshotMeta | None,
     ) -> tuple[int, bool]:
-        """As `Storage.receive_chunk`. `newest` is the newest snapshot that is here."""
+        """See `Storage.receive_chunk`. `newest` is the latest local snapshot."""
         check_chunk(meta, offset, data, checksum=checksum, body_checksum=body_checksum, done=done, newest=newest)
         doing = f"{self._directory}: receiving snapshot {meta.index}-{meta.term}"
         try:
@@ -150,7 +147,7 @@ class SnapshotReceiver:
             try:
                 file.sync()
             except OSError:
-                self.discard()  # what a failed sync has lost is not known
+                self.discard()  # the contents are unknown after a failed sync
                 raise
         if is_last:
             try:
@@ -174,7 +171,7 @@ class SnapshotReceiver:
         self._arrival = None
 
     def discard(self) -> None:
-        """Remove what is arriving. Raises OSError."""
+        """Remove the partial file. Raises `OSError`."""
         if self._arrival is None:
             return
         path = self.path
@@ -183,7 +180,7 @@ class SnapshotReceiver:
             self._fs.remove(path)
 
     def close(self) -> None:
-        """The part stays, for the next run of the process."""
+        """Close the partial file, and keep it for the next run."""
         self._close()
 
     def _close(self) -> None:

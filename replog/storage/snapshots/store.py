@@ -1,13 +1,11 @@
-"""The snapshots in one directory: written, verified, kept, exported and imported.
+"""A directory of snapshots: writing, verification, retention, export and import.
 
-A snapshot gets its name when it is whole: ``.snap.tmp``, sync, rename, directory sync. So one that
-does not verify has rotted. It is renamed to ``.damaged`` and never used again. The one before it is
-the way back, which is why more than one is kept. One that the disk cannot read now (EIO) keeps its
-name: the next start tries it again.
+A snapshot is published atomically (write `.snap.tmp`, sync, rename, sync the directory), so an
+invalid one is corrupt. It is renamed to `.damaged`, and the previous snapshot is the fallback. An
+unreadable one (EIO) keeps its name, and is retried at the next start.
 
-Writing a snapshot may take long, and runs in a thread of its own. So the list of snapshots has a
-lock. It is never held while a file is read or written. Removing a file does not disturb a reader:
-an open file outlives its name.
+Snapshots are written in a separate thread, so a lock guards the list. It is never held during I/O.
+Removing a file does not affect readers that have it open.
 """
 
 from __future__ import annotations
@@ -50,9 +48,9 @@ _IMPORT_CHUNK_BYTES: Final = 1 << 20
 
 @attributes.of_snapshot_store
 class SnapshotStore:
-    """The snapshots of one node. Made by `open`.
+    """The snapshots of one node. Create it with `open`.
 
-    Raises SnapshotDamaged, DiskFull, StorageFailed. None of them is final.
+    Methods raise `SnapshotDamaged`, `DiskFull` or `StorageFailed`; none of these is permanent.
     """
 
     def __init__(self, fs: FileSystem, directory: str, retained: int, arrivals: SnapshotReceiver) -> None:
@@ -60,7 +58,7 @@ class SnapshotStore:
         assert retained >= 1
         self.directory: Final = directory
         self.passed_over: list[SnapshotDamaged | StorageFailed] = []
-        """Why snapshots are not used: damaged and put aside, or unreadable and left alone."""
+        """The errors of skipped snapshots, which were corrupt or unreadable."""
         self._fs = fs
         self._retained = retained
         self._arrivals = arrivals
@@ -71,9 +69,10 @@ class SnapshotStore:
 
     @classmethod
     def open(cls, fs: FileSystem, directory: str, retained: int, *, sync_bytes: int = SYNC_BYTES) -> SnapshotStore:
-        """Clear away what a crash has left unfinished and find the newest snapshot that verifies.
+        """Remove incomplete files, and find the latest valid snapshot.
 
-        The caller holds the node's lock. Raises `FormatUnknown` for a snapshot of a newer release.
+        The caller holds the directory lock. Raises `FormatUnknown` for a snapshot of a newer
+        release.
         """
         store = cls(fs, directory, retained, SnapshotReceiver(fs, directory, sync_bytes=sync_bytes))
         try:
@@ -90,7 +89,7 @@ class SnapshotStore:
         return store
 
     def _load(self, names: list[str]) -> None:
-        """Read all headers, and the bodies from the newest on until one is good."""
+        """Read all headers, and verify bodies from the newest down until one is valid."""
         found_newest = False
         for key in sorted((key for name in names if (key := parse_snapshot_name(name)) is not None), reverse=True):
             header = self._inspect(key, read_header if found_newest else verify)
@@ -104,10 +103,7 @@ class SnapshotStore:
         self._retain()
 
     def _inspect(self, key: tuple[Index, Term], check: Callable[[File], SnapshotHeader]) -> SnapshotHeader | None:
-        """The header of a snapshot that passes `check`; None if it does not.
-
-        A damaged one is put aside. One that the disk cannot read is left alone.
-        """
+        """The snapshot's header if it passes `check`, or else None. A corrupt file is renamed."""
         path = self._path(key)
         try:
             file = self._fs.open(path)
@@ -131,7 +127,7 @@ class SnapshotStore:
     def _path(self, key: tuple[Index, Term]) -> str:
         return join(self.directory, snapshot_name(*key))
 
-    # -- what is here --
+    # -- reading --
 
     def all(self) -> tuple[SnapshotMeta, ...]:
         """Every snapshot, oldest first. Of the older ones only the header was verified."""
@@ -139,7 +135,7 @@ class SnapshotStore:
             return tuple(header.meta for header in self._headers.values())
 
     def newest(self) -> SnapshotMeta | None:
-        """The one that a node starts from. `open` has passed over damaged ones that were newer."""
+        """The latest valid snapshot."""
         with self._lock:
             return next(reversed(self._headers.values())).meta if self._headers else None
 
@@ -155,7 +151,7 @@ class SnapshotStore:
         return self._header(meta).body_checksum
 
     def open_body(self, meta: SnapshotMeta) -> BinaryIO:
-        """The body, at its start; the caller closes it. It is verified the first time."""
+        """Open the body, verifying it on first use. The caller closes it."""
         key = (meta.index, meta.term)
         header = self._header(meta)
         path = self._path(key)
@@ -181,9 +177,9 @@ class SnapshotStore:
     # -- writing --
 
     def write(self, meta: SnapshotMeta, writer: SnapshotWriter) -> SnapshotMeta:
-        """Write a snapshot, and keep the newest ones. Returns `meta` with the size.
+        """Write a snapshot and prune old ones. Returns `meta` with the size filled in.
 
-        An error of `writer` is passed on, and no file is left then.
+        An exception from `writer` propagates, and leaves no file.
         """
         key = (meta.index, meta.term)
         path = self._path(key)
@@ -206,7 +202,7 @@ class SnapshotStore:
         return header.meta
 
     def _fill(self, file: File, meta: SnapshotMeta, writer: SnapshotWriter) -> SnapshotHeader:
-        """The body behind the room for the header, then the header, then the sync."""
+        """Write the body, then the header before it, then sync."""
         offset = header_bytes(meta)
         write_all(file, bytes(offset), 0)
         sink = BodySink(file, offset)
@@ -220,7 +216,7 @@ class SnapshotStore:
         return SnapshotHeader(written, sink.checksum, offset)
 
     def _publish(self, path: str, header: SnapshotHeader) -> None:
-        """Give a whole, synced file its name, and remove the oldest."""
+        """Rename a complete, synced file into place, and prune old snapshots."""
         key = (header.meta.index, header.meta.term)
         self._fs.rename(path, self._path(key))
         self._fs.sync_dir(self.directory)
@@ -242,18 +238,18 @@ class SnapshotStore:
                     self._headers.pop(key, None)
                     self._verified.discard(key)
 
-    # -- from elsewhere --
+    # -- receiving, import and export --
 
     def receive(
         self, meta: SnapshotMeta, offset: int, data: bytes, *, checksum: int, body_checksum: int, done: bool
     ) -> tuple[int, bool]:
-        """As `Storage.receive_chunk`."""
+        """See `Storage.receive_chunk`."""
         return self._arrivals.receive(
             meta, offset, data, checksum=checksum, body_checksum=body_checksum, done=done, newest=self.newest()
         )
 
     def install(self, meta: SnapshotMeta) -> SnapshotMeta:
-        """The snapshot that has arrived becomes the newest one. Durable on return."""
+        """Publish the received snapshot. Durable on return."""
         header = self._arrivals.take()
         assert (header.meta.index, header.meta.term) == (meta.index, meta.term)
         try:
@@ -264,10 +260,9 @@ class SnapshotStore:
         return header.meta
 
     def import_file(self, path: str) -> SnapshotMeta:
-        """Take in a file that `export` has written, as if it had arrived from another node.
+        """Stage an exported file for `install`, as if it had been received from a peer.
 
-        It still has to be installed. Raises SnapshotDamaged; MalformedMessage when it is not newer
-        than what is here.
+        Raises `SnapshotDamaged`, or `MalformedMessage` if it is not newer than the latest snapshot.
         """
         try:
             file = self._fs.open(path)
@@ -317,7 +312,7 @@ class SnapshotStore:
             raise storage_error(error, f"{path}: exporting the snapshot") from error
 
     def close(self) -> None:
-        """Close the files. A snapshot that is arriving goes on after the next start."""
+        """Close the files. An incoming transfer resumes after a restart."""
         self._arrivals.close()
 
 
@@ -327,10 +322,7 @@ def _check_name(meta: SnapshotMeta, path: str, key: tuple[Index, Term]) -> None:
 
 
 def verify_file(fs: FileSystem, path: str) -> SnapshotHeader:
-    """Read and check a snapshot file anywhere.
-
-    Raises SnapshotDamaged, StorageFailed when it cannot be read.
-    """
+    """Verify the snapshot file at `path`. Raises `SnapshotDamaged` or `StorageFailed`."""
     try:
         file = fs.open(path)
         try:
