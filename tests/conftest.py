@@ -96,6 +96,14 @@ def fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
         report.outcome, report.longrepr = "failed", f"{reason} (FAIL_ON_SKIP is set)"
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_timeout_set_timer() -> Generator[None, object, object]:
+    """Repeat the alarm: an event loop swallows the timeout's exception if it hits a callback."""
+    result = yield
+    signal.setitimer(signal.ITIMER_REAL, signal.getitimer(signal.ITIMER_REAL)[0], 20)
+    return result
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if hasattr(config, "workerinput"):  # several processes share the tests, and the machine
         # Slow ones first, so that no worker is left alone with one at the end.

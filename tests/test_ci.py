@@ -28,7 +28,7 @@ def test_a_skipped_test_or_module_fails_in_ci(tmp_path, setting, summary):
     (tmp_path / "test_module.py").write_text("import pytest\npytest.importorskip('not_installed')\n")
 
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "--continue-on-collection-errors"],
+        [sys.executable, "-m", "pytest", "-q", "-Wignore", "--continue-on-collection-errors"],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(ROOT), "FAIL_ON_SKIP": setting},
         capture_output=True,

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import random
 import re
 import ssl
 import urllib.request
@@ -63,13 +65,15 @@ async def test_a_thousand_clients_with_tls_come_back_at_once_and_nobody_is_elect
 
     async def come_back(number: int) -> None:
         host, _, port = addresses[number % 3].rpartition(":")
-        while True:
+        for attempt in itertools.count():
             try:
                 reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
                 writer.write(REQUEST)
                 assert await reader.readuntil(b"ok\n")
             except (ConnectionError, asyncio.IncompleteReadError):
-                continue  # on a slow machine the time for its handshake was over before its turn came
+                # This process was too slow for its handshake. Without backoff it would stay so.
+                await asyncio.sleep(random.uniform(0, min(120, 15 * 2**attempt)))
+                continue
             writer.close()
             return
 

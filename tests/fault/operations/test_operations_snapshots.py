@@ -5,6 +5,7 @@ carried by hand.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -137,19 +138,22 @@ async def test_a_throttled_snapshot_takes_its_time_and_survives_a_restart_of_its
         cluster.kill("n4")
         cluster.start("n4")
 
-        await until_status(cluster, voters_are("n1", "n2", "n3", "n4"), 60)
+        joined = asyncio.create_task(until_status(cluster, voters_are("n1", "n2", "n3", "n4")))
+        sizes = []
+        while not joined.done():
+            with suppress(FileNotFoundError):  # it is renamed when it is complete
+                sizes += [part.stat().st_size for part in parts.glob("*.part")]
+            await asyncio.sleep(0.01)
+        await joined
 
         assert loop.time() - began > 3.0 - 1.0, "one second's worth may leave at once"
-        leader = await cluster.wait_leader()
-        assert await chunks_sent(cluster, leader) < 2 * 16 * MIB // (512 * 1024), (
-            "it went on where it was, and did not begin anew"
-        )
+        assert min(sizes) > 4 * MIB, "it resumed, and did not begin anew"
 
 
 async def test_a_snapshot_is_listed_verified_exported_and_seeds_a_new_node(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    cluster = make_cluster(node=COMPACT)
+    cluster = make_cluster(cluster=STEADY, node=COMPACT)
     async with running(cluster) as leader:
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(500)
@@ -166,6 +170,7 @@ async def test_a_snapshot_is_listed_verified_exported_and_seeds_a_new_node(
         exported = tmp_path / "carried.snap"
         await replog("snapshot", "export", cluster.node(donor).data_dir, str(exported))
         cluster.start(donor)
+        await cluster.wait_serving(donor)
         local = add_node(cluster, "n4", **COMPACT)
         await replog("snapshot", "import", local.data_dir, str(exported), code=2)
         await replog(
@@ -173,9 +178,9 @@ async def test_a_snapshot_is_listed_verified_exported_and_seeds_a_new_node(
         )
         cluster.start("n4")
         await cluster.wait_serving()
+        # Immediately: after an election timeout among strangers, a node takes itself for removed.
+        seeded = (await until_status(cluster, lambda found: bool(found["n4"])))["n4"]
         assert row(await report(cluster), "n1")["answers"]
-        seeded = (await cluster.statuses(["n4"]))["n4"]
-        assert seeded is not None
         assert seeded["last_index"] == listed.json["index"]
         assert not seeded["removed"]
 
