@@ -252,7 +252,7 @@ class KeyValueStore(BuiltInStateMachine):
                 if self.cluster_version < VERSION_3 and type(command) is Transaction:
                     version_2_kv.check_limits(command)
                 check_rules(command)
-                result, self.revision = yield from self._transactions.run(command, self.revision)
+                result, self.revision = yield from self._transactions.run(command, self.revision, encodes=True)
                 self._copied_bytes += self._transactions.copied_bytes
                 if payload[0] != OTHER:
                     return self.revision.to_bytes(8, "little")

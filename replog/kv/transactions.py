@@ -14,7 +14,9 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Sequence
 from heapq import heappop, heappush
 from itertools import repeat
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
+
+from msgspec import Raw, msgpack
 
 from replog.kv.commands import (
     ANSWER_BYTES_MAX,
@@ -61,6 +63,7 @@ from replog.wal.format.checksum import crc32
 _T = TypeVar("_T")
 PAST_RANGES_MAX: Final = 16
 """Each may pass keys that are compacted and not yet freed, which no node may count: they differ."""
+_ENCODED_MIN: Final = 1024
 _DEFERRED_MIN: Final = 512
 """A deletion of fewer keys is always done at once: each deferred one slows down reads a little."""
 _Interval = tuple[bytes, bytes]
@@ -198,10 +201,40 @@ def copied_bytes_max(versions: Versions, command: Command) -> int:
 _Steps = Generator[None, None, _T]
 
 
+class _Items:
+    """The items of a result. If it will only be encoded, many of them are encoded as they come."""
+
+    def __init__(self, *, encodes: bool) -> None:
+        self._encodes = encodes
+        self._items: list[Item] = []
+        self._encoded = bytearray()
+        self._count = 0
+
+    def add(self, items: list[Item]) -> None:
+        self._items += items
+        self._count += len(items)
+        if self._encodes and self._count >= _ENCODED_MIN:
+            header_bytes = len(_array_header(len(self._items)))
+            self._encoded += memoryview(msgpack.encode(self._items))[header_bytes:]
+            self._items.clear()
+
+    def result(self) -> list[Item]:
+        if not self._encoded:
+            return self._items
+        return cast("list[Item]", Raw(_array_header(self._count) + self._encoded))
+
+
+def _array_header(count: int) -> bytes:
+    """Of msgpack, in the shortest form."""
+    if count < 16:
+        return bytes((0x90 | count,))
+    return b"\xdc" + count.to_bytes(2) if count < 2**16 else b"\xdd" + count.to_bytes(4)
+
+
 class _Plan:
     """What an operation will do and return. Its generators change nothing but the plan."""
 
-    def __init__(self, versions: Versions, leases: Leases, newest: int) -> None:
+    def __init__(self, versions: Versions, leases: Leases, newest: int, *, encodes: bool) -> None:
         """`newest`: the store's revision before the operation."""
         self.branches: deque[bool] = deque()
         self.found: deque[tuple[list[Item], int | None, bool]] = deque()
@@ -211,6 +244,7 @@ class _Plan:
         self._versions = versions
         self._leases = leases
         self._newest = newest
+        self._encodes = encodes
         self._draft = Draft(versions, newest + 1)
         self._room_bytes = ANSWER_BYTES_MAX
         self._looked_at = 0
@@ -255,7 +289,7 @@ class _Plan:
         versions, key, end, limit = self._versions, wanted.key, wanted.end, limit_of(wanted)
         revision = wanted.revision or self._newest
         is_affected = not wanted.revision and self._draft.affects(key, end)
-        items, more = list[Item](), False
+        items, more = _Items(encodes=self._encodes), False
         if not wanted.count_only:
             needed = limit and limit + 1
             if is_affected:
@@ -270,10 +304,10 @@ class _Plan:
                     break
                 yield
             for some, more in fitting(filter(None, chosen), wanted):  # noqa: B007 - the last one counts
-                items += some
+                items.add(some)
                 yield
         count = None if is_affected else (yield from count_at(versions, key, end, revision))
-        self.found.append((items, count, more))
+        self.found.append((items.result(), count, more))
 
     def _is_deferred(self, delete: Delete) -> bool:
         """Whether this is one of many deletions, which together would take too long at once."""
@@ -281,7 +315,7 @@ class _Plan:
 
     def _add_deleted(self, delete: Delete) -> _Steps[None]:
         wanted = Range(key=delete.key, end=delete.end, bytes_max=sys.maxsize)
-        steps, items, marks_sum, seed = [], list[Item](), 0, (self._newest + 1) & MARK_MASK
+        steps, items, marks_sum, seed = [], _Items(encodes=self._encodes), 0, (self._newest + 1) & MARK_MASK
         for step in select_from(self._draft.between(delete.key, delete.end), wanted, None):
             marks_sum += sum([crc32(version.key, seed) for version in step])
             if delete.previous:
@@ -289,9 +323,9 @@ class _Plan:
                 steps.append(step)
             yield
         for some, _ in fitting(steps, wanted):
-            items += some
+            items.add(some)
             yield
-        self.deleted.append((items, marks_sum))
+        self.deleted.append((items.result(), marks_sum))
 
     def _look_at(self, key: bytes, end: bytes, revision: int = 0, *, with_draft: bool = False) -> _Steps[None]:
         """Count the keys of a range, and those that the draft puts into it. Raises `TooManyKeys`.
@@ -367,13 +401,14 @@ class Transactions:
         if revision <= self._versions.compacted:
             raise RevisionCompacted(revision, self._versions.compacted)
 
-    def run(self, operation: Operation, newest: int) -> _Steps[tuple[Result, int]]:
+    def run(self, operation: Operation, newest: int, *, encodes: bool = False) -> _Steps[tuple[Result, int]]:
         """Returns the result, and the store's new revision. Raises a `StoreRefusal`.
 
         `newest`: the store's revision now. Only the last step writes. Nobody else may write between
         the steps, unless `operation` only reads and its revisions are pinned.
+        `encodes`: the result is only for `encode_answer`, so its long lists may be encoded already.
         """
-        plan = _Plan(self._versions, self._leases, newest)
+        plan = _Plan(self._versions, self._leases, newest, encodes=encodes)
         yield from plan.add(operation)
         before, self.copied_bytes = len(self._versions.log), 0
         result = self._carry_out(operation, newest + 1, plan)

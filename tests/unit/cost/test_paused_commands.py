@@ -15,15 +15,19 @@ from replog.cluster_version import VERSION_2, VERSION_3
 from replog.kv import KeyValueClient, KeyValueStore, transactions
 from replog.kv import store as store_module
 from replog.kv.commands import (
+    Answer,
     Compare,
     Delete,
+    Deleted,
     Field,
     Grant,
+    Item,
     Put,
     Range,
     Relation,
     Revoke,
     Transaction,
+    encode_answer,
     encode_command,
 )
 from replog.replica.application import Application
@@ -55,6 +59,18 @@ def test_a_batch_may_pause_after_any_step(commands):
 
     assert [*map(repr, results)] == [*map(repr, expected)]
     assert state_of(paused) == state_of(whole)
+
+
+@pytest.mark.parametrize("count", [15, 16, 2**16 - 1, 2**16])
+def test_items_that_are_encoded_in_steps_have_the_bytes_of_a_list(count):
+    items, encoded = [Item(b"k", 1, b"")] * count, transactions._Items(encodes=True)
+
+    with patch.object(transactions, "_ENCODED_MIN", 8):
+        for some in (items[:3], items[3:10], [], items[10:]):
+            encoded.add(some)
+
+    assert not isinstance(encoded.result(), list)
+    assert encode_answer(Answer(1, Deleted(count, encoded.result()))) == encode_answer(Answer(1, Deleted(count, items)))
 
 
 def test_a_snapshot_ends_a_paused_command():
