@@ -23,12 +23,14 @@ from replog.errors import (
 )
 from replog.net.certificates import HTTP2, Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, connect, why_distrusted
-from replog.net.grpc.calling import call_once
-from replog.net.streams import UNAVAILABLE, Refused
+from replog.net.grpc.client import GrpcConnection, NotProcessed
+from replog.net.grpc.status import status_name
+from replog.net.streams import INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED, UNAVAILABLE, Refused
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import error_of
 from replog.security.finding import Tls, chosen
+from replog.security.trust import Trust
 from replog.types import NodeId
 from replog.validation.arguments import check_seconds, check_sequence, check_type
 
@@ -62,14 +64,12 @@ class AdminClient:
         self.timeout = timeout
         self._tls = chosen(tls, [address])
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._channel: Any = None
         self._certificates: Certificates | None = None
-        self._context: ssl.SSLContext | None = None
-        """Of the certificate that the channel uses: there is another one when the files change."""
-        self._transports: set[asyncio.Transport] = set()
-        """Of the calls that have a connection of their own."""
-        self._calls = 0
-        """Under way."""
+        self._connecting = asyncio.Lock()
+        self._connections: list[GrpcConnection] = []
+        """The last one takes new calls. The others are draining."""
+        self._verified_with: tuple[ssl.SSLContext, Trust] | None = None
+        """The certificates of the last connection. New ones, or new revocations, replace it."""
         self._closed = False
 
     @property
@@ -151,10 +151,10 @@ class AdminClient:
     async def close(self) -> None:
         """End the connection; calls under way fail. May be called twice."""
         self._closed = True
-        if self._channel is not None and self._loop is asyncio.get_running_loop():
-            for transport in [*self._transports]:
-                transport.abort()
-            await self._channel.close()
+        if self._loop is asyncio.get_running_loop():
+            while self._connections:
+                self._connections.pop().abort("this client was closed")
+            await asyncio.sleep(0)  # the sockets close in the next loop iteration
 
     async def __aenter__(self) -> Self:
         return self
@@ -175,104 +175,71 @@ class AdminClient:
         if self._closed:
             raise Unreachable(f"this client of {self.address} is closed; nothing was sent")
 
-    async def _open(self) -> Any:
-        """The channel, made on the loop that uses it, and anew when the certificate was renewed."""
+    async def _connection(self) -> GrpcConnection:
+        """The open connection, or a new one. Raises `ConnectFailed` or `NotProcessed`."""
+        async with self._connecting:
+            self._check_open()
+            certificates = self._certificates
+            current = (certificates.for_client(), certificates.trust) if certificates is not None else None
+            if self._connections:
+                if self._verified_with == current and self._connections[-1].is_usable:
+                    return self._connections[-1]
+                self._connections[-1].drain()
+            connection = GrpcConnection(await connect(self.address, certificates), self.address, _MESSAGE_BYTES_MAX)
+            self._connections = [*(each for each in self._connections if not each.is_closed), connection]
+            self._verified_with = current
+            try:
+                self._check_open()
+                await connection.wait_ready()
+            except BaseException:
+                connection.drain()
+                raise
+            return connection
+
+    async def _ask(self, method: str, request: Message, reply: Message, *, harmless: bool) -> None:
+        """Fill `reply`. A `harmless` call changes nothing, so its outcome is never unknown."""
         self._check_open()
         loop = asyncio.get_running_loop()
-        if self._channel is not None and self._loop is not loop:
+        if self._loop not in (None, loop):
             raise RuntimeError(
-                "this AdminClient belongs to another event loop (or to the process before a fork); make one here"
+                "this AdminClient belongs to another event loop (or to the process before a fork); create a new one"
             )
         if self._tls is not None and self._certificates is None:
             self._certificates = Certificates(self._tls, listens=False, asks_for=HTTP2)
-        context = self._certificates.for_client() if self._certificates is not None else None
-        if self._channel is not None and context is not self._context and not self._calls:
-            outdated, self._channel = self._channel, None
-            await outdated.close()
-            return await self._open()  # somebody else may have closed this client meanwhile, or opened one
-        if self._channel is None:
-            from replog.rpc.channel import CLIENT_OPTIONS, open_channel
-
-            self._loop, self._context = loop, context
-            self._channel = open_channel(self.address, _MESSAGE_BYTES_MAX, CLIENT_OPTIONS, tls=self._tls)
-        return self._channel
-
-    async def _call_checked(self, path: str, request: bytes) -> bytes:
-        """Call on a connection of our own, as gRPC knows no revoked keys. Raises `Refused`, too."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.timeout
+        self._loop, deadline = loop, loop.time() + self.timeout
         try:
             async with asyncio.timeout_at(deadline):
-                transport = await connect(self.address, self._certificates)
+                connection = await self._connection()
+            path = methods.admin_method(method)
+            reply.ParseFromString(await connection.call(path, request.SerializeToString(), deadline - loop.time()))
         except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
         except ConnectFailed as error:
-            raise Unreachable(str(error)) from None
+            raise Unreachable(f"{method} at {self.address}: UNAVAILABLE: failed to connect to {error}") from None
         except TimeoutError:
-            raise Unreachable(f"{self.address}: no answer within {self.timeout:g} s") from None
-        self._transports.add(transport)
-        try:
-            self._check_open()
-            return await call_once(transport, path, request, deadline - loop.time(), _MESSAGE_BYTES_MAX)
-        finally:
-            self._transports.discard(transport)
-            transport.abort()
-
-    async def _call(self, channel: Any, path: str, request: bytes) -> bytes:
-        """Raises `Refused` with the status of a call that has failed."""
-        # gRPC takes long to load. Every node and client has this module, and few of them ask.
-        import grpc.aio
-
-        if self._certificates is not None and self._certificates.trust.revoked:
-            return await self._call_checked(path, request)
-        try:
-            reply: bytes = await channel.unary_unary(path)(request, timeout=self.timeout)
-        except grpc.aio.AioRpcError as error:
-            raise Refused(error.code().value[0], error.details() or "") from None
-        return reply
-
-    async def _ask(self, method: str, request: Message, reply: Message, *, harmless: bool) -> None:
-        """Fill `reply`. `harmless`: the call changes nothing, so no outcome is ever unknown."""
-        channel = await self._open()
-        self._calls += 1
-        try:
-            reply.ParseFromString(await self._call(channel, methods.admin_method(method), request.SerializeToString()))
+            raise Unreachable(f"{method} at {self.address}: DEADLINE_EXCEEDED: failed to connect in time") from None
         except DecodeError:
-            raise Unavailable(f"{self.address} answered {method} with what is no reply of replog") from None
+            raise Unavailable(f"{self.address}: the response to {method} is not a replog reply") from None
         except Refused as error:
-            if error.status == UNAVAILABLE and not self._closed and (reason := await self._why_distrusted()):
+            if error.status == UNAVAILABLE and not self._closed and (reason := await self._certificate_problem()):
                 raise PeerRefused(reason) from None
             raise self._error(method, error, harmless=harmless) from None
-        except asyncio.CancelledError:
-            task = asyncio.current_task()
-            if not self._closed or (task is not None and task.cancelling()):
-                raise
-            # gRPC cancels the calls of a channel that is closed. Their callers were not cancelled.
-            text = f"{method} at {self.address}: this client was closed"
-            raise (
-                Unreachable(text) if harmless else OutcomeUnknown(f"{text}; it may be done or not, look at the status")
-            ) from None
-        finally:
-            self._calls -= 1
 
-    async def _why_distrusted(self) -> str:
-        """gRPC says only that the connection failed."""
+    async def _certificate_problem(self) -> str:
+        """A server that rejects our certificate, or needs one, just closes the connection."""
         return await why_distrusted(
             self.address, Certificates(self._tls, listens=False) if self._tls is not None else None
         )
 
     def _error(self, method: str, error: Refused, *, harmless: bool) -> ReplogError:
-        from grpc import StatusCode
-
-        code = next((each for each in StatusCode if each.value[0] == error.status), StatusCode.UNKNOWN)
-        text = f"{method} at {self.address}: {code.name}: {error.text}"
-        if code in (StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED):
+        text = f"{method} at {self.address}: {status_name(error.status)}: {error.text}"
+        if error.status in (PERMISSION_DENIED, UNAUTHENTICATED):
             return PermissionDenied(text)
-        if code == StatusCode.INVALID_ARGUMENT:
+        if error.status == INVALID_ARGUMENT:
             return MalformedMessage(text)
-        if harmless or (code == StatusCode.UNAVAILABLE and "failed to connect" in error.text):
+        if harmless or isinstance(error, NotProcessed):
             return Unreachable(text)
-        return OutcomeUnknown(f"{text}; it may be done or not, look at the status")
+        return OutcomeUnknown(f"{text}; the outcome is unknown, check the status")
 
 
 def add_learner(node: NodeId, address: str, *, stays: bool = False) -> pb.MemberChange:

@@ -33,17 +33,6 @@ EOF: Final[object] = _aio.EOF
 """What `read` of a stream returns at its end."""
 
 
-CLIENT_OPTIONS: Final[tuple[Option, ...]] = (
-    # A node that was down for long is found again within a second, not within gRPC's two minutes.
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 1_000),
-    # A name may stand for several machines. Who always takes the first one never gets past it
-    # while it is silent.
-    ("grpc.service_config", '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'),
-)
-"""For the channels of clients, which must find their way through whatever state a cluster is in."""
-
-
 def open_channel(
     address: str, message_bytes_max: int, options: Sequence[Option] = (), *, tls: CertificateFiles | None = None
 ) -> Any:

@@ -23,6 +23,25 @@ _READ: Final = "identity,deflate,gzip"
 _TEXT_SHOWN_MAX: Final = 1_000
 _PLAIN: Final = " !\"#$&'()*+,/:;<=>?@[\\]^`{|}~"
 """What stands for itself in ``grpc-message``, beside letters and digits."""
+_STATUS_NAMES: Final = (
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+)
 _UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 
 
@@ -42,3 +61,7 @@ def seconds_of(timeout: str) -> float | None:
     if unit is None or not (number.isascii() and number.isdecimal() and len(number) <= 8):
         return None
     return int(number) * unit
+
+
+def status_name(status: int) -> str:
+    return _STATUS_NAMES[status] if 0 <= status < len(_STATUS_NAMES) else "UNKNOWN"
