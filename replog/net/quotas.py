@@ -1,7 +1,8 @@
-"""The division of `NodeConfig.caller_bytes_max` into memory budgets.
+"""Quotas on what a node holds for its clients, and the division of `caller_bytes_max` among them.
 
-Each kind of client buffer has a fixed share, so that one cannot starve another: unread responses
-never block writes.
+Each kind of buffer has a fixed part of `NodeConfig.caller_bytes_max`, so that one kind cannot
+starve another: unread responses never block writes. Within a quota each client has a limited share,
+however many connections it opens.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from replog.config import CALLER_BYTES_DEFAULT, MIB
 from replog.errors import Busy, ConfigError
 
 PARTS: Final = {
-    "unfinished messages": 512 * MIB,  # partly received or not yet sent
-    "messages": 512 * MIB,  # large session messages with requests not yet started
+    "unfinished messages": 512 * MIB,  # partially received or not yet sent
+    "messages": 512 * MIB,  # large session messages whose requests have not all started
     "proposals": 256 * MIB,
-    "reads": 512 * MIB,  # includes long polls
+    "reads": 512 * MIB,  # including long polls
     "answers": 512 * MIB,
     "etcd calls": 256 * MIB,
     "etcd locks": 256 * MIB,
@@ -24,11 +25,11 @@ PARTS: Final = {
     "watched keys": 256 * MIB,
     "history for watches": 64 * MIB,
 }
-"""The shares at the default setting. They sum to `CALLER_BYTES_DEFAULT`."""
+"""The size of each part at the default setting. Invariant: the sum is `CALLER_BYTES_DEFAULT`."""
 CONNECTION_PART: Final = 4
-"""One connection may use 1/`CONNECTION_PART` of the budget for unfinished messages."""
-_BESIDE_BYTES: Final = 2 * MIB
-"""A connection's buffers in addition to its largest message."""
+"""One connection may use 1/n of the quota for unfinished messages."""
+_CONNECTION_OVERHEAD_BYTES: Final = 2 * MIB
+"""What a connection may buffer in addition to its largest message."""
 
 
 def bytes_for(part: str, caller_bytes_max: int) -> int:
@@ -36,8 +37,8 @@ def bytes_for(part: str, caller_bytes_max: int) -> int:
 
 
 def check_fits(message_bytes_max: int, caller_bytes_max: int) -> None:
-    """Raise `ConfigError` unless one connection's budget fits the largest message."""
-    unfinished_bytes = CONNECTION_PART * (message_bytes_max + _BESIDE_BYTES)
+    """Raise `ConfigError` unless one connection can buffer the largest message."""
+    unfinished_bytes = CONNECTION_PART * (message_bytes_max + _CONNECTION_OVERHEAD_BYTES)
     least = unfinished_bytes * CALLER_BYTES_DEFAULT // PARTS["unfinished messages"]
     if caller_bytes_max < least:
         allowed = f"at least {least}, so that a message of {message_bytes_max} bytes fits"
@@ -45,55 +46,63 @@ def check_fits(message_bytes_max: int, caller_bytes_max: int) -> None:
 
 
 class Quota:
-    """A client may have half of it. Its only request may go over that."""
+    """Usage of one resource, in total and per client.
 
-    def __init__(self, what: str, bytes_max: int) -> None:
-        """`what`: for the message of `Busy`."""
-        self.bytes_max = bytes_max
+    `check` allows each client half of the limit. A client's only request may exceed that, so that
+    every valid request can eventually be served.
+    """
+
+    def __init__(self, what: str, limit: int) -> None:
+        """`what` names the resource in `Busy`."""
+        self.what = what
+        self.limit = limit
         self.used = 0
+        self.by_client: dict[str, int] = {}
+        """Invariant: no value is 0, and their sum is `used`."""
         self.requests_refused = 0
-        """Those that got `Busy`, whatever the limit was."""
-        self._what = what
-        self._by_client: dict[str, int] = {}
+        """Requests that got `Busy`, from this quota or another. The quota's users count them."""
 
     def check(self, client: str, more: int = 0) -> None:
-        """Raise `Busy` unless `client` may have `more` bytes now."""
-        of_one, limit = self._by_client.get(client, 0), self.bytes_max // 2
-        if of_one and of_one + more > limit:
-            raise Busy(f"{self._what} of one client", of_one, limit)
-        if self.used and self.used + more > self.bytes_max:
-            raise Busy(f"{self._what} of all clients", self.used, self.bytes_max)
+        """Raise `Busy` unless `client` may use `more` now."""
+        of_one, share = self.by_client.get(client, 0), self.limit // 2
+        if of_one and of_one + more > share:
+            raise Busy(f"{self.what} of one client", of_one, share)
+        if self.used and self.used + more > self.limit:
+            raise Busy(f"{self.what} of all clients", self.used, self.limit)
 
     def grow(self, client: str, held: int, more: int) -> None:
-        """A request of `client` that has `held` bytes gets `more`. Raises `Busy`.
+        """Add `more` to a request that already holds `held`, or raise `Busy`.
 
-        If nobody else has any, it may go over the limits.
+        A request that is the quota's only user may exceed the limits.
         """
         if self.used > held:
             self.check(client, more)
         self.add(client, more)
 
     def add(self, client: str, size: int) -> None:
-        """`client` has `size` more bytes; negative: fewer."""
+        """Charge `size` to `client` without a check. A negative size releases it."""
         self.used += size
-        left = self._by_client.get(client, 0) + size
-        if left:
-            self._by_client[client] = left
+        by_client = self.by_client
+        if client not in by_client:
+            if size:
+                by_client[client] = size
+        elif left := by_client[client] + size:
+            by_client[client] = left
         else:
-            self._by_client.pop(client, None)
+            del by_client[client]
 
 
 class RequestQuota:
-    """For things that are limited by their number and by their bytes. A client has half of each."""
+    """Two quotas that are charged together: the number of requests and their bytes."""
 
     def __init__(self, things: str, count_max: int, contents: str, bytes_max: int) -> None:
-        """`things` and `contents`: for the message of `Busy`."""
+        """`things` and `contents` name the two resources in `Busy`."""
         self._count = Quota(f"the number of {things}", count_max)
         self._bytes = Quota(f"bytes of {contents}", bytes_max)
         self.refused = 0
 
     def take(self, client: str, size_bytes: int) -> None:
-        """`client` has one more. Raises `Busy`."""
+        """Admit one request, or raise `Busy`."""
         try:
             self._count.check(client, 1)
             self._bytes.check(client, size_bytes)

@@ -1,13 +1,11 @@
-"""Room for connections, for what they have begun to say, and for answers that they do not read.
+"""Connection limits and buffer accounting for one listener.
 
-Connections are bounded in number, so that descriptors are left for the log. One that does nothing
-for anybody may be closed when room is needed, the one that idles longest first. So silent strangers
-keep nobody out.
+The number of connections is bounded, so that file descriptors remain for the log. At the limit, the
+connection that has been idle longest is evicted, so silent clients cannot lock others out.
 
-Messages that have not come whole yet, or have not left yet, are bounded in bytes, for each
-connection and for all. So many large beginnings without an end do not fill the memory.
-
-Both are bounded for each client, too (`replog.net.shares`).
+Partially received messages and unsent responses are bounded in bytes: per connection, per client
+and in total. A client is identified by its certificate, or else by its host. Without a certificate
+where one is required, it is *anonymous*; all anonymous clients share one small quota.
 """
 
 from __future__ import annotations
@@ -17,39 +15,42 @@ import resource
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from replog.config import CALLER_BYTES_DEFAULT
+from replog.config import CALLER_BYTES_DEFAULT, MIB
 from replog.errors import Busy
-from replog.net.quotas import CONNECTION_PART, bytes_for
+from replog.net.quotas import CONNECTION_PART, Quota, bytes_for
 from replog.net.scheduling import CancellationQueue, DecodeBudget, TaskBudget
-from replog.net.shares import Shares
 from replog.security.audit import AuditLog
 from replog.security.callers import TRUSTED, Caller
 from replog.security.trust import Credential, Trust
 
-_DESCRIPTORS_KEPT: Final = 256
-"""For the log's segments, snapshots, connections to peers, and whatever the application opens."""
-_DESCRIPTORS_KEPT_SHARE: Final = 4
-"""... but at most a quarter of all there are."""
-_HELD_PART: Final = 0.875
-"""So many places may be held, but for nodes. Whoever comes then finds one of the others."""
 SLOTS_MAX: Final = 65_536
 ANONYMOUS_MAX: Final = 256
-"""Connections without a certificate, where one is wanted; not those that are in a handshake."""
-_SWEPT_MIN: Final = 64
+"""Anonymous connections, not counting those that are still in the TLS handshake."""
+ANONYMOUS_BYTES_MAX: Final = 32 * MIB
+"""Buffered for all anonymous connections together. They may only send health probes."""
+_RESERVED_DESCRIPTORS: Final = 256
+"""For log segments, snapshots, outgoing connections and the application; at most a quarter."""
+_HELD_SHARE: Final = 0.875
+"""The share of slots that clients may hold. The rest stay evictable, for peers and probes."""
+_HELD_SHARE_OF_ONE: Final = 0.75
+_SWEEP_MIN: Final = 64
 
 
 class ConnectionSlot:
-    """One connection's. It begins idle."""
+    """One connection's identity and resource usage. A new slot is idle, and so can be evicted."""
 
     __slots__ = (
+        "_client",
         "_is_held",
-        "_share",
+        "_is_node",
         "_slots",
         "caller",
         "carries_raft",
         "credential",
         "decode_budget",
         "drain",
+        "is_anonymous",
+        "is_open",
         "peer",
         "task_budget",
         "transport",
@@ -62,63 +63,64 @@ class ConnectionSlot:
         self.task_budget = slots.task_budget
         self.transport = transport
         self.peer = peer
-        """Address of the other end, for people."""
-        self.caller = caller
-        """Who that is."""
+        """The remote address, for messages."""
         self.credential: tuple[Credential, Trust] | None = None
-        """What the caller was believed for, and by which authorities."""
+        """The verified certificate, and the CAs that were trusted when it was accepted."""
         self.carries_raft = False
-        """Then it may outlast a removal: a leader goes on until its own removal is committed."""
+        """A Raft connection outlives its node's removal: a leader leads until that is committed."""
         self.drain: Callable[[], None] | None = None
-        """Ends the connection in order; None: it can only be cut."""
+        """Starts a graceful shutdown of the connection. None: it can only be aborted."""
+        self.is_open = True
+        """False once the slot was freed. Nothing is charged to it from then on."""
         self.unfinished_bytes = 0
         self._is_held = False
-        self._share = slots.shares.join(caller, peer, slots.unfinished_bytes_max)
+        self.set_caller(caller)
 
     def set_caller(self, caller: Caller) -> None:
-        """The other end has shown who it is, before it has said anything else."""
+        """Record who the client is. This must precede its first request."""
         assert not self._is_held
         assert not self.unfinished_bytes
-        slots = self._slots
         self.caller = caller
-        if slots.has(self):
-            slots.shares.leave(self._share)
-            self._share = slots.shares.join(caller, self.peer, slots.unfinished_bytes_max)
+        self.is_anonymous = caller.identity is None and not caller.is_trusted
+        self._is_node = caller.identity is not None and caller.identity.kind == "node"
+        self._client = caller.counted_as(self.peer)
 
     def grow(self, size: int) -> None:
-        """`size` more bytes of unfinished messages are kept; negative: fewer. Raises `Busy`."""
-        slots, share = self._slots, self._share
-        if not slots.has(self):
-            return  # it is closed, and its bytes are forgotten
+        """Account for `size` more buffered bytes, or fewer if it is negative. Raises `Busy`."""
+        if not self.is_open:
+            return
+        quota = self._slots.unfinished
         if size > 0:
-            # Callers that have taken all room must not keep appends out.
-            reserve = slots.unfinished_bytes_of_one_max if self.carries_raft else 0
+            of_connection, of_client = self._slots.connection_bytes_max, quota.limit // 2
+            if self.is_anonymous:
+                of_client = min(of_client, ANONYMOUS_BYTES_MAX)
+            # Clients that exhaust the quota must not block replication.
+            reserve = of_connection if self.carries_raft else 0
             for whose, used, allowed in (
-                ("one connection", self.unfinished_bytes, slots.unfinished_bytes_of_one_max),
-                ("one client", share.unfinished_bytes, share.unfinished_bytes_max + reserve),
-                ("all clients", slots.unfinished_bytes, slots.unfinished_bytes_max + reserve),
+                ("one connection", self.unfinished_bytes, of_connection),
+                ("one client", quota.by_client.get(self._client, 0), of_client + reserve),
+                ("all clients", quota.used, quota.limit + reserve),
             ):
                 if used + size > allowed:
-                    slots.requests_refused += 1
-                    raise Busy(f"bytes of unfinished messages of {whose}", used + size, allowed)
+                    self.count_busy()
+                    raise Busy(f"{quota.what} of {whose}", used + size, allowed)
         self.unfinished_bytes += size
-        share.unfinished_bytes += size
-        slots.unfinished_bytes += size
+        quota.add(self._client, size)
 
-    def enqueue(self, waiting_bytes: int, go_on: Callable[[], None]) -> None:
-        """`slices` has no time left. Have `go_on` called when it is this connection's turn."""
-        self.decode_budget.enqueue(self._share.client, self, waiting_bytes, go_on)
+    def enqueue(self, waiting_bytes: int, resume: Callable[[], None]) -> None:
+        """Call `resume` when the exhausted `decode_budget` has time for this connection again."""
+        self.decode_budget.enqueue(self._client, self, waiting_bytes, resume)
 
     def cancel(self, task: asyncio.Task[None]) -> None:
-        """`task` works for a client that is gone. Of very many, some go on for a moment."""
+        """Cancel a task whose client has gone. Mass cancellations span several loop iterations."""
         self._slots.cancellations.add(task)
 
     def drained(self) -> None:
-        """Nothing is left to answer. Whoever has set `drain` is not kept in memory by it."""
+        """Drop the `drain` callback, so that it does not keep a finished protocol in memory."""
         self.drain = _nothing
 
     def end(self, grace_seconds: float) -> None:
-        """Close the connection: in order if it can, and in `grace_seconds` in any case."""
+        """Close the connection gracefully if possible, and abort it after `grace_seconds`."""
         if self.drain is None:
             self.transport.abort()
             return
@@ -127,16 +129,14 @@ class ConnectionSlot:
             asyncio.get_running_loop().call_later(grace_seconds, self.transport.abort)
 
     def refused(self, protocol: str, reason: str) -> None:
-        """What the connection says is not `protocol`, or is larger than allowed."""
+        """Record malformed or oversized input in the audit log."""
         if self._slots.audit is not None:
             self._slots.audit.refused(self.peer, self.caller, protocol, reason)
 
     def count_busy(self) -> None:
-        """A request was refused, as too many are open."""
         self._slots.requests_refused += 1
 
     def count_timeout(self) -> None:
-        """The connection, or a request on it, is ended by a deadline."""
         self._slots.deadlines_missed += 1
 
     def abort_on_timeout(self) -> None:
@@ -144,119 +144,101 @@ class ConnectionSlot:
         self.transport.abort()
 
     def hold(self) -> None:
-        """The connection works for somebody: it is not closed to make room.
-
-        That goes as far as the client's share. And some places are kept for nodes and probes.
-        """
-        slots, share = self._slots, self._share
-        if self._is_held or not slots.has(self):
+        """Protect the connection from eviction, as far as its client's share allows."""
+        if self._is_held or not self.is_open or self.is_anonymous:
             return
-        if share.is_node or (
-            share.held < share.held_part * slots.count_max and slots.held < _HELD_PART * slots.count_max
+        slots, client = self._slots, self._client
+        held = slots.held
+        if self._is_node or (
+            held.used < _HELD_SHARE * held.limit
+            and (client not in held.by_client or held.by_client[client] < _HELD_SHARE_OF_ONE * held.limit)
         ):
             self._is_held = True
-            share.held += 1
-            slots.held += 1
+            held.add(client, 1)
             slots.idle.pop(self, None)
 
     def release(self) -> None:
-        """It idles from now on."""
-        if self._slots.has(self):
-            self._let_go()
+        """Mark the connection as idle from now on."""
+        if self.is_open:
+            self._unhold()
             self._slots.idle.pop(self, None)
             self._slots.idle[self] = None
 
     def closed(self) -> None:
-        """All that it had is free again."""
-        self.decode_budget.leave(self._share.client, self)
-        self._let_go()
-        self._slots.unfinished_bytes -= self.unfinished_bytes
-        self._share.unfinished_bytes -= self.unfinished_bytes
-        self.unfinished_bytes = 0
-        self._slots.shares.leave(self._share)
+        """Return everything that was charged to this connection."""
+        self.decode_budget.leave(self._client, self)
+        self._unhold()
+        self.grow(-self.unfinished_bytes)
+        self.is_open = False
 
-    def _let_go(self) -> None:
+    def _unhold(self) -> None:
         if self._is_held:
             self._is_held = False
-            self._share.held -= 1
-            self._slots.held -= 1
+            self._slots.held.add(self._client, -1)
 
 
 class ConnectionSlots:
-    """Invariant: at most `count_max` connections are open."""
+    """The connections of one listener. Invariant: at most `held.limit` are open."""
 
     def __init__(self, count_max: int | None = None, caller_bytes_max: int = CALLER_BYTES_DEFAULT) -> None:
-        """`count_max`: by default what this process's limit of descriptors allows."""
+        """`count_max` defaults to what the process's file descriptor limit allows."""
         self.audit: AuditLog | None = None
-        self.count_max = count_max if count_max is not None else slots_allowed()
-        self.idle: dict[ConnectionSlot, None] = {}
-        """Who may be closed, the one that idles longest first."""
-        self._taken: dict[ConnectionSlot, None] = {}
-        """With those that have closed since the last sweep."""
-        self._swept_at = _SWEPT_MIN
-        """With so many of them the closed ones are forgotten."""
-        self.shares = Shares()
+        self.held = Quota("connections", count_max if count_max is not None else slots_allowed())
+        """Connections that are protected from eviction."""
+        self.unfinished = Quota("bytes of unfinished messages", bytes_for("unfinished messages", caller_bytes_max))
+        self.connection_bytes_max = self.unfinished.limit // CONNECTION_PART
         self.decode_budget = DecodeBudget()
         self.task_budget = TaskBudget()
-        """For making pages, and for messages that take long to read."""
+        """For rendering pages and for parsing large messages."""
         self.cancellations = CancellationQueue()
-        self.held = 0
-        """Places that are not closed to make room."""
-        self._strangers: dict[ConnectionSlot, None] = {}
-        """Who has shown no certificate where one is wanted, the oldest first."""
+        self.idle: dict[ConnectionSlot, None] = {}
+        """Evictable connections, the longest idle first."""
+        self._taken: dict[ConnectionSlot, None] = {}
+        """Includes connections that have closed since the last sweep."""
+        self._sweep_at = _SWEEP_MIN
+        """The size of `_taken` that triggers the next sweep."""
+        self._anonymous: dict[ConnectionSlot, None] = {}
+        """The oldest first."""
         self.refused = 0
-        """Connections that were closed for want of room."""
+        """Connections evicted or rejected at the limit."""
         self.requests_refused = 0
-        """Messages that were refused as `Busy`."""
+        """Requests rejected as `Busy`."""
         self.deadlines_missed = 0
-        self.unfinished_bytes = 0
-        self.unfinished_bytes_max = bytes_for("unfinished messages", caller_bytes_max)
-        self.unfinished_bytes_of_one_max = self.unfinished_bytes_max // CONNECTION_PART
 
     def __len__(self) -> int:
-        """Connections that are open."""
-        self._forget_closed()
+        self._sweep()
         return len(self._taken)
 
     def __iter__(self) -> Iterator[ConnectionSlot]:
-        self._forget_closed()
+        self._sweep()
         return iter(self._taken)
 
     def take(self, transport: asyncio.Transport, peer: str, caller: Caller = TRUSTED) -> ConnectionSlot | None:
-        """A place for a new connection; None: every other one is busy."""
-        if len(self._taken) >= min(self.count_max, self._swept_at):
-            self._forget_closed()
-            self._swept_at = max(_SWEPT_MIN, 2 * len(self._taken))
-        if len(self._taken) >= self.count_max:
-            self.refused += 1
+        """A slot for a new connection, evicting an idle one if needed. None if all are held."""
+        if len(self._taken) >= min(self.held.limit, self._sweep_at):
+            self._sweep()
+            self._sweep_at = max(_SWEEP_MIN, 2 * len(self._taken))
+        if len(self._taken) >= self.held.limit:
             if not self.idle:
+                self.refused += 1
                 return None
-            longest = next(iter(self.idle))
-            self._forget(longest)
-            longest.transport.abort()
+            self._evict(next(iter(self.idle)))
         slot = ConnectionSlot(self, transport, peer, caller)
         self._taken[slot] = self.idle[slot] = None
         return slot
 
     def mark_anonymous(self, slot: ConnectionSlot) -> None:
-        """`place` is that of a stranger for good. With too many of them the oldest one is closed.
+        """Record that `slot` will not present a certificate. Beyond the limit, evict the oldest.
 
-        They come for a probe, which takes a moment.
+        Anonymous clients only send probes, which are brief.
         """
-        if slot not in self._taken:
-            return  # it has closed meanwhile
-        self._strangers[slot] = None
-        if len(self._strangers) > ANONYMOUS_MAX:
-            oldest = next(iter(self._strangers))
-            self.refused += 1
-            self._forget(oldest)
-            oldest.transport.abort()
-
-    def has(self, slot: ConnectionSlot) -> bool:
-        return slot in self._taken
+        if slot.is_open:
+            self._anonymous[slot] = None
+            if len(self._anonymous) > ANONYMOUS_MAX:
+                self._evict(next(iter(self._anonymous)))
 
     def drain(self) -> None:
-        """Have every connection end as soon as it has nothing left to answer."""
+        """Close each connection as soon as it has no request in flight."""
         for slot in [*self._taken]:
             if slot.drain is not None:
                 slot.drain()
@@ -267,16 +249,21 @@ class ConnectionSlots:
         for slot in [*self._taken]:
             slot.transport.abort()
 
-    def _forget_closed(self) -> None:
-        """One whose last bytes have not left yet still takes a descriptor."""
+    def _sweep(self) -> None:
+        """Free the slots of closed connections. One with unsent data still has its descriptor."""
         for slot in [*self._taken]:
             if slot.transport.is_closing() and not slot.transport.get_write_buffer_size():
-                self._forget(slot)
+                self._free(slot)
 
-    def _forget(self, slot: ConnectionSlot) -> None:
+    def _evict(self, slot: ConnectionSlot) -> None:
+        self.refused += 1
+        self._free(slot)
+        slot.transport.abort()
+
+    def _free(self, slot: ConnectionSlot) -> None:
         del self._taken[slot]
         self.idle.pop(slot, None)
-        self._strangers.pop(slot, None)
+        self._anonymous.pop(slot, None)
         slot.closed()
 
 
@@ -285,9 +272,8 @@ def _nothing() -> None:
 
 
 def slots_allowed() -> int:
-    """How many connections this process's descriptors allow, beside what a node needs itself."""
+    """The number of connections that the file descriptor limit allows, less the node's reserve."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit == resource.RLIM_INFINITY:
         return SLOTS_MAX
-    kept = min(_DESCRIPTORS_KEPT, limit // _DESCRIPTORS_KEPT_SHARE)
-    return max(1, min(SLOTS_MAX, limit - kept))
+    return max(1, min(SLOTS_MAX, limit - min(_RESERVED_DESCRIPTORS, limit // 4)))

@@ -350,7 +350,7 @@ class Host:
             connects=counters.connects,
             connections=sum(map(len, slots)),
             connections_closed_for_room=sum(each.refused for each in slots),
-            unfinished_bytes=sum(each.unfinished_bytes for each in slots),
+            unfinished_bytes=sum(each.unfinished.used for each in slots),
             requests_refused_for_room=refused_for_room,
             requests_refused_for_backlog=owner.inbox.refused,
             deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,

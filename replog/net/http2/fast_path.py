@@ -7,19 +7,25 @@ and becomes a `Stream` when it turns out to be more.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar, Protocol
 
 from msgspec import Struct
 
 from replog.net.http2 import wire
 from replog.net.http2.headers import Head
-from replog.net.http2.streams import NOBODY, Stream
+from replog.net.http2.streams import NOBODY, Connection, Stream
 from replog.security.callers import Caller
 
-if TYPE_CHECKING:
-    from replog.net.http2.connection import Http2
-
 _SIZES_MAX = 4096
+
+
+class FastPathConnection(Connection, Protocol):
+    """What a `SmallRequest` needs of its connection."""
+
+    streams: dict[int, Stream | SmallRequest]
+
+    def as_stream(self, request: SmallRequest) -> Stream: ...
+    def end_small(self, number: int, frames: bytes) -> None: ...
 
 
 class ResponseTemplate:
@@ -62,7 +68,7 @@ class SmallRequest(Struct, eq=False):
     envelope: ClassVar[ResponseTemplate]
     method: Any
     """What answers it, for the subclass."""
-    connection: Http2
+    connection: FastPathConnection
     number: int
     head: Head
     timeout: str

@@ -49,7 +49,7 @@ class StreamIds:
             del resets[oldest]
             self._forgotten = max(self._forgotten, oldest)
 
-    def judge(self, number: int, what: str) -> None:
+    def check_late_frame(self, number: int, what: str) -> None:
         """`what` came on a stream that is over. Returns where that is no fault of the client's."""
         if self.is_idle(number) or number in self._skipped:
             raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on stream {number}, which nobody has opened")

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from replog.errors import Busy
 from replog.net.http2 import wire
 from replog.net.http2.headers import Head
+from replog.net.http2.limits import FloodBudget
 from replog.net.http2.wire import Code, StreamFault, frame
 from replog.net.slots import ConnectionSlot
 from replog.security.callers import Caller
-
-if TYPE_CHECKING:
-    from replog.net.http2.connection import Http2
 
 STREAM_WINDOW: Final = 1024 * 1024
 """Bytes of a request's body that may come before somebody has taken them."""
@@ -22,6 +20,26 @@ _SHARE_BYTES: Final = 64 * 1024
 """A large answer lets others go first behind so many bytes."""
 _SMALL_BYTES: Final = 4 * 1024
 """A part of an answer that needs no turn of its own. Every client takes frames of that size."""
+
+
+class Connection(Protocol):
+    """What a stream needs of `replog.net.http2.connection.Http2`, which documents the members."""
+
+    slot: ConnectionSlot
+    floods: FloodBudget
+    is_blocked: bool
+    send_window: int
+    stream_window: int
+    frame_bytes_max: int
+    bulk_bytes: int
+    read_at: float
+
+    def send(self, data: bytes | memoryview) -> None: ...
+    def send_for(self, stream: Stream) -> None: ...
+    def takes_more(self) -> bool: ...
+    def consumed(self, size: int) -> None: ...
+    def forget(self, stream: Stream) -> None: ...
+    def reset(self, number: int, code: Code) -> None: ...
 
 
 class Receiver(Protocol):
@@ -99,7 +117,7 @@ class Stream:
         "window",
     )
 
-    def __init__(self, connection: Http2, number: int, head: Head, timeout: str) -> None:
+    def __init__(self, connection: Connection, number: int, head: Head, timeout: str) -> None:
         self.number = number
         self.head = head
         self.timeout = timeout

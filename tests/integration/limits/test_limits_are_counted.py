@@ -135,7 +135,7 @@ DEADLINES: Final[dict[str, tuple[dict[str, int], bytes, int]]] = {
     "the first bytes": ({}, b"", 1),
     "a request of HTTP/1.1": ({}, b"GET / HT", 1),
     "the settings of HTTP/2": ({}, HELLO[:24], 1),
-    "a request of HTTP/2": ({"net.http2.watch._STALLED_LOOKS_MAX": 1}, HELLO + request(1, POST, end=False), 1),
+    "a request of HTTP/2": ({"net.http2.connection._STALLED_CHECKS_MAX": 1}, HELLO + request(1, POST, end=False), 1),
     "silence in HTTP/2": ({}, HELLO + request(1, POST, end=False), 1),
     "the hello of a client": ({}, upgrade(CLIENT_PROTOCOL), 1),
     "the hello of a peer": ({"transport.inbound.HELLO_SECONDS_MAX": 1}, upgrade(PEER_PROTOCOL), 1),

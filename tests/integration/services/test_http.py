@@ -142,7 +142,7 @@ async def test_a_slow_request_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_who_says_nothing_makes_room_for_who_asks(monkeypatch: pytest.MonkeyPatch) -> None:
     """A thousand silent connections keep no probe out."""
     async with serving() as site:
-        site.door.slots.count_max = 3
+        site.door.slots.held.limit = 3
         silent = [await asyncio.open_connection("127.0.0.1", site.port) for _ in range(10)]
 
         assert [(await site.get("/livez"))[0] for _ in range(5)] == [200] * 5

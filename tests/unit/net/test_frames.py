@@ -138,7 +138,7 @@ async def test_pings_of_who_does_not_read_are_not_answered() -> None:
 
 async def test_unfinished_frames_are_counted() -> None:
     slots = ConnectionSlots(10)
-    slots.unfinished_bytes_max = 5 * MIB
+    slots.unfinished.limit = 5 * MIB
     ends = [End(slots=slots, machine=f"client{number}") for number in range(3)]
 
     for end in ends:
@@ -152,7 +152,7 @@ async def test_unfinished_frames_are_counted() -> None:
     ends[1].wire.abort()
     await settle()
     assert ends[0].received == [bytes(2 * MIB)]
-    assert not slots.unfinished_bytes
+    assert not slots.unfinished.used
 
 
 async def until_over(end: End, each: bytes = b"", seconds: float = 5.0) -> None:

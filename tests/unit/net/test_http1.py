@@ -91,16 +91,16 @@ async def test_a_whole_url_names_a_path(client: Client) -> None:
 @pytest.mark.usefixtures("own_clock")
 async def test_a_body_is_counted_and_forgotten() -> None:
     site = Site()
-    site.slots.unfinished_bytes_of_one_max = MIB
+    site.slots.connection_bytes_max = MIB
     client = Client(site)
 
     await client.send(CHUNKED + b"f0000\r\n" + bytes(0xF0000) + b"\r\n")
-    assert site.slots.unfinished_bytes == 0xF0000
+    assert site.slots.unfinished.used == 0xF0000
     answer = await client.send(b"f0000\r\n" + bytes(0xF0000) + b"\r\n")
 
     assert b"HTTP/1.1 503 " in answer
     assert client.wire.has_said_eof
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
 
 
 @pytest.mark.usefixtures("own_clock")

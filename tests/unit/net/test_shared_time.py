@@ -130,7 +130,7 @@ async def test_small_calls_wait_for_nobody_unless_very_many_connections_have_a_b
 
 
 async def test_small_calls_of_hundreds_of_connections_are_not_all_taken_at_once(site: SlowSite) -> None:
-    site.work_seconds, site.slots.count_max = 0, 1_000
+    site.work_seconds, site.slots.held.limit = 0, 1_000
     clients = [RawClient(site, READY + calls(1)) for _ in range(400)]
     await clients[0].settle()
     site.work_seconds, site.done = 0.002, []
@@ -154,7 +154,7 @@ async def test_small_calls_of_one_connection_go_on_when_its_slice_is_over(site: 
 
     assert await site.most_at_once(1_000) < 500
     assert (was_paused, client.wire.is_paused) == (True, False)
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
 
 
 async def test_a_block_with_many_table_sizes_ends_the_connection(site: SlowSite) -> None:
@@ -187,7 +187,7 @@ async def test_compressed_messages_are_read_few_at_a_time_and_in_turns(site: Slo
 async def test_empty_messages_are_counted(site: SlowSite, last: bytes) -> None:
     RawClient(site, READY + request(1, call("Watch"), end=False) + frame(DATA, 0, 1, message(b"") * 1_000 + last))
 
-    assert site.slots.unfinished_bytes > 64_000
+    assert site.slots.unfinished.used > 64_000
 
 
 async def test_frames_that_wait_for_their_reader_are_counted(site: SlowSite) -> None:
@@ -197,9 +197,9 @@ async def test_frames_that_wait_for_their_reader_are_counted(site: SlowSite) -> 
 
     stream.frames.data_received((8 * MIB).to_bytes(4, "little") + bytes(8 * MIB))
 
-    assert site.slots.unfinished_bytes == 8 * MIB
+    assert site.slots.unfinished.used == 8 * MIB
     await stream.read()
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
 
 
 async def test_a_refused_call_gets_its_status_though_its_request_does_not_end(site: SlowSite) -> None:

@@ -7,8 +7,7 @@ import asyncio
 import pytest
 
 from replog.errors import Busy
-from replog.net.shares import ANONYMOUS_BYTES_MAX
-from replog.net.slots import ANONYMOUS_MAX, ConnectionSlot, ConnectionSlots
+from replog.net.slots import ANONYMOUS_BYTES_MAX, ANONYMOUS_MAX, ConnectionSlot, ConnectionSlots
 from replog.security.callers import STRANGER, TRUSTED, Caller
 from replog.security.identity import Identity, Role
 from tests.unit.net.wire import MIB, Wire
@@ -38,28 +37,28 @@ async def test_whoever_comes_finds_a_place_whatever_the_others_hold() -> None:
         for _ in range(16):
             taken(slots, caller, holds=True)
 
-    assert slots.held == 14, "two are never held"
+    assert slots.held.used == 14, "two are never held"
     for _ in range(100):
         taken(slots, STRANGER, holds=True)
     peers = [taken(slots, NODE, holds=True) for _ in range(2)]
-    assert [slots.has(peer) for peer in peers] == [True, True]
+    assert [peer.is_open for peer in peers] == [True, True]
     assert slots.refused == 32 + 100 + 2 - 16
 
 
 async def test_one_client_holds_no_more_than_its_share_and_strangers_hold_nothing() -> None:
     slots = ConnectionSlots(16)
     held = [taken(slots, ANNA, holds=True) for _ in range(16)]
-    assert slots.held == 12
+    assert slots.held.used == 12
     for slot in held:
         slot.release()
-    assert not slots.held
+    assert not slots.held.used
     taken(slots, STRANGER, holds=True)
-    assert not slots.held
+    assert not slots.held.used
 
 
 async def test_bytes_of_one_client_leave_room_for_the_others() -> None:
     slots = ConnectionSlots(16)
-    slots.unfinished_bytes_max, slots.unfinished_bytes_of_one_max = 100 * MIB, 30 * MIB
+    slots.unfinished.limit, slots.connection_bytes_max = 100 * MIB, 30 * MIB
     first, second = taken(slots, ANNA), taken(slots, ANNA)
 
     first.grow(30 * MIB)
@@ -89,7 +88,7 @@ async def test_of_many_strangers_the_oldest_goes_and_nobody_else() -> None:
     for slot in strangers:
         slots.mark_anonymous(slot)
 
-    assert [slots.has(slot) for slot in strangers] == [False] * 5 + [True] * ANONYMOUS_MAX
-    assert all(slots.has(slot) for slot in friends)
+    assert [slot.is_open for slot in strangers] == [False] * 5 + [True] * ANONYMOUS_MAX
+    assert all(slot.is_open for slot in friends)
     slots.mark_anonymous(strangers[0])
     assert len(slots) == len(friends) + ANONYMOUS_MAX

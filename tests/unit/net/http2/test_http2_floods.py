@@ -71,7 +71,7 @@ async def test_a_flood_of_what_costs_the_sender_nothing_ends_the_connection(name
 
     assert ended_with(client) is Code.ENHANCE_YOUR_CALM
     assert site.cancelled == len(site.calls)
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
 
 
 async def test_an_honest_client_may_give_up_a_thousand_calls_at_once() -> None:

@@ -152,7 +152,7 @@ async def ends_clean(raw: RawClient) -> None:
     await raw.settle()
     site = raw.site
     assert site.cancelled == len(site.calls)
-    assert (site.slots.unfinished_bytes, site.conversations, len(site.slots)) == (0, 0, 0)
+    assert (site.slots.unfinished.used, site.conversations, len(site.slots)) == (0, 0, 0)
 
 
 async def honest(seed: int) -> None:

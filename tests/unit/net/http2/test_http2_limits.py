@@ -107,7 +107,7 @@ async def test_one_request_too_many_is_refused_and_may_be_tried_again() -> None:
 
 async def test_open_requests_are_counted_over_all_connections() -> None:
     site = Site()
-    site.slots.unfinished_bytes_max = 400 * limits.STREAM_BYTES  # a half of it for one client
+    site.slots.unfinished.limit = 400 * limits.STREAM_BYTES  # a half of it for one client
     clients = [RawClient(site, HELLO) for _ in range(3)]
     for client in clients:
         client.send(b"".join(request(2 * n + 1, SLOW) for n in range(128)))
@@ -117,7 +117,7 @@ async def test_open_requests_are_counted_over_all_connections() -> None:
     assert sorted(refused) == [0, 64, 96], "who comes first depends on how busy the machine is"
     site.go.set()
     await clients[0].settle()
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
 
 
 @pytest.mark.slow
@@ -126,7 +126,7 @@ async def test_open_requests_are_counted_over_all_connections() -> None:
 async def test_unfinished_requests_keep_no_more_than_the_limit(method: str, is_whole: bool) -> None:
     """Their beginnings, and whole messages behind which more could come."""
     site = Site()
-    site.slots.unfinished_bytes_of_one_max = 4 * MIB
+    site.slots.connection_bytes_max = 4 * MIB
     client = RawClient(site, HELLO)
     body = message(bytes(200_000)) if is_whole else message(bytes(200_001))[:-1]
 
@@ -134,7 +134,7 @@ async def test_unfinished_requests_keep_no_more_than_the_limit(method: str, is_w
         client.send(request(2 * n + 1, call(method), end=False) + frame(DATA, 0, 2 * n + 1, body))
         while client.wire.is_paused:
             await client.settle(1)
-    kept = site.slots.unfinished_bytes
+    kept = site.slots.unfinished.used
     await client.settle()
 
     assert kept <= 4 * MIB
@@ -148,13 +148,13 @@ async def test_unfinished_requests_keep_no_more_than_the_limit(method: str, is_w
         assert len(refused) > 350
     client.wire.abort()
     await client.settle()
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
     assert not site.conversations
 
 
 async def test_a_body_for_a_page_is_counted() -> None:
     site = Site()
-    site.slots.unfinished_bytes_of_one_max = MIB
+    site.slots.connection_bytes_max = MIB
     client = RawClient(site, HELLO)
 
     for n in range(20):
@@ -162,7 +162,7 @@ async def test_a_body_for_a_page_is_counted() -> None:
         while client.wire.is_paused:
             await client.settle(1)
 
-    assert site.slots.unfinished_bytes <= MIB
+    assert site.slots.unfinished.used <= MIB
     for n in range(20):
         client.send(frame(DATA, END_STREAM, 2 * n + 1))
     await client.settle()
@@ -171,19 +171,19 @@ async def test_a_body_for_a_page_is_counted() -> None:
     assert len(refused) + sum(frame.type == RST for frame in found) == 10
     client.wire.abort()
     await client.settle()
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
 
 
 async def test_half_a_frame_is_counted() -> None:
     site = Site()
-    site.slots.unfinished_bytes_max = MIB
+    site.slots.unfinished.limit = MIB
     clients = [RawClient(site, HELLO, machine=f"client{number}") for number in range(20)]
 
     for client in clients:
         client.send(frame(DATA, 0, 1, bytes(200_000))[:-1])
     await clients[0].settle()
 
-    assert site.slots.unfinished_bytes <= MIB
+    assert site.slots.unfinished.used <= MIB
     assert sum(client.wire.is_over for client in clients) == 15
     assert ended_with(clients[-1]) is Code.ENHANCE_YOUR_CALM
 
@@ -208,7 +208,7 @@ async def test_who_does_not_read_is_not_read_from() -> None:
 
 async def test_answers_that_nobody_takes_have_a_limit() -> None:
     site = Site()
-    site.slots.unfinished_bytes_of_one_max = MIB
+    site.slots.connection_bytes_max = MIB
     client = RawClient(site, PREFACE + settings((INITIAL_WINDOW, 0)) + frame(SETTINGS, ACK))
 
     for n in range(20):
@@ -216,13 +216,13 @@ async def test_answers_that_nobody_takes_have_a_limit() -> None:
         while client.wire.is_paused:
             await client.settle(1)
 
-    assert site.slots.unfinished_bytes <= MIB
+    assert site.slots.unfinished.used <= MIB
     resets = [frame for frame in client.frames() if frame.type == RST]
     assert {frame.error_code for frame in resets} == {Code.ENHANCE_YOUR_CALM}
     assert len(resets) == 10
     client.send(settings((INITIAL_WINDOW, 2**31 - 1)) + frame(WINDOW, 0, 0, u32(2**30)))
     await client.settle()
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
     assert sum(len(frame.data) for frame in client.frames() if frame.type == DATA) == 10 * 100_005
 
 
@@ -302,7 +302,7 @@ async def test_new_windows_for_thousands_of_requests_cost_little() -> None:
 
 async def test_closed_connections_are_forgotten() -> None:
     site = Site()
-    site.slots.count_max = 10_000
+    site.slots.held.limit = 10_000
     kept: WeakSet[Wire] = WeakSet()
     for _ in range(1_000):
         client = RawClient(site, HELLO)
@@ -348,7 +348,7 @@ async def test_what_nobody_has_read_is_forgotten_with_the_answer(begin: bytes) -
         await asyncio.sleep(0.001)
 
     assert b"grpc-status" in found[0].data
-    assert not client.site.slots.unfinished_bytes
+    assert not client.site.slots.unfinished.used
 
 
 async def test_a_stream_of_parts_goes_as_fast_as_its_client_reads() -> None:
@@ -372,7 +372,7 @@ async def test_a_stream_of_parts_goes_as_fast_as_its_client_reads() -> None:
     client.send(request(5, stream) + frame(RST, 0, 5, u32(8)))
     await client.settle()
     assert not site.streams
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
 
 
 def test_what_stands_around_answers_is_kept_for_only_so_many_sizes() -> None:

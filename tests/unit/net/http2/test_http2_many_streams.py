@@ -18,7 +18,7 @@ async def test_ten_thousand_idle_streams_are_counted_and_end_in_portions() -> No
     clients = [RawClient(site, opening) for _ in range(50)]
     while site.conversations < 10_000:
         await asyncio.sleep(0)
-    assert site.slots.unfinished_bytes > 10_000 * 4096
+    assert site.slots.unfinished.used > 10_000 * 4096
 
     for client in clients:
         client.wire.abort()
@@ -26,4 +26,4 @@ async def test_ten_thousand_idle_streams_are_counted_and_end_in_portions() -> No
     while before := site.conversations:
         await asyncio.sleep(0)
         assert before - site.conversations < 1_000
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from replog.net.http2 import watch
+from replog.net.http2 import connection
 from tests.unit.net.http2.frames_of_http2 import (
     ACK,
     DATA,
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.usefixtures("own_clock")
 
 @pytest.fixture
 def short_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch, "LOOK_SECONDS", 0.005)
+    monkeypatch.setattr(connection, "KEEPALIVE_SECONDS", 0.005)
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -118,4 +118,4 @@ async def test_a_client_that_never_reads_is_let_go() -> None:
     await client.settle()
 
     assert client.wire.unread_bytes < 2 * MIB
-    assert not site.slots.unfinished_bytes
+    assert not site.slots.unfinished.used
