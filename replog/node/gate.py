@@ -23,19 +23,28 @@ import asyncio
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from replog.errors import NodeStopped, ReplogError
+from replog.node.driver.inbox import Inbox
+from replog.replica.replica import Replica
 from replog.types import Index
 
-if TYPE_CHECKING:
-    from replog.node.driver.owner import Owner
+
+class _Owner(Protocol):
+    """What the gate needs of `replog.node.driver.owner.Owner`."""
+
+    replica: Replica
+    inbox: Inbox
+    restored: asyncio.Event
+    has_ended: bool
+    failure: Exception | None
 
 
 class Gate:
     """For the node's event loop. A state that has passed may be read until the next `await`."""
 
-    def __init__(self, owner: Owner) -> None:
+    def __init__(self, owner: _Owner) -> None:
         cluster = owner.replica.config.cluster
         self._owner = owner
         self._replica = owner.replica

@@ -10,45 +10,69 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
+from functools import cached_property
 from threading import get_ident
 from types import TracebackType
-from typing import Self
+from typing import ParamSpec, Self
 
 from prometheus_client import CollectorRegistry
 
 from replog.client.requests import Consistency
 from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import ConfigError, NodeStopped, NotLeader
+from replog.errors import (
+    ConfigError,
+    NodeStopped,
+    NotLeader,
+    UnknownCall,
+)
 from replog.filesystem import OS_FILE_SYSTEM
-from replog.node import on_sigterm
+from replog.node import on_sigterm, operations
 from replog.node.deadlines import within
+from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.driver.owner import Observer
 from replog.node.event_log import Observations
-from replog.node.follow.feed import WithChanges
+from replog.node.follow.feed import Feed
+from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.objects import NodeObjects
-from replog.node.operations import ForOperators, hand_over
 from replog.node.reading import first_query, has_newest_state, lease_read, query, read_for
 from replog.node.services.interfaces import MoreServices, WaitsFor, WaitsForResults
-from replog.objects.machine import ObjectMachine, Objects
+from replog.node.services.membership_plans import MembershipPlan
+from replog.node.status import NodeStatus, describe, not_ready_reason
+from replog.objects.access import ObjectAccess, query_of
+from replog.objects.machine import ObjectMachine, Objects, no_object
+from replog.objects.replicated import Replicated
+from replog.raft.rules.membership import MembershipChange
+from replog.replica.application import answers_of
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
-from replog.types import Index, NodeId, Numbers, Term, Time
-from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_type
+from replog.types import EntryId, Index, NodeId, Numbers, Page, PageOfEpoch, SnapshotMeta, Term, Time
+from replog.validation.arguments import (
+    check_bytes,
+    check_many_bytes,
+    check_seconds,
+    check_type,
+)
+
+_P = ParamSpec("_P")
 
 
 @attributes.of_node
-class Node(WithChanges, ForOperators):
+class Node(ObjectAccess):
     """One member of a cluster.
 
     Use it as ``async with Node(...) as node:``, or call `start` and `stop`. All methods are for the
     event loop on which it was started.
     """
+
+    _objects: NodeObjects | None = None
+    """None: the node has a state machine of the application's own."""
+    _objects_ready = False
 
     def __init__(
         self,
@@ -171,7 +195,7 @@ class Node(WithChanges, ForOperators):
             if self._objects is not None:
                 await self._objects.stop()
             if self._group.is_running:
-                await hand_over(self._group)
+                await operations.hand_over(self._group)
             async with AsyncExitStack() as steps:  # from the last to the first, also when one of them fails
                 steps.push_async_callback(self._group.close)
                 if self._host is not None:
@@ -360,7 +384,193 @@ class Node(WithChanges, ForOperators):
             return await (joined if joined is not None else first_query(self._group, request))
         return await query(self._group, request, consistency, max_age, timeout)
 
-    # -- looking ----------------------------------------------------------------------------------
+    # -- replicated objects ------------------------------------------------------------------------
+
+    @cached_property
+    def _gate(self) -> Gate:
+        """In front of the state, for the services. Raises `NodeStopped` before the start."""
+        return self._group.started().gate
+
+    def _commands_seen(self, node: NodeId, commands: bytes) -> None:
+        """For the deprecated `Node.commands_seen`."""
+        self._group.started().replica.announcer.commands_seen(node, commands)
+
+    def _in_older_words(self, call: bytes) -> bytes | None:
+        """See `ObjectAccess`."""
+        return self._objects.machine.in_older_words(call) if self._objects is not None else None
+
+    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
+        """See `ObjectAccess`."""
+        self._group.running()
+        if self._objects is None:
+            raise TypeError("this node has no replicated objects, but a StateMachine; use propose and query")
+        if not (reads or self._objects.announced.is_set()):
+            waiting = self._objects.announced.wait()
+            await (waiting if timeout is None else within(timeout, waiting, reads=True))
+        self._objects_ready = self._objects.announced.is_set()
+
+    async def _check_objects(self, names: Sequence[str]) -> None:
+        """See `ServedForClients`."""
+        if self._unknown_object(names) is None:
+            return
+        await self._group.read_barrier()  # this node may be behind
+        await self._gate.wait()
+        unknown = self._unknown_object(names)
+        if unknown is not None:
+            raise unknown
+
+    def _unknown_object(self, names: Sequence[str]) -> UnknownCall | None:
+        """For the first of `names` that is no object of any member, as far as this node knows."""
+        if not names:
+            return None
+        if self._objects is None:
+            return no_object(names[0], ())
+        own, versions = self._objects.machine.hosted.keys(), self._objects.machine.versions
+        if own >= set(names) or not versions.admitted:  # nobody has said yet what there is
+            return None
+        known = own | versions.objects()
+        return next((no_object(name, known) for name in names if name not in known), None)
+
+    async def wait_for(
+        self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> bool:
+        """See `ObjectAccess.wait_for`."""
+        check_seconds("seconds", seconds)
+        request = query_of(method).encode(*args, **kwargs)
+        await self._before_objects(reads=True)
+        return bool(await self._query_until_true(request, seconds))
+
+    async def _query_until_true(self, request: bytes, seconds: float) -> object:
+        """See `ServedForClients`."""
+        if self._objects is None:
+            return None
+        return await self._objects.wait_for(self._group, seconds, request)
+
+    # -- change feed -------------------------------------------------------------------------------
+
+    @cached_property
+    def _feed(self) -> Feed:
+        return Feed(self._group)
+
+    @property
+    def _audience(self) -> CommitWaiters:
+        """For services whose callers wait for changes. Raises `NodeStopped` before the start."""
+        return self._group.started().commit_waiters
+
+    @property
+    def applied_index(self) -> Index:
+        """The index of this node's present state. Raises `NodeStopped`."""
+        return self._feed.applied_index
+
+    async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
+        """See `ObjectAccess.query_with_index`."""
+        check_bytes("request", request)
+        await self._group.read_barrier(timeout=timeout)
+        await self._group.running().gate.wait()
+        answer = answers_of(self._group.state_machine, [request])[0]
+        if isinstance(answer, Exception):
+            raise answer
+        return answer, self.applied_index
+
+    async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
+        """See `ObjectAccess.follow`."""
+        await self._check_objects(objects)
+        return await self._feed.follow(since)
+
+    async def _applied_page(self, since: Index, seconds: float) -> Page:
+        """See `Feed.page`."""
+        page = await self._feed.page(since, seconds)
+        return PageOfEpoch.of(page, self._group.started().replica.core.membership.epoch)
+
+    def _newest_index(self) -> Index:
+        return self.applied_index
+
+    def _own_objects(self) -> Sequence[Replicated] | None:
+        return self._objects.machine.own_objects if self._objects is not None else None
+
+    # -- administration ----------------------------------------------------------------------------
+
+    async def transfer_leadership(self, target: NodeId | None = None, *, timeout: float | None = None) -> None:
+        """Hand leadership to `target` (None: the best follower), and wait for it (thesis 3.10).
+
+        Raises `NotLeader`, `UnknownNode`, `MembershipRefused` (a learner), or `Unavailable` when it
+        did not come about in time.
+        """
+        await operations.transfer_leadership(self._group, target, timeout)
+
+    async def change_membership(
+        self, changes: Sequence[MembershipChange], *, force: bool = False, timeout: float | None = None
+    ) -> EntryId:
+        """Change the membership; returns when the change is committed and applied here.
+
+        Where more than one voter changes, this is joint consensus (paper section 6). It waits while
+        another change is not committed yet, or leadership moves: for `timeout` seconds, by default
+        for two election timeouts. `force`: also if less than a majority of the voters is healthy.
+
+        A leader whose own address changes hands over first: `NotLeader` says where to call again.
+        Raises `NotLeader`, `MembershipRefused`, `Busy`, `Unavailable`, `OutcomeUnknown`.
+        """
+        return await operations.change_membership(self._group, changes, force, timeout)
+
+    async def replace_member(
+        self,
+        outgoing: NodeId,
+        incoming: NodeId,
+        address: str = "",
+        *,
+        force: bool = False,
+        timeout: float | None = None,
+    ) -> Index:
+        """Put `incoming`, a new node that runs at `address`, in the place of `outgoing`.
+
+        Returns the index of the membership that it led to. May be called again when it was
+        interrupted, anywhere. When `outgoing` leads it hands over, and `NotLeader` says where to
+        call. See `replog.node.services.membership_plans` for the steps and errors.
+        """
+        done = await MembershipPlan(self, timeout).replace(outgoing, incoming, address, force=force)
+        return done.index
+
+    async def readmit_member(
+        self, node_id: NodeId, address: str = "", *, force: bool = False, timeout: float | None = None
+    ) -> Index:
+        """Take a member back whose data directory was wiped or restored. May be called again.
+
+        It is a learner at first, and promoted as any other. Returns the index of the membership.
+        """
+        done = await MembershipPlan(self, timeout).readmit(node_id, address, force=force)
+        return done.index
+
+    async def take_snapshot(self, *, timeout: float | None = None) -> SnapshotMeta | None:
+        """Write a snapshot now, and return its meta when it is durable.
+
+        That is the newest snapshot's where there is nothing new, and None where nothing is applied.
+        """
+        taken: list[SnapshotMeta | None] = await self._group.request(
+            list, timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
+        )
+        return taken[0]
+
+    # -- status ------------------------------------------------------------------------------------
+
+    @property
+    def failure(self) -> Exception | None:
+        """Why the node has failed (its disk, or a broken invariant); None while it is well."""
+        return self._group.failure
+
+    def status(self) -> NodeStatus:
+        """What the node knows now; also after it has stopped or failed."""
+        owner, host = self._group.started(), self._host
+        if host is None:
+            return describe(owner, {}, {})
+        return describe(
+            owner, host.peer_errors(), host.silent_seconds(), host.certificate_seconds_left, host.revocation_error
+        )
+
+    def not_ready_reason(self) -> str:
+        """Why the node should get no requests now; empty when it should."""
+        if self._group.owner is None or self._host is None or self._stop is not None:
+            return "not running"
+        return not_ready_reason(self._group.owner, self._host.peer_errors())
 
     @property
     def is_leader(self) -> bool:

@@ -6,18 +6,15 @@ Calls first wait until the node's commands are announced (`replog.objects.versio
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from functools import cached_property
-from typing import Final, ParamSpec
+from collections.abc import Callable
+from typing import Final
 
-from replog.errors import NodeStopped, UnknownCall
+from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
-from replog.node.deadlines import within
 from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.node.idle_workers import OFFER_SECONDS, IdleWorkers
-from replog.objects.access import ObjectAccess, query_of
-from replog.objects.machine import ObjectMachine, no_object
+from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.raft.events import LeaderChanged, SnapshotInstalled
@@ -25,9 +22,7 @@ from replog.replica.application import as_exception
 from replog.replica.effects import Observe
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.types import NodeId
-from replog.validation.arguments import check_seconds
 
-_P = ParamSpec("_P")
 _PAUSE_SECONDS: Final = 0.2
 """Between two checks whether a snapshot has replaced the state."""
 _LOOK_SECONDS: Final = 1.0
@@ -234,72 +229,3 @@ def _may_look(gate: Gate) -> bool:
     if isinstance(refusal, NodeStopped):
         raise refusal
     return refusal is None
-
-
-class WithObjects(ObjectAccess):
-    """The part of `Node` that serves replicated objects."""
-
-    _group: Group
-    _objects: NodeObjects | None = None
-    """None: the node has a state machine of the application's own."""
-    _objects_ready = False
-
-    @cached_property
-    def _gate(self) -> Gate:
-        """In front of the state, for the services. Raises `NodeStopped` before the start."""
-        return self._group.started().gate
-
-    def _commands_seen(self, node: NodeId, commands: bytes) -> None:
-        """For the deprecated `Node.commands_seen`."""
-        self._group.started().replica.announcer.commands_seen(node, commands)
-
-    def _in_older_words(self, call: bytes) -> bytes | None:
-        """See `ObjectAccess`."""
-        return self._objects.machine.in_older_words(call) if self._objects is not None else None
-
-    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
-        """See `ObjectAccess`."""
-        self._group.running()
-        if self._objects is None:
-            raise TypeError("this node has no replicated objects, but a StateMachine; use propose and query")
-        if not (reads or self._objects.announced.is_set()):
-            waiting = self._objects.announced.wait()
-            await (waiting if timeout is None else within(timeout, waiting, reads=True))
-        self._objects_ready = self._objects.announced.is_set()
-
-    async def _check_objects(self, names: Sequence[str]) -> None:
-        """See `ServedForClients`."""
-        if self._unknown_object(names) is None:
-            return
-        await self._group.read_barrier()  # this node may be behind
-        await self._gate.wait()
-        unknown = self._unknown_object(names)
-        if unknown is not None:
-            raise unknown
-
-    def _unknown_object(self, names: Sequence[str]) -> UnknownCall | None:
-        """For the first of `names` that is no object of any member, as far as this node knows."""
-        if not names:
-            return None
-        if self._objects is None:
-            return no_object(names[0], ())
-        own, versions = self._objects.machine.hosted.keys(), self._objects.machine.versions
-        if own >= set(names) or not versions.admitted:  # nobody has said yet what there is
-            return None
-        known = own | versions.objects()
-        return next((no_object(name, known) for name in names if name not in known), None)
-
-    async def wait_for(
-        self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> bool:
-        """See `ObjectAccess.wait_for`."""
-        check_seconds("seconds", seconds)
-        request = query_of(method).encode(*args, **kwargs)
-        await self._before_objects(reads=True)
-        return bool(await self._query_until_true(request, seconds))
-
-    async def _query_until_true(self, request: bytes, seconds: float) -> object:
-        """See `ServedForClients`."""
-        if self._objects is None:
-            return None
-        return await self._objects.wait_for(self._group, seconds, request)

@@ -36,8 +36,8 @@ from replog.net import streams
 from replog.net.grpc import Answer, Converse, UnaryCall, seconds_of
 from replog.net.http1 import Request, Response
 from replog.net.quotas import Quota, RequestQuota, bytes_for
+from replog.net.scheduling import TaskBudget
 from replog.net.streams import Refused, Stream
-from replog.node.services.queries import QueryTime
 from replog.node.services.roles import in_session, missing_role
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
@@ -89,7 +89,7 @@ class EtcdApi:
             cluster_id=self.cluster_number, member_id=self.member_number
         ).SerializeToString()
         """What all headers of answers have in common, encoded."""
-        self.query_time = QueryTime()
+        self.query_time = TaskBudget()
         self.answers = Quota("answers that are put together", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
         self._tasks: set[asyncio.Task[None]] = set()

@@ -8,21 +8,14 @@ most. The more of them wait for news, the more news they get at once.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from contextlib import suppress
-from functools import cached_property
 from typing import Final
 
 from replog.errors import IndexUnknown, TryLater
 from replog.net.scheduling import BackgroundBudget
-from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.driver.owner import Owner
 from replog.node.group import Group
-from replog.node.objects import WithObjects
-from replog.objects.replicated import Replicated
-from replog.replica.application import answers_of
-from replog.types import Index, Page, PageOfEpoch
-from replog.validation.arguments import check_bytes
+from replog.types import Index, Page
 
 _PAGES_KEPT: Final = 16
 _READER_SECONDS: Final = 0.0002
@@ -158,47 +151,3 @@ class Feed:
         news, self._news = self._news, None
         if news is not None:
             news.set()
-
-
-class WithChanges(WithObjects):
-    """The part of `Node` that serves those who follow the log."""
-
-    @cached_property
-    def _feed(self) -> Feed:
-        return Feed(self._group)
-
-    @property
-    def _audience(self) -> CommitWaiters:
-        """For services whose callers wait for changes. Raises `NodeStopped` before the start."""
-        return self._group.started().commit_waiters
-
-    @property
-    def applied_index(self) -> Index:
-        """The index of this node's present state. Raises `NodeStopped`."""
-        return self._feed.applied_index
-
-    async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
-        """See `ObjectAccess.query_with_index`."""
-        check_bytes("request", request)
-        await self._group.read_barrier(timeout=timeout)
-        await self._group.running().gate.wait()
-        answer = answers_of(self._group.state_machine, [request])[0]
-        if isinstance(answer, Exception):
-            raise answer
-        return answer, self.applied_index
-
-    async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
-        """See `ObjectAccess.follow`."""
-        await self._check_objects(objects)
-        return await self._feed.follow(since)
-
-    async def _applied_page(self, since: Index, seconds: float) -> Page:
-        """See `Feed.page`."""
-        page = await self._feed.page(since, seconds)
-        return PageOfEpoch.of(page, self._group.started().replica.core.membership.epoch)
-
-    def _newest_index(self) -> Index:
-        return self.applied_index
-
-    def _own_objects(self) -> Sequence[Replicated] | None:
-        return self._objects.machine.own_objects if self._objects is not None else None

@@ -31,14 +31,10 @@ _ERROR_BYTES: Final = 8 * KIB
 """An answer that is an error counts as so large, because it takes as long to write."""
 
 
-class QueryTime(TaskBudget):
-    """The time that the queries of all sessions have in one iteration of the loop."""
-
-
 class Queries:
     """The queries of one session."""
 
-    def __init__(self, node: ServedForClients, time: QueryTime, until_room: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, node: ServedForClients, time: TaskBudget, until_room: Callable[[], Awaitable[bool]]) -> None:
         """`until_room` waits while the client does not read its answers, and says if it did."""
         self._node = node
         self._pass_gate = partial(node._gate.enter, GATE_SECONDS_MAX)

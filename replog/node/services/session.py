@@ -29,7 +29,7 @@ from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, piec
 from replog.node.services.following import WAITING_BYTES_MAX, Followers
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.proposals import Proposals
-from replog.node.services.queries import GATE_SECONDS_MAX, Queries, QueryTime
+from replog.node.services.queries import GATE_SECONDS_MAX, Queries
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.services.reply_writer import ReplyWriter
 from replog.node.services.roles import Roles, in_session
@@ -76,7 +76,7 @@ class Shared:
         self.roles = roles
         self.proposals = proposals
         self.answers = answers
-        self.query_time = QueryTime()
+        self.query_time = TaskBudget()
         self.reading_time = TaskBudget()
         bytes_max = node.config.caller_bytes_max
         self.messages = Quota("bytes of requests that have not begun", bytes_for("messages", bytes_max))

@@ -231,7 +231,7 @@ async def stopping(scene):
         await scene.released.wait()
 
     await scene.cluster.nodes[scene.leader].transfer_leadership(scene.victim)
-    scene.patch(operations, "_transfer_leadership", slow_transfer)
+    scene.patch(operations, "transfer_leadership", slow_transfer)
     scene.tasks.append(asyncio.create_task(scene.cluster.stop(scene.victim)))
 
 
