@@ -218,8 +218,13 @@ class Maintenance:
         if directory is not None:
             _check_room(directory, api.store.versions.size_bytes, copies=len(self._copies))
         header = api.header()
+        loop = asyncio.get_running_loop()
+        making = loop.run_in_executor(None, _make_copy, api.store.snapshot(), api.node.term, directory)
         try:
-            file, size_bytes = await asyncio.to_thread(_make_copy, api.store.snapshot(), api.node.term, directory)
+            file, size_bytes = await asyncio.shield(making)
+        except asyncio.CancelledError:
+            making.add_done_callback(_discard_copy)  # the thread cannot be cancelled
+            raise
         except OSError as error:
             raise Refused(streams.RESOURCE_EXHAUSTED, f"{directory}: no copy was made: {error.strerror}") from error
         with file:
@@ -265,6 +270,11 @@ def _check_room(directory: str, store_bytes: int, *, copies: int) -> None:
             f"{directory}: has {free_bytes >> 20} MiB free, and {wanted_bytes >> 20} MiB are needed, so that the log"
             " has room beside a copy. Make room, or ask another node",
         )
+
+
+def _discard_copy(making: asyncio.Future[tuple[IO[bytes], int]]) -> None:
+    if not making.cancelled() and making.exception() is None:
+        making.result()[0].close()
 
 
 def _make_copy(snapshot: StoreSnapshot, term: Term, directory: str | None) -> tuple[IO[bytes], int]:
