@@ -116,8 +116,9 @@ def test_a_state_machine_that_drops_entries_on_one_node_is_found_and_drawn(tmp_p
 
     assert code == 1, said
     assert any("n2" in failure and "differs from" in failure for failure in report["failures"]), report["failures"]
-    kept = list((Path(report["directory"]) / "histories").glob("*.jsonl"))
-    assert all(path.with_suffix(".html").exists() for path in kept)
+    # The fault may also leave a history that the checker refuses, and such a one has no picture.
+    refuted = [failure.partition(":")[0] for failure in report["failures"] if ": not linearizable: " in failure]
+    assert all(Path(report["directory"], "histories", name).with_suffix(".html").exists() for name in refuted)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
