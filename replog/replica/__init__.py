@@ -1,8 +1,8 @@
-"""One member of a group, synchronous: core, log, state machine, and who waits for them.
+"""One replica, without I/O scheduling: the Raft core, log, state machine and pending requests.
 
-It has no clock, no task and no socket. Begin with `replica`: `Replica.turn` takes `Inputs` and
-yields effects, in the order in which they must be carried out. `replog.node` does that with
-asyncio, and the simulator in virtual time.
+It is synchronous, and has no clock, tasks or sockets. Start with `Replica.turn`, which takes a
+batch of `Inputs` and yields effects in the order in which they must be executed. One such call is a
+*turn*. `replog.node` executes the effects with asyncio.
 
 Internal: not part of the public API.
 """

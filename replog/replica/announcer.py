@@ -1,12 +1,11 @@
-"""Announcements: the leader logs what all members support, so that all act on it at one index.
+"""The leader logs what all members support, so that every node acts on it at the same index.
 
-Each node says in its handshake which cluster version it supports (`replog.cluster_version`), and
-which commands its application knows (`replog.objects.versions`). The leader writes what follows
-from that as SYSTEM entries, which no client can forge.
+In its handshake, each node advertises its cluster version (`replog.cluster_version`) and its
+application's commands (`replog.objects.versions`). The leader records the result in SYSTEM entries.
 
-The cluster version rises when every member, learners included, is connected and supports a higher
-one. A member that is down may come back with an older release, so its last word does not count.
-A node that has logged the new version refuses peers without it, even before the entry commits.
+The cluster version rises when every member, including learners, is connected and supports a higher
+one. A disconnected member does not count, because it may return with an older release. A node that
+has logged the new version refuses peers without it, even before the entry commits.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from replog.types import Index, NodeId, Term
 
 
 class Announcer:
-    """What the peers have said of themselves, and what this node has logged of it as the leader."""
+    """Tracks what the peers advertise, and appends announcements while this node is the leader."""
 
     def __init__(
         self,
@@ -84,7 +83,7 @@ class Announcer:
         self._is_due = True
 
     def on_events(self) -> None:
-        """There may be another leader or membership. A new leader announces before any command."""
+        """The leader or membership may have changed. A new leader announces before any command."""
         self._is_due = True
         self.tick()
 
@@ -96,7 +95,7 @@ class Announcer:
             try:
                 self._announce()
             except ReplogError:
-                self._is_due = True  # the log takes nothing now; the next tick tries again
+                self._is_due = True  # the log is refusing appends; retry on the next tick
         else:
             self._is_due = False
         machine = self._application.state_machine
@@ -126,14 +125,14 @@ class Announcer:
         self._is_due = not is_settled or self._applier.applied_index < self._awaited
 
     def _common_version(self) -> int:
-        """The newest cluster version that everybody who gets this log supports."""
+        """The highest cluster version that all recipients of this log support."""
         core = self._core
         # A removed node gets entries until it has learned of its removal, if it is there at all.
         receivers = [node for node in core.peers if node in core.membership.members or node in self._supported]
         return min([self.supported_version(), *(self._supported.get(node, VERSION_2) for node in receivers)])
 
     def _log(self, payload: bytes) -> None:
-        """Raises why nothing was appended."""
+        """Append `payload` unless it is already pending. Raises if the append is refused."""
         if payload not in self._logged:
             self._awaited = self._proposals.announce(payload).index
             self._logged.add(payload)

@@ -1,9 +1,9 @@
-"""Committed entries on their way into the state machine, and their results on the way back.
+"""Feeds committed entries to the state machine, and routes the results to their waiters.
 
-The state machine gets batches as they were framed. They are cut where the term or the cluster's
-time changes, where Raft's own entries stand between commands, at the end of a digest interval
-(`replog.replica.guards.state_digest`), and where the time of a turn is over. A command that may
-have been applied before is looked at alone (`replog.replica.sessions`).
+Commands are applied in the batches in which they were framed. A batch is split at a change of term
+or cluster time, at internal entries, at the end of a digest interval
+(`replog.replica.guards.state_digest`), and when the turn's time budget runs out. A possible
+duplicate is checked individually (`replog.replica.sessions`).
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ _FORMAT_1_COMMAND: Final = int(EntryKind.FORMAT_1_COMMAND)
 COMMAND_KINDS: Final = frozenset((_COMMAND, _FORMAT_1_COMMAND))
 _TURN_BYTES_MAX: Final = 4 * 1024 * 1024
 _TURN_ENTRIES_MAX: Final = 16_384
-"""A turn applies no more than this, so that heartbeats leave on time."""
+"""The limits per turn, which keep heartbeats on time."""
 
 
 class Applier:
-    """Invariant: the state machine holds `applied_index`, and the backlog begins behind it."""
+    """Invariant: the state machine is at `applied_index`, and the backlog starts after it."""
 
     def __init__(
         self,
@@ -64,14 +64,14 @@ class Applier:
         self.bytes_since_snapshot = 0
         self.pending = PendingProposals()
         self.new_digests: list[tuple[Index, bytes]] = []
-        """Digests of completed intervals that were not reported yet, each with the last index."""
+        """Unreported digests of completed intervals, as (last index, digest)."""
         self.sessions = application.sessions
         self._application = application
         self._entries = entries
         self._digests = digests
         self._backlog: deque[tuple[Index, Index]] = deque()
         self._begun: EntryFrames | None = None
-        """A batch of which the last turn has applied a part."""
+        """A batch that the previous turn applied only in part."""
 
     def wakes_at(self) -> Time | None:
         """When the state machine next has something to do without a command."""
@@ -86,13 +86,14 @@ class Applier:
         return sum(last - first + 1 for first, last in self._backlog) if self._backlog else 0
 
     def add(self, first: Index, last: Index) -> None:
-        """The core has committed these."""
+        """Queue a committed range."""
         self._backlog.append((first, last))
 
     def replaced(self, meta: SnapshotMeta) -> None:
-        """The state machine's state is that of `meta` now.
+        """The state was replaced by the snapshot `meta`.
 
-        What is committed behind it is applied next, again if `meta` is older than the state was.
+        Committed entries after it are applied next, for a second time if it is older than the
+        previous state.
         """
         last = self._backlog[-1][1] if self._backlog else self.applied_index
         self._backlog = deque([(meta.index + 1, last)] if last > meta.index else [])
@@ -198,7 +199,7 @@ class Applier:
                 return
 
     def _apply_once(self, index: Index, stretch: _Stretch, payload: bytes) -> list[Result]:
-        """The result of a command that may have been applied before, or none yet."""
+        """Apply a command unless it is a duplicate. Returns its result, or nothing if it paused."""
         origin = next(each for each in reversed(stretch.origins) if each.first_index <= index)
         number = index - origin.shift
         known = self.sessions.first_result(origin.session, number)
@@ -218,7 +219,7 @@ class Applier:
                 self.sessions.without_effect.add(index)
 
     def _apply_internal(self, index: Index, term: Term, kind: int, payload: bytes) -> None:
-        """An entry of Raft's own, of which the state machine does not know."""
+        """Apply an entry that is not a command."""
         if kind == EntryKind.MEMBERSHIP:
             self.membership = decode_membership(payload)
         elif kind == EntryKind.SYSTEM:
@@ -245,7 +246,7 @@ class Applier:
 
 
 def _bytes_upto(frames: EntryFrames, count: int) -> int:
-    """Of its first `count` entries."""
+    """The size of the first `count` entries."""
     return int(frames.ends[count - 1]) if count else 0
 
 

@@ -1,13 +1,13 @@
-"""The cluster's clock, which a leader writes into every entry.
+"""Cluster time, which the leader writes into every entry.
 
-A leader goes on from the newest entry of its log, by its own monotonic clock. So the time never
-goes back, and no wall clock can make it jump. It is never faster than real time, so nothing expires
-early.
+A leader continues from the time of its last entry, using its monotonic clock. Cluster time
+therefore never goes back, is immune to wall clock jumps, and never runs faster than real time, so
+nothing expires early.
 
 The clock stops while there is no working leader, because no lease, lock or session can be renewed
-then. A leader that is frozen, waits for its disk or has lost its quorum still holds the role for a
-while, so it counts only the time in which it takes turns and hears a quorum. Up to `grace_ms` of
-each such outage pass before it is noticed.
+then. A leader that is frozen, blocked on its disk or without a quorum keeps its role for a while,
+so it counts only the time in which it runs and hears from a quorum. Up to `grace_ms` of each such
+outage still counts.
 """
 
 from __future__ import annotations
@@ -44,21 +44,21 @@ class Clock:
         self._began_ms = 0
 
     def observe_time(self, now_ms: int) -> None:
-        """`now_ms`: milliseconds that this node's monotonic clock has counted in full."""
+        """Advance to `now_ms`, this node's monotonic time rounded down to milliseconds."""
         elapsed, self._observed_ms = now_ms - self._observed_ms, now_ms
         if not self.is_stopped:
             self._now_ms += min(elapsed, self._grace_ms)
 
     def ends_with(self, time: Time) -> None:
-        """The last entry of the log is of this time.
+        """Record the time of the log's last entry.
 
-        It may be older than the one before: a leader that was cut off has gone on by its own clock,
-        and its entries were replaced. To go on from those would make the time jump.
+        It can decrease: a partitioned leader's entries may be replaced by ones with earlier times.
+        Continuing from the old ones would make the time jump.
         """
         self._newest = max(time, self._restored)
 
     def restored(self, time: Time, *, is_end: bool) -> None:
-        """The state is that of a snapshot of this time. `is_end`: the log has nothing behind it."""
+        """Record the time of a restored snapshot. `is_end` means that no entries follow it."""
         self._restored = time
         if is_end:
             self._newest = time
@@ -66,6 +66,6 @@ class Clock:
     def now(self, term: Term) -> Time:
         """The time of an entry that the leader of `term` appends now."""
         if term != self._term:
-            # The millisecond that is under way now has begun before. It does not count.
+            # Skip the current millisecond, which began before this term.
             self._term, self._began, self._began_ms = term, self._newest, self._now_ms + 1
         return self._began + max(0, self._now_ms - self._began_ms)

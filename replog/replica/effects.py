@@ -1,7 +1,4 @@
-"""What comes out of a turn of the replica. What goes in is in `inputs`.
-
-Effects are values. The asyncio shell and the simulator carry them out in the same order.
-"""
+"""The outputs of `Replica.turn`. Effects are values, which the driver executes in order."""
 
 from __future__ import annotations
 
@@ -17,78 +14,75 @@ from replog.storage.interface import Write
 from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
 
 Waiter = Any
-"""Who waits for a result. The asyncio shell uses futures, the simulator its operations."""
+"""An opaque handle for a waiting caller, such as a future."""
 Result = bytes | CommandError
 
 
 class Send(Struct, frozen=True):
-    """Hand these to the transport now; it must not block."""
+    """Pass these messages to the transport, without blocking."""
 
     messages: Sequence[Message]
 
 
 class Persist(Struct, frozen=True):
-    """Make this durable before the replica goes on: `storage.persist(write)`.
-
-    An error is final for the node.
-    """
+    """Call `storage.persist(write)` before resuming the turn. An error is fatal to the node."""
 
     write: Write
 
 
 class RestoreState(Struct, frozen=True):
-    """Replace the state machine's state by this durable snapshot before the replica goes on."""
+    """Restore the state machine from this durable snapshot before resuming the turn."""
 
     meta: SnapshotMeta
 
 
 class TakeSnapshot(Struct, frozen=True):
-    """Write a snapshot in another thread. How it ended comes back in `Inputs.snapshots_done`."""
+    """Write a snapshot in another thread, and report the outcome in `Inputs.snapshots_done`."""
 
     meta: SnapshotMeta
     writer: SnapshotWriter
 
 
 class Reply(Struct, frozen=True):
-    """Commands are committed and applied. Each has a waiter, and a result at the same position."""
+    """The results of applied commands, one per waiter."""
 
     waiters: Sequence[Waiter]
     results: Sequence[Result]
     are_bytes: bool = False
-    """True: no result is a `CommandError`. False: one may be."""
+    """If true, no result is a `CommandError`."""
 
 
 class ReplyGroup(Struct, frozen=True):
-    """Commands are committed and applied that have one waiter together."""
+    """The results of a group of applied commands with a single waiter."""
 
     waiter: Waiter
     results: list[Result]
 
 
 class Answer(Struct, frozen=True):
-    """All of them get `value`: the index of a read, or what a request returned."""
+    """Resolve all waiters with `value`: a read index, or the result of a request."""
 
     waiters: Sequence[Waiter]
     value: Any
 
 
 class Fail(Struct, frozen=True):
-    """All of them get `error`, a `ReplogError` that says what the caller may do."""
+    """Fail all waiters with `error`."""
 
     waiters: Sequence[Waiter]
     error: Exception
     commands: Sequence[bytes] = ()
-    """What each of `waiters` has proposed, to be proposed again. Empty: something else."""
+    """Each waiter's command, so that it can be proposed again. Empty for other failures."""
 
 
 class SetPeers(Struct, frozen=True):
-    """The peers and their addresses, from now on."""
+    """Replace the transport's set of peers."""
 
     addresses: dict[NodeId, str]
 
 
 class Observe(Struct, frozen=True):
-    """For logs, metrics and traces."""
+    """Events for logs, metrics and traces."""
 
     events: Sequence[Event]
     applied_index: Index

@@ -1,7 +1,4 @@
-"""What the replica reports to people, metrics and traces, beside the core's own events.
-
-The protocol needs none of it.
-"""
+"""The replica's events for logs, metrics and traces, in addition to those of the core."""
 
 from __future__ import annotations
 
@@ -13,14 +10,14 @@ from replog.types import Index, NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShutOut:
-    """This node takes no part any more: the cluster was recovered without it, in a higher epoch."""
+    """This node is fenced: the cluster was recovered without it, in a higher epoch."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MessageRejected:
-    """A peer has sent what no correct member can send. The message was dropped."""
+    """A peer's message violated the protocol, and was dropped."""
 
     source: NodeId
     reason: str
@@ -28,9 +25,9 @@ class MessageRejected:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StateDiverged:
-    """The states of these nodes differ at `index`, and their logs are equal.
+    """Nodes with the same log have different states at `index`.
 
-    The state machine is not deterministic, or a memory is bad.
+    The state machine is nondeterministic, or memory is corrupt.
     """
 
     index: Index

@@ -1,21 +1,20 @@
-"""How much may be on its way to one follower.
+"""Flow control: the number of unacknowledged bytes that the leader allows per follower.
 
-It is as much as keeps the connection full, and no more than the follower's disk takes in beside a
-heartbeat. What is measured is the time from sending an append to its acknowledgement: the way there
-and back, the follower's write and sync, and the time in queues. The shortest time that was seen is
-the one without queues. So::
+The window should keep the link full without queueing more than the follower's disk can absorb
+between heartbeats. The measured signal is the latency from sending an append to its
+acknowledgement: round trip, write, fsync and queueing. Its minimum is the latency without
+queueing::
 
-    rate    = acknowledged bytes / time          what the follower and the way to it take
-    window  = rate * (shortest time + target)    full without queues, and a queue for `target`
+    rate    = acknowledged bytes / time             the throughput of link and follower
+    window  = rate * (minimum latency + target)     a full pipe, plus a queue of `target`
 
-- A window that was used up and acknowledged within the target is doubled. So it fills a long way
-  after some round trips.
-- One append has at most half of the window (`RaftCore.limit_in_flight`): one is on its way while
-  the other is synced.
-- A longer time with little on the way is an accident, and changes nothing. If it stays so with the
-  smallest window, the way itself has become longer.
+- A well-used window that is acknowledged within the target is doubled, so a long link fills up
+  within a few round trips.
+- An append carries at most half the window, so one is in flight while the other is synced.
+- High latency with little in flight is noise. If it persists at the smallest window, the minimum
+  latency has risen.
 
-One append at a time is measured per follower, so an entry costs nothing. The caller gives the time.
+Only one append per follower is sampled at a time, so there is no per-entry cost.
 """
 
 from __future__ import annotations
@@ -29,15 +28,15 @@ from replog.replica.messages import Message
 from replog.types import Index, NodeId, Term
 
 WINDOW_BYTES_MIN: Final = 128 * 1024
-"""Below this, the time says only what a message and a sync cost."""
+"""Below this, latency reflects only the fixed cost of a message and an fsync."""
 WINDOW_BYTES_FIRST: Final = 1024 * 1024
 _SMOOTHING: Final = 8
 
 
 class SendWindow:
-    """The window of one follower, in one leadership.
+    """The send window for one follower during one term.
 
-    Invariant: min(WINDOW_BYTES_MIN, bytes_max) <= `bytes` <= bytes_max.
+    Invariant: `min(WINDOW_BYTES_MIN, bytes_max) <= bytes <= bytes_max`.
     """
 
     __slots__ = (
@@ -57,10 +56,7 @@ class SendWindow:
     )
 
     def __init__(self, bytes_max: int, target_seconds: float, *, messages_max: int) -> None:
-        """`target_seconds`: appends may wait so long for the follower's disk.
-
-        `messages_max`: so many appends can be on their way.
-        """
+        """`target_seconds` is the tolerated queueing delay, `messages_max` the pipeline depth."""
         self._bytes_max = bytes_max
         self._bytes_min = min(WINDOW_BYTES_MIN, bytes_max)
         self._target_seconds = target_seconds
@@ -69,11 +65,11 @@ class SendWindow:
         """Moving average of the time from sending to acknowledgement; 0 before the first."""
         self._shortest_seconds = float("inf")
         self._in_flight: deque[tuple[Index, int]] = deque(maxlen=messages_max + 1)
-        """Appends without an answer: the last index, and all bytes that were sent up to it."""
+        """Unacknowledged appends, as (last index, cumulative bytes sent)."""
         self._sent_bytes = 0
         self._delivered_bytes = 0
         self._sample_index: Index = 0
-        """The last index of the append that is measured; 0: none is."""
+        """The last index of the sampled append, or 0 if there is none."""
         self._sample_began = 0.0
         self._delivered_before = 0
         self._in_flight_before = 0
@@ -81,7 +77,7 @@ class SendWindow:
     def sent(self, last_index: Index, size_bytes: int, now: float) -> None:
         """An append up to `last_index` left at `now` (seconds)."""
         if self._in_flight and last_index <= self._in_flight[-1][0]:
-            self.lost()  # it is sent once more
+            self.lost()  # a retransmission
         self._sent_bytes += size_bytes
         self._in_flight.append((last_index, self._sent_bytes))
         if not self._sample_index:
@@ -90,10 +86,7 @@ class SendWindow:
             self._in_flight_before = self._sent_bytes - self._delivered_bytes
 
     def acknowledged(self, match_index: Index, now: float) -> bool:
-        """The follower has everything up to `match_index` on its disk.
-
-        Returns whether `bytes` has changed.
-        """
+        """Record an acknowledgement up to `match_index`. Returns whether the window changed."""
         in_flight = self._in_flight
         while in_flight and in_flight[0][0] <= match_index:
             self._delivered_bytes = in_flight.popleft()[1]
@@ -110,7 +103,7 @@ class SendWindow:
         return self.bytes != before
 
     def lost(self) -> None:
-        """What was on its way is not measured: the connection broke, or the leader probes again."""
+        """Discard the samples in flight, after a disconnect or a new probe."""
         self._in_flight.clear()
         self._delivered_bytes = self._sent_bytes
         self._sample_index = 0
@@ -130,10 +123,9 @@ class SendWindow:
 
 
 class SendWindows:
-    """The windows of a leader's followers. On other nodes nothing happens here."""
+    """The send windows of a leader's followers."""
 
     def __init__(self, bytes_max: int, target_seconds: float, *, messages_max: int) -> None:
-        """As `SendWindow`."""
         self.by_node: dict[NodeId, SendWindow] = {}
         self._bytes_max = bytes_max
         self._target_seconds = target_seconds
@@ -142,7 +134,7 @@ class SendWindows:
         self._changed: dict[NodeId, int] = {}
 
     def sent(self, messages: Sequence[Message], seconds: Callable[[], float]) -> None:
-        """These have left. `seconds` is the clock; it is read once for all of them."""
+        """Record sent messages. The clock `seconds` is read once for all of them."""
         now: float | None = None
         for message in messages:
             if type(message) is AppendEntries and message.entries is not None:
@@ -159,7 +151,7 @@ class SendWindows:
                 window.sent(message.entries.last_index, message.entries.size_bytes, now)
 
     def received(self, messages: Sequence[Message], seconds: Callable[[], float]) -> None:
-        """These have arrived."""
+        """Record received messages."""
         for message in messages:
             if type(message) is AppendEntriesReply and message.term == self._term:
                 window = self.by_node.get(message.source)

@@ -1,7 +1,4 @@
-"""What the membership means for this node.
-
-It says whom the transport has to reach, and whether this node is a member still.
-"""
+"""Follows the membership: which peers to connect to, and whether this node was removed."""
 
 from __future__ import annotations
 
@@ -40,14 +37,13 @@ class Members:
         """
         self._is_removed_by_log = self.removed
         self.announced: dict[str, str] | None = None
-        """The addresses that the transport has; None: it has to be told."""
+        """The addresses last given to the transport, or None if it needs an update."""
         self._node_id = node_id
         self._core = core
         self._incarnations = incarnations
         self._reads = reads
 
     def on_events(self, events: Sequence[Event]) -> Iterator[Effect]:
-        """The core reports these."""
         for event in events:
             if isinstance(event, MembershipChanged):
                 yield from self.announce()
@@ -73,18 +69,18 @@ class Members:
         self.removed = self._is_removed_by_log or (bool(self.rejection) and core.is_cut_off)
 
     def announce(self) -> Iterator[Effect]:
-        """The transport has to reach these. A removed node is one of them until it knows of it."""
+        """Update the transport's peers. They include removed nodes until those are notified."""
         addresses = {node: member.address for node, member in sorted(self._core.peers.items())}
         if addresses != self.announced:
             self.announced = addresses
             yield SetPeers(addresses)
 
     def reconnect(self) -> Iterator[Effect]:
-        """End all connections. The next turn begins them anew, with new handshakes."""
+        """Close all connections. The next turn reopens them, with new handshakes."""
         yield SetPeers({})
         self.announced = None
 
 
 def _lacks(membership: Membership, node_id: NodeId) -> bool:
-    """Whether `node_id` is missing. A node that joins has no membership yet, so nobody is."""
+    """Whether `membership` excludes `node_id`. A joining node's empty membership does not."""
     return bool(membership.voters) and node_id not in membership.nodes

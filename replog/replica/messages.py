@@ -1,4 +1,4 @@
-"""The messages between nodes: those of the core, and those that the replica takes itself."""
+"""The messages that replicas exchange in addition to those of the Raft core."""
 
 from __future__ import annotations
 
@@ -21,27 +21,27 @@ class SnapshotChunk(PeerMessage, frozen=True, kw_only=True):
     done: bool
     """This chunk ends the body."""
     requested: bool = False
-    """The receiver has asked for this snapshot. False: the sender leads."""
+    """True if the receiver requested this snapshot, false if the leader initiated it."""
 
 
 class SnapshotChunkReply(PeerMessage, frozen=True, kw_only=True):
-    """The receiver has everything before `next_offset` on its disk, and wants what follows."""
+    """The receiver has stored everything before `next_offset`, and expects that offset next."""
 
     snapshot_index: Index
     snapshot_term: Term
     next_offset: int
     refused: str = ""
-    """Why the receiver does not want this snapshot; empty: it does. The sender then gives it up."""
+    """The reason if the receiver rejects the snapshot, which aborts the transfer."""
 
 
 class SnapshotRequest(PeerMessage, frozen=True, kw_only=True):
-    """The sender's own state has diverged, and it wants a snapshot of the receiver's.
+    """A node with a diverged state requests a snapshot.
 
-    Repeated while it is wanted: a node that is not asked any more stops sending.
+    It is repeated as a keepalive; the transfer stops when the requests do.
     """
 
     snapshot_index: Index
-    """Least index that helps. A node that has no such snapshot takes one."""
+    """The minimum snapshot index. A node without such a snapshot takes one."""
 
 
 class StateDigest(PeerMessage, frozen=True, kw_only=True):
@@ -53,8 +53,8 @@ class StateDigest(PeerMessage, frozen=True, kw_only=True):
 
 
 ReplicaMessage = SnapshotChunk | SnapshotChunkReply | SnapshotRequest | StateDigest
-"""What the replica takes itself. The core never sees it."""
+"""Messages that the replica handles without the core."""
 REPLICA_MESSAGES: Final = (SnapshotChunk, SnapshotChunkReply, SnapshotRequest, StateDigest)
-"""The same for `isinstance`, which takes three times as long to ask a union."""
+"""The same as a tuple, because `isinstance` is three times slower with a union."""
 Message = CoreMessage | ReplicaMessage
-"""Everything that travels between nodes."""
+"""Any message between nodes."""

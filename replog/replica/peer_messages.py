@@ -1,4 +1,4 @@
-"""Messages of peers: those of the core, and the replica's own, of snapshots and digests."""
+"""Dispatches peer messages to the core, the snapshot transfer or the digest comparison."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ class PeerMessages:
         self._state_repair = state_repair
         self._quarantine = quarantine
         self.rejected = 0
-        """How many broke a rule."""
+        """The number of messages that violated the protocol."""
 
     def give(self, message: CoreMessage, applied_index: Index) -> Iterator[Effect]:
-        """Give a message to the core. One that breaks a rule is reported and dropped."""
+        """Deliver a message to the core. An invalid one is reported and dropped."""
         try:
             self._core.receive(message)
         except ReplogError as error:
@@ -43,14 +43,14 @@ class PeerMessages:
             yield Observe((MessageRejected(source=message.source, reason=str(error)),), applied_index)
 
     def receive(self, message: ReplicaMessage, applied_index: Index) -> Iterator[Effect]:
-        """Take a message that the core knows nothing of."""
+        """Handle a snapshot or digest message."""
         if isinstance(message, StateDigest):
             yield from self._state_repair.receive(message, applied_index)
             yield from self._quarantine.stop_reads()
             return
         arrived: list[SnapshotChunk] = []
-        # A wrong state is replaced by any right one that is newer than the snapshots here, even if
-        # the log has gone on since.
+        # A diverged state accepts any snapshot that is newer than the local ones, even if it is
+        # older than the commit index.
         is_right = self._state_repair.wrong_since is None
         behind = self._core.committed_index if is_right else self._snapshots.index
         yield from self._snapshots.receive(message, committed_index=behind, arrived=arrived)

@@ -1,10 +1,10 @@
-"""Commands on their way into the log.
+"""Appends proposed commands to the log.
 
-A leader frames them once, and gives the core only their range. Who proposed them then waits in
+The leader frames them once, and gives the core only their range. The callers then wait in
 `replog.replica.pending.proposals`.
 
-Commands have numbers, so that none is applied twice (`replog.replica.sessions`). A client sends its
-own. Those that are proposed on this node get the next ones of the session of its term.
+Sequence numbers make commands exactly-once (`replog.replica.sessions`). Remote clients supply their
+own, and local proposals use the session of the leader's term.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ class Proposals:
     ) -> None:
         self._unapplied_entries_max = config.unapplied_entries_max
         self._group_bytes_max = config.uncommitted_bytes_max
-        """Of commands that are proposed together: they are all in memory, several times."""
+        """The limit on one group, which is held in memory several times over."""
         self._batch_bytes_max = config.append_bytes_max
-        """Of groups that become one batch, so that it leaves in one message."""
+        """The limit on groups that are merged into a batch, so that it fits one message."""
         self._core = core
         self._entries = entries
         self._applier = applier
@@ -51,20 +51,17 @@ class Proposals:
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
         self._own = Numbers()
-        """The next ones for what is proposed on this node, in the term that it leads."""
+        """The next sequence numbers for local proposals in the current term."""
         self._settled: dict[int, int] = {}
-        """By session: up to which number its client has everything.
-
-        The log does not know it yet.
-        """
+        """By session: the client's acknowledged number, not yet recorded in the log."""
         self._told: Index = 0
-        """The entry that tells it; 0: there is none under way."""
+        """The index of the pending entry that records acknowledgements, or 0."""
         self._kept = 0
-        """Results that were kept when the last one was applied."""
+        """The number of cached results when the last such entry was applied."""
         self._untold_batches = 0
-        """Batches of commands that were appended since the log was last told."""
+        """The batches appended since acknowledgements were last recorded."""
         self._woken: Index = 0
-        """The newest entry whose only purpose is that the time passes."""
+        """The latest entry that only advances the cluster time."""
 
     def propose(self, payloads: Sequence[bytes], waiters: list[Waiter]) -> Iterator[Fail]:
         """Append commands of which each has its own waiter."""
@@ -75,10 +72,10 @@ class Proposals:
             yield Fail(waiters, numbers, payloads)
 
     def propose_groups(self, groups: Sequence[Group]) -> Iterator[Fail]:
-        """Append commands that have one waiter for each group.
+        """Append groups of commands, each with one waiter.
 
-        Groups whose numbers follow each other become one batch. So its framing, its way to the
-        followers and its check there cost nothing for each group.
+        Groups with consecutive numbers are merged into one batch, so framing, replication and
+        verification have no per-group cost.
         """
         batch: list[Group] = []
         batch_bytes = 0
@@ -144,7 +141,7 @@ class Proposals:
         return numbers
 
     def _has_given(self, numbers: Numbers, count: int) -> bool:
-        """Whether `count` commands that were proposed on this node have these numbers."""
+        """Whether this node has issued these `count` numbers to local proposals."""
         return self._own.session == numbers.session and numbers.first + count <= self._own.first
 
     def _append(self, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS) -> ReplogError | None:
@@ -176,15 +173,17 @@ class Proposals:
         return EntryId(self._core.term, self._core.last_index)
 
     def tick(self) -> None:
-        """Tell the log what only its leader knows: what was settled, and that time passes."""
+        """Log what only the leader knows: clients' acknowledgements, and the passage of time."""
         self._settle()
         self._wake()
 
     def _settle(self) -> None:
-        """Let the nodes forget results, when many have come since the last time."""
+        """Log the clients' acknowledgements once many results are cached, so that nodes drop
+        them.
+        """
         applier = self._applier
         sessions = applier.sessions
-        # The entry may be lost with an earlier term of this leader. Then the log may end before it.
+        # The entry may have been truncated after an earlier term, so the log may end before it.
         if self._told and applier.applied_index >= min(self._told, self._core.last_index):
             self._told, self._kept = 0, sessions.result_count
         self._kept = min(self._kept, sessions.result_count)
@@ -193,7 +192,7 @@ class Proposals:
             return
         self._untold_batches = 0
         session, unused, *_ = self._own
-        if session and session == self._core.term:  # those of an earlier term may be proposed again
+        if session and session == self._core.term:  # those of earlier terms may be retried
             self._settled[session] = (applier.pending.first_number(session) or unused) - 1
         settled, self._settled = self._settled, {}
         changes = [Change(Operation.ACKNOWLEDGE, session, number) for session, number in settled.items()]
@@ -201,18 +200,18 @@ class Proposals:
             self._told = self._core.last_index
 
     def _wake(self) -> None:
-        """Append an entry when the state machine waits for the time, and for nothing else."""
+        """Append an empty entry when the state machine's `wakes_at` time has come."""
         applier = self._applier
         wakes_at = applier.wakes_at()
         if wakes_at is None or applier.applied_index < min(self._woken, self._core.last_index):
             return
-        # One that was woken in vain is woken again after a pause.
+        # If the last wake-up had no effect, retry after a delay.
         due = wakes_at if wakes_at > applier.sessions.time else applier.sessions.time + _PAUSE_MS
         if self._clock.now(self._core.term) >= due and self._append(EntryKind.SYSTEM, [b""]) is None:
             self._woken = self._core.last_index
 
     def not_leader(self) -> NotLeader:
-        """Where the leader is, as far as this node knows."""
+        """A `NotLeader` error that names the leader, if it is known."""
         leader = self._core.leader
         if leader is None:
             return NotLeader()
@@ -221,11 +220,11 @@ class Proposals:
 
 
 def _follows(group: Group, following: Group) -> bool:
-    """Whether the numbers of `following` go on where those of `group` end."""
+    """Whether the numbers of `following` directly follow those of `group`."""
     payloads, _, before = group
     numbers = following[2]
     if before is None or numbers is None:
-        return before is numbers  # both get the next ones of this node
+        return before is numbers  # both use this node's session
     return (numbers.session, numbers.opens, numbers.first) == (
         before.session,
         before.opens,

@@ -1,9 +1,8 @@
-"""The three steps of a read's round of heartbeats, each in place of a whole turn.
+"""Fast paths for the three steps of a ReadIndex round, each of which replaces a whole turn.
 
-Nothing is written or applied in them. They may be called while no turn is under way, or due. Each
-returns its effects. None: nothing was done, so give the input to a turn.
-
-The time is that of the last turn. It can only be too early, which makes a lease shorter.
+They neither write nor apply, and may be called only while no turn is running or due. Each returns
+its effects, or None if the input must go through a turn instead. They use the time of the last
+turn, which can only be early, and so can only shorten a lease.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ class ReadRounds:
         self._quarantine = quarantine
 
     def begin(self, waiter: Waiter) -> Iterable[Effect] | None:
-        """As one of `Inputs.reads`."""
+        """Start a read, like an item of `Inputs.reads`."""
         if self._is_shut_out() or self._quarantine.reason() is not None:
             return None
         heartbeats = self._core.read_next(self._pending.next_context)
@@ -50,7 +49,7 @@ class ReadRounds:
         return (Send(heartbeats),)
 
     def receive(self, message: Heartbeat | HeartbeatReply) -> Iterable[Effect] | None:
-        """As one of `Inputs.messages`."""
+        """Handle a heartbeat or its reply, like an item of `Inputs.messages`."""
         if self._is_shut_out():
             return None
         if isinstance(message, Heartbeat):
@@ -62,5 +61,5 @@ class ReadRounds:
         return self._pending.confirmed(confirmed, self._applier.applied_index)
 
     def _is_shut_out(self) -> bool:
-        """Whether a handshake has shown that this node may not go on as it is."""
+        """Whether a handshake has shown that this node is fenced or was rolled back."""
         return bool(self._epoch_guard.met or self._epoch_guard.epoch or self._process_runs.restored)

@@ -1,20 +1,19 @@
-"""The replica: core, log, state machine and pending replies of one group, in one synchronous owner.
+"""`Replica`: the core, log, state machine and pending requests of one node, driven synchronously.
 
-The order of execution is written here, and only here. A turn gives the inputs to the core, and then
-carries out each `Ready`::
+This is the only place that orders sending, syncing and applying. A turn feeds the inputs to the
+core, and then processes each `Ready`::
 
-    send what promises nothing        Send
-    write and sync                    Persist
-    send what promises the write      Send
-    apply what is committed           Reply
-    answer the reads                  Answer
+    send messages that do not depend on the write    Send
+    write and sync                                   Persist
+    send votes and acknowledgements                  Send
+    apply committed entries                          Reply
+    complete reads                                   Answer
 
-`Replica.turn` is a generator of these effects. Whoever drives it carries out each one before it
-asks for the next: the asyncio shell on a disk, the simulator on a virtual one. So no message can
-leave before the sync that it promises.
+`Replica.turn` is a generator of these effects. The driver executes each one before it requests the
+next, so no message can be sent before the sync that it depends on.
 
-A turn applies a bounded share, so that heartbeats leave on time during a long replay. `has_work`
-says that the next turn is due at once.
+A turn applies a bounded amount, so that heartbeats stay on time during a long replay. `has_work`
+says that another turn is due immediately.
 """
 
 from __future__ import annotations
@@ -66,21 +65,21 @@ from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
 from replog.types import Index, SnapshotMeta, Time
 
 _APPLIED_LATER_MAX: Final = 4_096
-"""So many committed entries may wait for the next tick. That is about what one turn applies."""
+"""The committed entries that may be deferred to the next tick: about one turn's worth."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaConfig:
-    """The two configurations a replica is made from."""
+    """The settings of a replica."""
 
     cluster: ClusterConfig
     node: NodeConfig
 
 
 class Replica:
-    """One member of a group. Only its owner may call it, one call at a time.
+    """One member of a cluster. Only its driver may call it, and never concurrently.
 
-    Invariant: `applied_index` <= the core's committed index.
+    Invariant: `applied_index` is at most the core's commit index.
     """
 
     def __init__(
@@ -93,9 +92,9 @@ class Replica:
         draw_timeout: Callable[[], int],
         application: Application | None = None,
     ) -> None:
-        """`state_machine` must hold the state at `initial_applied_index(storage, state_machine)`.
+        """`state_machine` must be at `initial_applied_index(storage, state_machine)`.
 
-        `application`: calls it. None: one that logs nothing and has no clock.
+        `application` wraps it, by default without logging or a clock.
         """
         found = storage.recovered
         self.config = config
@@ -158,16 +157,16 @@ class Replica:
         )
         self._wants_commits = False
         self._applies_later = False
-        """The last turn took only a lone append. What that commits is applied by the next tick."""
+        """The last turn only handled a single append, and deferred applying to the next tick."""
         self._peer_messages = PeerMessages(
             self.core, self.snapshots, self._restorer, self.state_repair, self.quarantine
         )
 
-    # -- what it holds ----------------------------------------------------------------------------
+    # -- state ------------------------------------------------------------------------------------
 
     @property
     def applied_index(self) -> Index:
-        """What the state machine holds."""
+        """The last index applied to the state machine."""
         return self._applier.applied_index
 
     @property
@@ -177,7 +176,7 @@ class Replica:
 
     @property
     def fresh_tick(self) -> int | None:
-        """The state here holds all that was committed at this tick; None: not known."""
+        """The latest tick at which the local state is known to have been current, or None."""
         if self._restorer.is_under_way:
             return None
         ticks = (self.core.fresh_tick(self.applied_index), self._pending_reads.fresh_tick)
@@ -185,7 +184,7 @@ class Replica:
 
     @property
     def has_work(self) -> bool:
-        """Whether another turn is due at once, without new inputs."""
+        """Whether another turn is due immediately, even without new inputs."""
         if self._applies_later or self.epoch_guard.epoch:
             return False
         return (bool(self._applier) and self.quarantine.restore_error is None) or self.core.has_ready()
@@ -202,12 +201,12 @@ class Replica:
 
     @property
     def cluster_time(self) -> Time:
-        """The cluster's clock: a leader's own, or the newest that was applied."""
+        """The cluster time: the leader's clock, or on other nodes the latest applied time."""
         return self._clock.now(self.core.term) if self.core.is_leader else self.application.sessions.time
 
     @property
     def rejected_messages(self) -> int:
-        """How many messages of peers broke a rule."""
+        """The number of peer messages that violated the protocol."""
         return self._peer_messages.rejected
 
     def refusal(self) -> ReplogError | None:
@@ -247,7 +246,7 @@ class Replica:
         return self._read_floor.final_mark(self.applied_index, is_refusing=self.refusal() is not None)
 
     def not_leader(self) -> NotLeader:
-        """Where the leader is, as far as this node knows."""
+        """A `NotLeader` error that names the leader, if it is known."""
         return self._proposals.not_leader()
 
     def check_size(self, payload: bytes) -> None:
@@ -258,7 +257,7 @@ class Replica:
     # -- a turn -----------------------------------------------------------------------------------
 
     def turn(self, inputs: Inputs) -> Iterator[Effect]:
-        """Take `inputs` in, and yield what is to be done, in this order."""
+        """Process `inputs`, and yield the effects in the order in which they must be executed."""
         core, applier = self.core, self._applier
         self._applies_later = False
         if self.members.announced is None:
@@ -304,17 +303,17 @@ class Replica:
             yield Persist(Write(applied=mark))
 
     def _renumber(self) -> Iterator[Effect]:
-        """This directory lacks what it has promised, so it gets a new number, without promises."""
+        """Take a new incarnation, because this directory was rolled back."""
         yield Persist(Write(is_restored=True))
         incarnation = self.storage.recovered.incarnation
         self.incarnations.seen(self.config.node.node_id, incarnation)
         self.process_runs.renumbered(incarnation)
         self._read_floor.forget(self.read_rounds.now_ticks)
         self.core.step_down()
-        yield from self.members.reconnect()  # the peers have to see the new number
+        yield from self.members.reconnect()  # peers must see the new incarnation
 
     def _shut_out(self) -> Iterator[Effect]:
-        """Take no part any more. This is durable before anybody learns of it."""
+        """Fence this node. The epoch is durable before anything reveals it."""
         if self.epoch_guard.met:
             yield Persist(Write(epoch=self.epoch_guard.met))
             self.epoch_guard.close()
@@ -326,7 +325,7 @@ class Replica:
         yield Observe((ShutOut(reason=self.epoch_guard.reason()),), self.applied_index)
 
     def _take_in(self, inputs: Inputs) -> Iterator[Effect]:
-        """Give everything to the core: messages before ticks, and ticks before proposals."""
+        """Feed the inputs to the core: messages first, then ticks, then proposals."""
         core = self.core
         self._clock.observe_time(inputs.now_ms)
         if inputs.now_ticks != self.read_rounds.now_ticks:
@@ -357,9 +356,9 @@ class Replica:
             yield from take_requests(inputs, self.core, self._pending_reads, self.snapshots, self.refusal)
 
     def _append_next(self, inputs: Inputs) -> Iterator[Effect]:
-        """Write and acknowledge a lone append before anything else, as the leader waits for it.
+        """Fast path: write and acknowledge a single append first, since the leader waits for it.
 
-        If it is not the usual one, it stays in `inputs`.
+        If the fast path does not apply, the message stays in `inputs`.
         """
         (message,) = inputs.messages
         assert type(message) is AppendEntries
@@ -385,7 +384,7 @@ class Replica:
         if self.quarantine.is_restore_due(now_ticks) and self.snapshots.meta is not None:
             yield from self._restorer.restore(self.snapshots.meta)
         self.process_runs.tick(now_ticks)
-        self.core.fresh_tick(self.applied_index)  # it forgets the rounds that it needs no more
+        self.core.fresh_tick(self.applied_index)  # prunes completed rounds
         if not self._wants_commits:
             self._entries.release(min(self.applied_index, self.core.replicated_index))
         if self.core.is_leader:
@@ -396,7 +395,7 @@ class Replica:
     # -- one Ready, in the order of its fields ----------------------------------------------------
 
     def _carry_out(self, ready: Ready) -> Iterator[Effect]:
-        """What `Ready` asks for, in the order of its fields. A promise leaves after its write."""
+        """Process `ready` in field order, so that acknowledgements follow their write."""
         write = self._entries.prepare_write(ready)
         if ready.messages_before_sync:
             yield Send(self._entries.attach(ready.messages_before_sync))
@@ -432,14 +431,11 @@ class Replica:
             yield from self.snapshots.take()
 
     def restore_failed(self, error: Exception) -> None:
-        """The state machine could not restore the state.
-
-        Whoever carries out `RestoreState` calls this before the turn goes on.
-        """
+        """Report that `RestoreState` failed. The driver calls this before resuming the turn."""
         self.quarantine.restore_error = error
 
     def close(self, error: ReplogError) -> Iterator[Fail]:
-        """The node ends. All who wait fail; what was proposed has an unknown outcome."""
+        """Fail all waiters when the node stops. Pending proposals have an unknown outcome."""
         for effect in self._applier.pending.interrupt("the node stopped before the command was committed here"):
             effect.error.__cause__ = error
             yield effect

@@ -1,4 +1,4 @@
-"""What callers ask for beside proposals: reads, other members, snapshots."""
+"""Requests other than proposals: reads, membership changes, transfers and snapshots."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def take_requests(
     snapshots: Snapshots,
     refusal: Callable[[], ReplogError | None],
 ) -> Iterator[Effect]:
-    """`refusal`: why the node does not answer from its state now."""
+    """Start the requests in `inputs`. `refusal` returns the error, if any, that reads must get."""
     for call, waiter in inputs.requests:
         try:
             value = call()

@@ -1,4 +1,4 @@
-"""What a replica starts with: its core and its applied index, out of what the storage recovered."""
+"""Builds a replica's initial core and state from the recovered storage."""
 
 from __future__ import annotations
 
@@ -24,12 +24,9 @@ class DurableIndex(Protocol):
 
 
 def initial_applied_index(storage: Storage, state_machine: DurableIndex) -> Index:
-    """The log is replayed behind this index.
+    """The index after which replay starts: the snapshot's, or a durable state machine's.
 
-    It is the newest snapshot's, or the one up to which a durable state machine holds everything.
-
-    Raises `CommittedEntriesLost` when the state machine holds more than the log: the log has lost
-    what was committed.
+    Raises `CommittedEntriesLost` if the state machine is ahead of the log.
     """
     found = storage.recovered
     held = state_machine.durable_index()
@@ -41,9 +38,9 @@ def initial_applied_index(storage: Storage, state_machine: DurableIndex) -> Inde
 
 
 def restore_state(storage: Storage, application: Application) -> None:
-    """Give the state machine the state of the newest snapshot, unless it holds as much itself.
+    """Restore the latest snapshot, unless a durable state machine is already beyond it.
 
-    Raises `StorageError`, `StateMachineFailed`, `OSError`, `CommittedEntriesLost`.
+    Raises `StorageError`, `StateMachineFailed`, `OSError` or `CommittedEntriesLost`.
     """
     found = storage.recovered
     applied = initial_applied_index(storage, application)
@@ -58,9 +55,9 @@ def restore_state(storage: Storage, application: Application) -> None:
 
 
 def _recall_sessions(storage: Storage, application: Application, index: Index, applied: Index) -> None:
-    """Learn from the log which commands a durable state machine holds beyond the snapshot.
+    """Rebuild the sessions for the commands that a durable state machine has after the snapshot.
 
-    Their results are not known any more. The state machine is told the cluster version there.
+    Their results are lost. The state machine is then given the cluster version at that index.
     """
     nothing = Application.quiet(_NullMachine())
     nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
@@ -74,7 +71,7 @@ def _recall_sessions(storage: Storage, application: Application, index: Index, a
 
 
 class _NullMachine(StateMachine):
-    """Stands for a state machine that holds these commands already."""
+    """A stand-in for a state machine that has already applied these commands."""
 
     def apply(self, entry: Entry) -> bytes:  # noqa: ARG002 - the state machine's interface
         return b""
@@ -87,7 +84,7 @@ class _NullMachine(StateMachine):
 
 
 class _Log:
-    """The entries of a log that is open, for an applier."""
+    """Reads entries for an `Applier` directly from storage."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
@@ -106,7 +103,7 @@ def newest_time(storage: Storage) -> Time:
 
 
 def base_membership(cluster: ClusterConfig, found: Recovered) -> Membership:
-    """The membership in front of the log: the snapshot's, or the cluster's first one."""
+    """The membership before the log: the snapshot's, or the initial one."""
     if found.snapshot is not None:
         return found.snapshot.membership
     addresses = cluster.initial_members
@@ -130,7 +127,7 @@ def membership_at(index: Index, base: Membership, changes: Sequence[tuple[Index,
 def start_core(
     cluster: ClusterConfig, node: NodeConfig, found: Recovered, applied_index: Index, draw_timeout: Callable[[], int]
 ) -> RaftCore:
-    """The core as it was before the node ended, or a new one."""
+    """Create the core from the recovered state."""
     return RaftCore(
         CoreConfig.from_configs(cluster, node),
         draw_timeout=draw_timeout,

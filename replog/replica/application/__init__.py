@@ -1,8 +1,8 @@
-"""The only place that calls code of the application.
+"""The only place that calls application code.
 
-An application may raise, return another type, or take long. None of this may end a node. So
-whatever a hook does becomes one of three things here: a result, an error for the caller, or a line
-in the log. A command's result is the same on every node.
+A hook may raise, return the wrong type or run for a long time, and none of this may stop the node.
+Every outcome becomes a result, an error for the caller, or a log line. A command's result is the
+same on every node.
 """
 
 from replog.replica.application.failures import Failures, guarded

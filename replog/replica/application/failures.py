@@ -1,4 +1,4 @@
-"""What the application's code did wrong: counted, and logged in few lines."""
+"""Counting and rate-limited logging of failures in application code."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ _TRACEBACK_FRAMES_MAX: Final = 200
 
 
 class Failures:
-    """Counts and logs what the application's code did wrong.
+    """Counts and logs failures of the application's hooks.
 
-    A hook gets at most `_LINES_A_MINUTE` lines a minute. The first of them has a traceback.
+    Each hook logs at most `_LINES_A_MINUTE` lines per minute, the first with a traceback.
     """
 
     def __init__(self, node_id: str, seconds: Callable[[], float], *, logs: bool = True) -> None:
-        """`seconds`: a monotonic clock. `logs`: False if failures are only counted."""
+        """`seconds` is a monotonic clock. If `logs` is false, failures are only counted."""
         self.by_hook: dict[str, tuple[int, str]] = {}
-        """How many since the start, and the newest one for people."""
+        """By hook: the number of failures, and a description of the latest."""
         self._node_id = node_id
         self._logs = logs
         self._seconds = seconds
         self._minutes: dict[str, tuple[float, int]] = {}
-        """By hook: when its minute began, and the lines in it."""
+        """By hook: the start of its rate limit window, and the lines logged in it."""
 
     def add(self, what: str, index: Index | None, error: BaseException | str, *, count: int = 1) -> None:
         """`what` failed with `error`, at `index` where there is one."""
@@ -47,7 +47,7 @@ class Failures:
             logger.warning("%s: %s%s", self._node_id, line, more, exc_info=cause if lines == 1 else None)
 
     def slow(self, hook: str, where: str, seconds: float) -> None:
-        """`hook` was called for too long."""
+        """Log a slow call of `hook`."""
         if self._may_log(f"slow {hook}"):
             logger.warning(
                 "%s: %s at %s took %.2f s; the node was blocked meanwhile", self._node_id, hook, where, seconds
@@ -65,10 +65,7 @@ class Failures:
 
 
 def shorten(error: BaseException) -> None:
-    """Drop a traceback that is very long.
-
-    One exception object that is raised again and again collects the frames of each time.
-    """
+    """Drop a very long traceback. An exception that is re-raised repeatedly accumulates frames."""
     frame, count = error.__traceback__, 0
     while frame is not None and count < _TRACEBACK_FRAMES_MAX:
         frame, count = frame.tb_next, count + 1
@@ -77,12 +74,12 @@ def shorten(error: BaseException) -> None:
 
 
 def guarded(observer: Callable[[Any], None], failures: Failures) -> Callable[[Any], None]:
-    """`observer`, whose exceptions are logged and do not keep the others from being called."""
+    """Wrap `observer` so that its exceptions are logged, and do not affect other observers."""
 
     def observe(observed: Any) -> None:
         try:
             observer(observed)
-        except BaseException as error:  # noqa: BLE001 - it must not end the node
+        except BaseException as error:  # noqa: BLE001 - it must not stop the node
             pass_on_ctrl_c(error)
             failures.add("observer", None, error)
 

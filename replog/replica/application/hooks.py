@@ -1,4 +1,4 @@
-"""`Application`: a state machine, each of its methods called safely."""
+"""`Application`: wraps a state machine, and contains the failures of its methods."""
 
 from __future__ import annotations
 
@@ -22,20 +22,18 @@ from replog.text.escaping import readable
 from replog.types import Declined, Index, SnapshotWriter, Term, Time
 
 COMMANDS_AT_ONCE_MAX: Final = 512
-"""Most commands in one call of `apply_batch`. The call cannot be cut short when the application
-suddenly becomes slow, and the node does nothing else meanwhile.
-"""
+"""The maximum batch for one `apply_batch`, which blocks the node and cannot be preempted."""
 _TURN_SECONDS: Final = 0.005
-"""Applying ends after this time and goes on in the next turn, so that heartbeats leave on time."""
+"""The time budget for applying in one turn, which keeps heartbeats on time."""
 _CALL_SECONDS: Final = 0.02
-"""A call gets no more commands than fit this time, if they take as long as the last ones."""
+"""The target duration of one call. Batches are sized to it from recent timings."""
 _SLOW_SECONDS: Final = 0.25
-"""A call that takes longer is named in the log."""
+"""Slower calls are logged."""
 _BYTES_ALONE: Final = {bytes}
 
 
 def _comes_from_replog(error: BaseException) -> bool:
-    """Whether it was raised by our code, which the application has called."""
+    """Whether the error was raised in replog code that the application called."""
     frame = error.__traceback__
     while frame is not None and frame.tb_next is not None:
         frame = frame.tb_next
@@ -43,24 +41,24 @@ def _comes_from_replog(error: BaseException) -> bool:
 
 
 class Application:
-    """A state machine, called safely. `restore` and the writers of snapshots run in a thread."""
+    """Calls a state machine safely. `restore` and snapshot writers run in another thread."""
 
     def __init__(self, state_machine: StateMachine, failures: Failures, seconds: Callable[[], float]) -> None:
-        """`seconds`: a monotonic clock. With one that stands still, no turn ends early."""
+        """`seconds` is a monotonic clock. With a frozen one, no turn ends early."""
         self.state_machine = state_machine
         self.failures = failures
         self._seconds = seconds
         self._turn_ends = 0.0
         self.commands_at_once = COMMANDS_AT_ONCE_MAX
-        """How many commands the next `apply` may have."""
+        """The batch size for the next `apply`."""
         self.sessions = Sessions()
-        """What was applied for whom. It belongs to the state, and is in its snapshots."""
+        """The session table, which is part of the replicated state and its snapshots."""
         self.cluster_version = VERSION_2
-        """The one in force at the applied index."""
+        """The cluster version in effect at the applied index."""
 
     @classmethod
     def quiet(cls, state_machine: StateMachine) -> Application:
-        """One that logs nothing, and for which no time passes."""
+        """An instance with no logging and a frozen clock."""
 
         def stands_still() -> float:
             return 0.0
@@ -70,7 +68,7 @@ class Application:
     # -- commands ---------------------------------------------------------------------------------
 
     def begin_turn(self) -> None:
-        """The time for applying begins anew."""
+        """Start a new time budget for applying."""
         self._turn_ends = self._seconds() + _TURN_SECONDS
 
     @property
@@ -95,13 +93,13 @@ class Application:
         *,
         may_pause: bool = False,
     ) -> tuple[list[Result], bool]:
-        """Apply the commands `payloads[start:end]`, of which the first has the index `first`.
+        """Apply `payloads[start:end]`, whose first command has index `first`.
 
-        Returns a result for each, or for the first ones if the turn's time is over before; and
-        whether all of them are bytes.
+        Returns the results, which cover only a prefix if the time budget runs out, and whether they
+        are all bytes.
         """
         machine, count = self.state_machine, end - start
-        given = payloads[start:end]  # a copy, with which the application may do what it likes
+        given = payloads[start:end]  # a copy, which the application may modify
         began = self._seconds()
         results: Any
         if type(machine).apply_batch is StateMachine.apply_batch:
@@ -117,8 +115,8 @@ class Application:
                 else:
                     results = machine.apply_batch(first, term, time, given)
             except ApplicationOutdated:
-                raise  # the one error that ends the node: see its docstring
-            except BaseException as error:  # noqa: BLE001 - whatever a command raises is its result
+                raise  # the one error that stops the node
+            except BaseException as error:  # noqa: BLE001 - any exception is the command's result
                 pass_on_ctrl_c(error)
                 results = self._apply_singly(first, term, time, payloads[start:end], error)
         are_bytes = type(results) is list and len(results) == count and set(map(type, results)) == _BYTES_ALONE
@@ -145,11 +143,10 @@ class Application:
     def _apply_singly(
         self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], error: BaseException
     ) -> list[Result]:
-        """The application's own `apply_batch` has raised: find out which commands have failed.
+        """After `apply_batch` raised, retry each command alone to find those that fail.
 
-        Other nodes cut other batches, so the answer must not depend on the batch. Each command is
-        given alone, and those that raise again have failed. This is right if `apply_batch` raises
-        before it changes anything, as its contract says.
+        Batch boundaries differ between nodes, so results must not depend on them. This is correct
+        if `apply_batch` raises before changing anything, as its contract requires.
         """
         if len(payloads) == 1:
             return [CommandError.of(error)]
@@ -160,7 +157,7 @@ class Application:
         return results
 
     def _checked(self, first: Index, results: Any, count: int) -> list[Result]:
-        """Whatever is not bytes becomes the error of its command. Errors are logged."""
+        """Validate the results, converting and logging anything other than bytes as an error."""
         if type(results) not in (list, tuple) or len(results) != count:
             found = f"{len(results)} results" if type(results) in (list, tuple) else type(results).__name__
             text = f"apply_batch returned {found} for {count} command{'s' if count > 1 else ''}"
@@ -177,12 +174,12 @@ class Application:
             if isinstance(result, CommandError):
                 if not isinstance(result, Declined):
                     self.failures.add("apply", index, result.cause or f"{result.kind}: {result.message}")
-                # Without the cause: it holds the frames of the whole call.
+                # Drop the cause, which keeps the call's frames alive.
                 return CommandError(result.kind, result.message)
             if isinstance(result, (bytes, bytearray, memoryview)):
                 return bytes(memoryview(result))
             text = wrong_type("apply", result)
-        except BaseException as error:  # noqa: BLE001 - even a look at the result may run code of the application
+        except BaseException as error:  # noqa: BLE001 - inspecting the result may run application code
             pass_on_ctrl_c(error)
             text = f"apply returned {type(result).__name__}, which cannot be read: {type(error).__name__}"
         self.failures.add("apply", index, text)
@@ -197,7 +194,7 @@ class Application:
         self.commands_at_once = max(1, min(fitting, 2 * self.commands_at_once, COMMANDS_AT_ONCE_MAX))
 
     def announce(self, versions: bytes) -> None:
-        """A leader has written who has which version of the application."""
+        """Apply the leader's announcement of the members' application versions."""
         if isinstance(self.state_machine, VersionedStateMachine):
             self.state_machine.announce(versions)
 
@@ -215,15 +212,15 @@ class Application:
         return not isinstance(machine, BuiltInStateMachine) or machine._prepare_advance(time, lambda: self.is_turn_over)
 
     def advance(self, time: Time, index: Index) -> None:
-        """The cluster's clock moves to `time`, with the entry at `index`."""
+        """Advance the cluster time to `time`, at the entry `index`."""
         self.sessions.advance(time)
         machine = self.state_machine
         if type(machine).advance is not StateMachine.advance:
-            with suppress(StateMachineFailed):  # it is counted and logged, and the same on every node
+            with suppress(StateMachineFailed):  # already logged, and the same on every node
                 self._call("advance", index, lambda: machine.advance(time))
 
     def begin_term(self, term: Term, index: Index) -> None:
-        """Another leader has begun, with the entry at `index`."""
+        """A new leader's term starts at the entry `index`."""
         self.sessions.begin_term(term)
         machine = self.state_machine
         if type(machine).begin_term is not StateMachine.begin_term:
@@ -231,7 +228,7 @@ class Application:
                 self._call("begin_term", index, lambda: machine.begin_term(term))
 
     def after_recovery(self, floor: int, index: Index) -> None:
-        """Committed entries may have been lost in front of the entry at `index`."""
+        """Committed entries before `index` may have been lost in a recovery."""
         with suppress(StateMachineFailed):  # as in `advance`
             self._call("after_recovery", index, lambda: self.state_machine.after_recovery(floor))
 
@@ -259,7 +256,7 @@ class Application:
         return found
 
     def state_digest(self, index: Index) -> bytes | None:
-        """None if the hook fails: this node then takes no part in the comparison."""
+        """The state's digest, or None if the hook fails. The node then skips the comparison."""
         try:
             digest = self._call("state_digest", index, self.state_machine.state_digest)
         except StateMachineFailed:
@@ -270,7 +267,7 @@ class Application:
         return None
 
     def snapshot(self, index: Index) -> SnapshotWriter:
-        """The state as it is now. This and the writer's `write` raise `StateMachineFailed`."""
+        """A view of the current state. It and its `write` raise `StateMachineFailed`."""
         writer = self._call("snapshot", index, self.state_machine.snapshot)
         if not callable(getattr(writer, "write", None)):
             raise self._failed("snapshot", index, f"it returned {type(writer).__name__}, which has no method `write`")
@@ -286,9 +283,9 @@ class Application:
     def restore(
         self, index: Index, source: BinaryIO, *, cluster_version: int = VERSION_2, sessions_only: bool = False
     ) -> None:
-        """Replace the state by that of the snapshot at `index`.
+        """Replace the state with the snapshot at `index`.
 
-        Raises `StateMachineFailed`. The state is in doubt then.
+        Raises `StateMachineFailed`, after which the state is undefined.
         """
         try:
             self.sessions.restore(source, index)
@@ -314,10 +311,9 @@ class Application:
             return
 
     def _call(self, hook: str, index: Index | None, call: Callable[[], Any], *, reads_or_writes: bool = False) -> Any:
-        """Raises `StateMachineFailed` for whatever the hook raises.
+        """Call a hook, and wrap any exception in `StateMachineFailed`.
 
-        `reads_or_writes`: the hook works on a file of ours. The errors of that file are raised as
-        they are.
+        With `reads_or_writes`, errors from the snapshot file that it was given propagate unchanged.
         """
         try:
             return call()
@@ -335,7 +331,7 @@ class Application:
 
 
 class _Writer:
-    """The application's `SnapshotWriter`, called safely."""
+    """Writes the session table, then calls the application's `SnapshotWriter` safely."""
 
     def __init__(self, application: Application, index: Index, writer: SnapshotWriter) -> None:
         self._application = application

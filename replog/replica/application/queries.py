@@ -1,4 +1,4 @@
-"""Queries: whatever the application does with one is its answer, or an error for who asked."""
+"""Runs queries. Whatever the application does becomes a response or an error for the caller."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from replog.text.escaping import readable
 
 Answer = bytes | Exception
 Steps = Generator[None, None, bytes]
-"""A long query. It yields after each short step, and returns its answer.
+"""A long query: it yields after each short step, and returns its response.
 
-The state that it reads is fixed when it is made. Commands may be applied between its steps.
+It reads the state as of its creation, although commands may be applied between steps.
 """
 _BYTES_ALONE: Final = {bytes}
 _START: Final = "_start_queries"
@@ -27,7 +27,7 @@ def answers_of(state_machine: Any, requests: Sequence[bytes]) -> Sequence[Answer
 
 
 def start_answers(state_machine: Any, requests: Sequence[bytes]) -> Sequence[Answer | Steps]:
-    """As `answers_of`. A state machine with `_start_queries` may leave long ones to be finished."""
+    """Like `answers_of`, but `_start_queries`, if defined, may return `Steps` for long queries."""
     return _checked(state_machine, _START if hasattr(state_machine, _START) else "query_batch", requests)
 
 
@@ -36,7 +36,7 @@ def _checked(state_machine: Any, method: str, requests: Sequence[bytes]) -> Sequ
     answers: Any
     try:
         answers = getattr(state_machine, method)(list(requests))
-    except BaseException as error:  # noqa: BLE001 - whatever it is, it is the answer to each of them
+    except BaseException as error:  # noqa: BLE001 - any exception fails all of the queries
         pass_on_ctrl_c(error)
         return [as_exception(error)] * count
     if type(answers) not in (list, tuple) or len(answers) != count:
@@ -50,10 +50,10 @@ def _checked(state_machine: Any, method: str, requests: Sequence[bytes]) -> Sequ
 
 
 def first_answers_of(state_machine: Any, requests: Sequence[bytes]) -> Sequence[Answer | Steps]:
-    """As `start_answers`, for those of `requests` that may be asked in one go: at least one."""
+    """Like `start_answers`, for the prefix that `queries_at_once` allows, at least one request."""
     try:
         count = int(state_machine.queries_at_once(requests))
-    except BaseException as error:  # noqa: BLE001 - whatever it is, one at a time is always right
+    except BaseException as error:  # noqa: BLE001 - one at a time is always safe
         pass_on_ctrl_c(error)
         count = 1
     return start_answers(state_machine, requests[: max(1, count)])
@@ -68,7 +68,7 @@ def _answer(answer: Any) -> Answer:
             if isinstance(answer, BaseException)
             else QueryFailed("TypeError", wrong_type("query", answer))
         )
-    except BaseException as error:  # noqa: BLE001 - even a look at the answer may run code of the application
+    except BaseException as error:  # noqa: BLE001 - inspecting the response may run application code
         pass_on_ctrl_c(error)
         return QueryFailed(
             "TypeError", f"query returned {type(answer).__name__}, which cannot be read: {type(error).__name__}"
@@ -76,9 +76,9 @@ def _answer(answer: Any) -> Answer:
 
 
 def as_exception(error: BaseException) -> Exception:
-    """`error` as a future can take it.
+    """Convert `error` so that a future can carry it.
 
-    A `StopIteration`, or what is no `Exception`, would end the task of the caller.
+    `StopIteration`, or a `BaseException` that is not an `Exception`, would kill the caller's task.
     """
     shorten(error)
     if isinstance(error, Exception) and not isinstance(error, StopIteration):

@@ -1,9 +1,8 @@
-"""What keeps a replica from working on a false belief about itself, its peers or its state.
+"""Guards against faults outside Raft's model. Each module starts with the fault that it handles.
 
-Each module opens with the danger it is there for:
-
-- who a node is: `epoch`, `incarnations`, `process_runs`
-- the first start: `bootstrap`
-- states that differ or could not be restored: `state_digest`, `state_repair`, `quarantine`
-- a disk that stalls: `slow_disk`
+- stale or lost identities: `epoch`, `incarnations`, `process_runs`
+- bootstrap after data loss: `bootstrap`
+- diverged or unrestored state: `state_digest`, `state_repair`, `quarantine`
+- non-monotonic reads after a restart: `read_floor`
+- a stalled disk: `slow_disk`
 """

@@ -1,17 +1,16 @@
-"""Telling the first start of a cluster from the loss of a majority's disks.
+"""Distinguishes the first start of a cluster from the loss of a majority's disks.
 
-Nodes with empty directories and the same `initial_members` are a new cluster, or they are what is
-left of an old one whose disks were wiped. Nothing in the directories says which. In the second case
-they would elect one another and begin with an empty log, while a survivor still holds the old one.
+Nodes with empty directories and the same `initial_members` may be a new cluster, or the wiped
+remains of an old one. In the second case they would elect a leader with an empty log while a
+survivor still holds the old one. So until an initial member has a log, its vote counts only in a
+unanimous election::
 
-So until an initial member has a log, its vote counts only together with the votes of all others::
+    all initial_members are up and empty    they elect a leader immediately
+    one of them has a log                   it refuses, or becomes leader and restores the log
+    one of them is unreachable              after BOOTSTRAP_TIMEOUTS a majority suffices
 
-    all initial_members are up, all empty    they elect at once
-    one of them has a log                    it refuses, or leads and brings the log back
-    one of them cannot be reached            after BOOTSTRAP_TIMEOUTS a majority is enough
-
-The last row is the danger that remains. If all survivors are out of reach for that long, a second
-cluster begins. The two never mix: their nodes refuse each other
+The last row is the remaining risk: if all survivors are unreachable for that long, a second cluster
+forms. The two never mix, because their nodes refuse each other
 (`replog.replica.guards.incarnations`).
 """
 
@@ -23,14 +22,14 @@ from replog.raft.core import RaftCore
 from replog.types import NodeId
 
 BOOTSTRAP_TIMEOUTS: Final = 3
-"""How long an initial member waits for all others, in largest election timeouts since its start."""
+"""How long an initial member waits for all others, in maximum election timeouts."""
 
 _HOLDERS_MAX: Final = 100
-"""One is enough to know that the cluster exists. The others are for people."""
+"""One proves that the cluster exists; the rest only appear in the message."""
 
 
 class Bootstrap:
-    """What an initial member knows of the others. Nothing to do for nodes with a log."""
+    """Decides when an initial member with an empty log may bootstrap with a majority."""
 
     def __init__(self, core: RaftCore, *, election_timeout_ticks_max: int) -> None:
         self._core = core
@@ -44,12 +43,12 @@ class Bootstrap:
             self._holders.add(node)
 
     def tick(self, now_ticks: int) -> None:
-        """Stop waiting for all when the time is over. `now_ticks`: since the start of the node."""
+        """Stop requiring unanimity after the timeout. `now_ticks` counts from the node's start."""
         if self._core.waits_for_initial_members and not self._holders and now_ticks >= self._patience_ticks:
             self._core.bootstrap()
 
     def reason(self) -> str:
-        """Why nobody leads, for people; empty if this is not the reason."""
+        """A message if bootstrap is what prevents an election; otherwise empty."""
         if not self._core.waits_for_initial_members or self._core.last_index:
             return ""
         if self._holders:

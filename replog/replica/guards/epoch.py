@@ -1,15 +1,14 @@
-"""Shutting out the former members of a cluster that was recovered without them.
+"""Fences the former members of a cluster that was recovered without them.
 
-A cluster that lost its quorum is recovered from one survivor, under a higher epoch
-(`replog.storage.quorum_recovery`). If its former members come back with their directories, the
-handshake refuses them. But a majority of them would still be a quorum among themselves.
+Recovery from quorum loss restarts the cluster from one survivor, in a higher epoch
+(`replog.storage.quorum_recovery`). The handshake refuses former members that return, but a majority
+of them could still form a quorum among themselves.
 
-So a node that meets a member of its own membership in a higher epoch writes that epoch into its
-hard state. From then on it is shut out: it does not vote, acknowledge, lead or answer, and a
-restart changes nothing.
+So a node that sees one of its members in a higher epoch records that epoch in its hard state. It is
+then fenced, even across restarts: it does not vote, acknowledge, lead or serve.
 
-Only a member that shows its recorded directory is believed, as a mix-up of addresses must not end a
-node. A node that never meets the recovered cluster cannot know of it.
+Only a member with its recorded incarnation is trusted, so that an address mix-up cannot fence a
+node. A node that never contacts the recovered cluster cannot know about it.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ class EpochGuard:
         """`stored_epoch`: the highest one in the hard state."""
         self._core = core
         self.epoch = stored_epoch if stored_epoch > core.membership.epoch else 0
-        """The epoch that shuts this node out; 0: none does."""
+        """The epoch that fences this node, or 0."""
         self.met = 0
-        """A higher epoch that is not durable yet; 0: there is none."""
+        """A higher epoch that has been seen but is not yet durable, or 0."""
 
     def epoch_seen(self, node: NodeId, epoch: int) -> None:
         """A handshake with `node`, whose directory is the recorded one, showed `epoch`."""
@@ -41,18 +40,18 @@ class EpochGuard:
             self.met = max(self.met, epoch)
 
     def close(self) -> None:
-        """The epoch that was met is durable now."""
+        """Fence the node, now that the higher epoch is durable."""
         self.epoch, self.met = self.met, 0
 
     def refuse(self, inputs: Inputs) -> Iterator[Fail]:
-        """Fail all who ask. Messages of peers are dropped."""
+        """Fail all requests in `inputs`. Peer messages are dropped."""
         asked = [*inputs.waiters, *inputs.reads, *inputs.lease_reads, *inputs.snapshot_requests]
         asked += [each[1] for each in (*inputs.groups, *inputs.requests, *inputs.changes)]
         if asked:
             yield Fail(asked, NodeStopped(self.reason()))
 
     def reason(self) -> str:
-        """Why this node is shut out and what to do, for people; empty if it is not."""
+        """A message with the cause and remedy if this node is fenced; otherwise empty."""
         if not self.epoch:
             return ""
         return (

@@ -1,11 +1,11 @@
-"""Which data directory stands behind a node's name.
+"""Binds each node id to one data directory.
 
-A node whose directory was wiped, or restored from a backup, has forgotten its votes and
-acknowledgements. If it came back as the voter it was, a committed entry could be lost.
+A node whose directory was wiped or restored from a backup has forgotten its votes and
+acknowledgements. If it rejoined as the same voter, a committed entry could be lost.
 
-So each directory has a number, its incarnation. A node shows it in every handshake, and the leader
-records it in the membership, once. From then on all nodes refuse another number under that name,
-until the node has been removed and added again as a learner.
+So each directory has a random identifier, its incarnation. A node presents it in every handshake,
+and the leader records it in the membership once. From then on, peers refuse that node id with any
+other incarnation, until it is removed and re-added as a learner.
 """
 
 from __future__ import annotations
@@ -19,25 +19,24 @@ from replog.raft.rules.membership import UpdateMember
 from replog.types import Membership, NodeId
 
 _SEEN_MAX: Final = 1_000
-"""With so many, only members are remembered: strangers may come under any name."""
+"""Beyond this, only members are tracked, since strangers can use any number of ids."""
 
 
 class Incarnations:
-    """The numbers that nodes have shown, and those that the membership has."""
+    """The incarnations that nodes have presented, and those in the membership."""
 
     def __init__(self, core: RaftCore, own: NodeId, incarnation: int) -> None:
-        """`own`: this node. `incarnation`: that of its directory."""
         self._core = core
         self._own = own
         self._seen: dict[NodeId, int] = {own: incarnation}
         self._members = frozenset(core.membership.members)
 
     def expected(self, node: NodeId) -> int | None:
-        """The number that `node` must show; 0: any; None: it is not listened to.
+        """The incarnation that `node` must present: 0 accepts any, and None refuses the node.
 
-        A removed node must show the number that it had, while it is still sent its removal. Else
-        only members count. But who is in doubt listens to everybody, as there may be a leader whose
-        membership has not arrived here yet: a node that joins, and one that knows of no leader.
+        Members must present their recorded one, as must a removed node that is still being
+        notified. Other nodes are refused, except while this node is joining or knows no leader: a
+        leader may then exist whose membership has not arrived yet.
         """
         core = self._core
         member = core.membership.members.get(node) or core.peers.get(node)
@@ -50,9 +49,9 @@ class Incarnations:
             self._seen[node] = incarnation
 
     def follow(self, membership: Membership) -> None:
-        """Another membership is in force.
+        """Follow a membership change.
 
-        Forget what new members showed before they were added. They may have been wiped since.
+        Forget what new members presented before they were added, since they may have been wiped.
         """
         for node, member in membership.members.items():
             if node not in self._members and not member.incarnation and node != self._own:
@@ -60,13 +59,13 @@ class Incarnations:
         self._members = frozenset(membership.members)
 
     def all_seen(self) -> dict[NodeId, int]:
-        """What each node showed last, this one included."""
+        """The incarnation that each node presented last, including this one."""
         return dict(sorted(self._seen.items()))
 
     def record(self) -> None:
-        """As the leader: write the numbers that members have shown into the membership.
+        """As the leader, record the presented incarnations in the membership.
 
-        While another change of the membership is under way, this does nothing. Call it every tick.
+        Call it every tick. It does nothing while another membership change is in progress.
         """
         updates = [
             UpdateMember(node=node, incarnation=self._seen[node])

@@ -1,22 +1,20 @@
-"""Recognising a data directory that was replaced by an older copy of itself.
+"""Detects a data directory that was rolled back to an older copy of itself.
 
-Such a node has forgotten votes and acknowledgements, but its directory has the right number
-(`replog.replica.guards.incarnations`). It is recognised by one of these::
+Such a node has forgotten votes and acknowledgements, but still has the right incarnation
+(`replog.replica.guards.incarnations`). Three things reveal it::
 
-    its files   a copied file has another number on the disk (`replog.storage.hard_state`)
-    its runs    each start of the process is counted and draws a key. Who met run 7 believes a run 8
-                only if that one had the same run 7 before it
-    its log     the leader knows what the node has acknowledged in this term. And the hard state
-                says from time to time how far the log reached
+    its files   a copied file has a different file number (`replog.storage.hard_state`)
+    its runs    each process start is counted and gets a random key. A peer that has seen run 7
+                accepts run 8 only if it descends from that same run 7
+    its log     the leader knows what the node acknowledged in this term, and the hard state
+                periodically records the end of the log
 
-Runs and log are for whole disks that were set back, such as that of a virtual machine. Each node
-keeps the newest run of the others on its disk, so it knows them after a restart too.
+The last two cover rollbacks of a whole disk, such as a virtual machine's snapshot. Each node
+persists its peers' latest runs, so the check survives restarts.
 
-A node that learns of a promise it lacks gives its directory a new number at once. Then it comes
-back like a node that was wiped: as a learner.
-
-Nobody notices a disk that was set back if no node can be reached that met a later run of it, or has
-led since.
+A node that learns of such a loss immediately takes a new incarnation, and rejoins as a learner,
+like a wiped node. A rollback goes undetected only if no reachable node has seen a later run of it
+or has been the leader since.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ from replog.storage.process_runs import Met, Promises, Run
 from replog.types import Index, NodeId
 
 _NOTE_END_MS: Final = 10_000
-"""While the log grows, the hard state says so often how far it reaches."""
+"""How often the hard state records the end of a growing log."""
 
 
 def _ignore(_incarnation: int) -> None:
@@ -40,7 +38,7 @@ def _ignore(_incarnation: int) -> None:
 
 
 class ProcessRuns:
-    """What this node has promised, and the newest run of each other node."""
+    """This node's history, and the latest run of each peer."""
 
     def __init__(self, core: RaftCore, found: Recovered, *, tick_ms: int) -> None:
         self._core = core
@@ -48,26 +46,26 @@ class ProcessRuns:
         self._maybe_promised = found.maybe_promised
         self._met = {one.node: one for one in found.met}
         self._unsaved: dict[NodeId, Met] = {}
-        """Runs of other nodes that are not on this node's disk yet."""
+        """Peers' runs that are not yet persisted."""
         self._noted_end: Index = found.last_index
-        """The log's end as the hard state has it."""
+        """The end of the log as recorded in the hard state."""
         self._note_end_every_ticks = _NOTE_END_MS // tick_ms
         self._note_end_tick = 0
         self._is_end_due = False
         self.restored = ""
-        """Why this directory needs a new number; empty if it does not."""
+        """Why this directory needs a new incarnation; empty if it does not."""
         self._is_renumbered = False
         self.on_renumbered: Callable[[int], None] = _ignore
-        """Called with the directory's new number, before this node sends anything more."""
+        """Called with the new incarnation, before this node sends anything else."""
 
     def own(self) -> Promises:
-        """What this node shows of itself."""
+        """The history that this node presents in handshakes."""
         return Promises(self._run, self._core.term, max(self._core.last_index, self._maybe_promised))
 
     def broken_promise(self, node: NodeId, incarnation: int, shown: Promises) -> tuple[str, str, str] | None:
-        """(field, found, expected) of a promise that `node` has forgotten.
+        """Evidence that `node` was rolled back, as (field, found, expected).
 
-        None if it has kept all. Its run is remembered then.
+        Returns None, and records its run, if there is none.
         """
         met = self._met.get(node)
         run = shown.run
@@ -75,16 +73,16 @@ class ProcessRuns:
             if not run.follows(met.run):
                 return "run", _name(run), f"{_name(met.run)} or one that follows it"
             if run.number == met.run.number:
-                return None  # it has not started again since, so it has lost nothing
+                return None  # it has not restarted, so it has lost nothing
         forgotten = self._forgotten(node, shown)
         if forgotten is None and run.keys:
             self._met[node] = self._unsaved[node] = Met(node, incarnation, Run(run.number, run.keys[:1]))
         return forgotten
 
     def _forgotten(self, node: NodeId, shown: Promises) -> tuple[str, str, str] | None:
-        """As `broken_promise`, for what `node` has acknowledged to this leader.
+        """Like `broken_promise`, for the entries that `node` has acknowledged to this leader.
 
-        A follower that has met a later term is not asked: it may have dropped the entry by right.
+        A follower with a higher term is exempt, since it may have truncated them legitimately.
         """
         core = self._core
         if not core.is_leader or shown.term > core.term:
@@ -95,7 +93,7 @@ class ProcessRuns:
         return "acknowledged", f"index {shown.last_index}, term {shown.term}", f"index {acknowledged}, term {core.term}"
 
     def tick(self, now_ticks: int) -> None:
-        """While the log grows, its end is noted now and then."""
+        """Periodically schedule recording the end of a growing log."""
         end = self._core.persisted_index
         if now_ticks >= self._note_end_tick and end > self._noted_end:
             self._note_end_tick = now_ticks + self._note_end_every_ticks
@@ -104,22 +102,22 @@ class ProcessRuns:
 
     @property
     def has_notes(self) -> bool:
-        """Whether the next write has to take something along."""
+        """Whether the next write must carry metadata from `add_notes`."""
         return self._is_end_due or bool(self._unsaved)
 
     def add_notes(self, write: Write) -> Write:
-        """`write` with what helps to notice a loss later.
+        """Add the metadata for rollback detection to `write`.
 
-        So this is durable before the promises that leave behind that write.
+        It is thus durable before the votes and acknowledgements that follow that write.
         """
         met, self._unsaved = tuple(self._unsaved.values()), {}
         is_end_due, self._is_end_due = self._is_end_due, False
         return replace(write, met=met, record_durable_index=is_end_due)
 
     def on_restored(self, node: NodeId, reason: str) -> None:
-        """`node`, a member with its own directory, knows of a promise that this one lacks.
+        """The verified member `node` reports that this directory was rolled back.
 
-        The only voter keeps its number. Nobody else could lead, so the others follow what it has.
+        A sole voter keeps its incarnation: no other node could lead, so they follow its log.
         """
         core = self._core
         is_only_voter = core.membership.all_voters == {core.status().node}
@@ -127,11 +125,10 @@ class ProcessRuns:
             self.restored = f"{node}: {reason}"
 
     def renumbered(self, incarnation: int) -> None:
-        """This directory has its new number, durably."""
+        """The directory's new incarnation is durable."""
         self.restored, self._is_renumbered = "", True
         self.on_renumbered(incarnation)
 
 
 def _name(run: Run) -> str:
-    """For people."""
     return f"{run.number}-{run.keys[0]:08x}" if run.keys else str(run.number)

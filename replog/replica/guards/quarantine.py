@@ -1,8 +1,7 @@
-"""Whether the state here may be used.
+"""Takes a node's state out of service while it is diverged or failed to restore.
 
-It may not be used after a snapshot that could not be restored, nor while it differs from the
-majority's. Then this node answers no reads, takes no commands, does not lead, and takes no
-snapshots of its state. It still votes, and keeps the log.
+A quarantined node serves no reads, accepts no commands, gives up leadership and takes no snapshots.
+It still votes and stores the log.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from replog.replica.pending.reads import PendingReads
 from replog.types import NodeId
 
 _RETRY_TICKS: Final = 50
-"""The first pause after a snapshot that could not be restored. It doubles with each further one."""
+"""The initial delay of the exponential backoff after a failed restore."""
 _RETRY_DOUBLINGS_MAX: Final = 6
 
 
@@ -32,7 +31,7 @@ class Quarantine:
         self._state_repair = state_repair
         self._reads = reads
         self._failures = 0
-        """Snapshots that could not be restored, in a row."""
+        """Consecutive failed restores."""
         self._retry_tick: int | None = None
 
     def reason(self) -> Unavailable | None:

@@ -1,7 +1,7 @@
-"""What a node does for the others while its own disk is slow.
+"""What a node can still do while its disk is slow.
 
-The replica waits for the disk in the middle of a turn. So these methods may be called while a turn
-waits for its `Persist`, and nothing they say may need that disk.
+These methods may be called while a turn is suspended in `Persist`, so nothing that they send may
+depend on that write.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ class SlowDisk:
         self._reads = reads
 
     def keepalive(self) -> list[CoreMessage]:
-        """Heartbeats of a leader, so that nobody else campaigns.
+        """A leader's heartbeats, to prevent an election.
 
-        They promise nothing that is not durable: the term was when it was won, and what is
-        committed is on the disks of a majority.
+        They rely only on durable state: the term was persisted before the election, and committed
+        entries are on a majority's disks.
         """
         core = self._core
         if not core.is_leader:
@@ -48,7 +48,7 @@ class SlowDisk:
         return [message] if message is not None else []
 
     def fail_pending(self) -> Iterator[Fail]:
-        """Nobody is to wait for this disk any longer."""
+        """Fail all requests that are waiting for this disk."""
         yield from self._proposals.interrupt("the disk stalled before the command was committed here")
         yield from self._reads.fail_reads(
             Unavailable("the disk stalled before the read was confirmed; try another node")

@@ -1,19 +1,17 @@
-"""Finding a state machine that has gone its own way.
+"""Detects state machines that have diverged.
 
-Equal logs give equal states only if `apply` is deterministic and memory is sound. Otherwise the
-nodes answer differently for ever, and the log does not show it. So each node digests its state
-machine, at every multiple of `ClusterConfig.state_digest_entries`, and reports the digest to the
-others::
+Equal logs produce equal states only if `apply` is deterministic and memory is intact. Otherwise
+nodes disagree permanently, and the log does not show it. So at every multiple of
+`ClusterConfig.state_digest_entries`, each node computes a digest and sends it to the others::
 
     log      |........ interval ........|........ interval ........|...
     digest                              ^ the commands' results, and `StateMachine.state_digest`
 
-Each interval has a digest of its own, so a node that restarts takes part again from the next one
-on.
+Digests are not chained, so a restarted node takes part again from the next full interval.
 
-What a majority of the voters has is right. A node that differs from it has diverged, and repairs
-its state (`replog.replica.guards.state_repair`). If there is no majority, nobody can say who is
-right. That is an event for people, and no node stops.
+The digest of a majority of the voters is authoritative, and a node that differs repairs its state
+(`replog.replica.guards.state_repair`). Without a majority the divergence is only reported, and no
+node stops.
 """
 
 from __future__ import annotations
@@ -33,20 +31,22 @@ _DIGEST_BYTES: Final = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """What the known digests at `index` say. Both tuples are empty if they say nothing."""
+    """The result of comparing the digests at `index`. Both tuples are empty if there is no
+    finding.
+    """
 
     index: Index
     right: tuple[NodeId, ...] = ()
     """A majority of the voters, and the learners that agree with it."""
     wrong: tuple[NodeId, ...] = ()
-    """Who differs from the majority; all nodes, if they differ and there is no majority."""
+    """The nodes that differ from the majority, or all nodes if there is no majority."""
 
 
 class StateDigests:
     """The digests of this node and of the others."""
 
     def __init__(self, node_id: NodeId, applied_index: Index, *, interval_entries: int) -> None:
-        """An interval ends with each multiple of `interval_entries`; 0: there are none."""
+        """An interval ends at each multiple of `interval_entries`; 0 disables digests."""
         self._node_id = node_id
         self._interval = interval_entries or 2**63
         self._known: dict[NodeId, dict[Index, bytes]] = {node_id: {}}
@@ -57,25 +57,25 @@ class StateDigests:
     # -- this node --------------------------------------------------------------------------------
 
     def reset(self, applied_index: Index) -> None:
-        """The state machine starts at `applied_index`. Its first digest is of a whole interval."""
+        """Restart at `applied_index`. A partial first interval yields no digest."""
         self._hash = blake2b(digest_size=_DIGEST_BYTES)
         self._whole = applied_index % self._interval == 0
         self._known[self._node_id].clear()
 
     def room(self, first_index: Index) -> int:
-        """How many entries from `first_index` on belong to its interval.
+        """The number of entries from `first_index` to the end of its interval.
 
-        The results of one `add` must not cross the end.
+        The results of one `add` must not cross that boundary.
         """
         return self._interval - (first_index - 1) % self._interval
 
     def add(self, results: Sequence[Result]) -> int:
-        """The results of applied commands, in order. Returns how many bytes they have.
+        """Digest the results of applied commands, in order, and return their total size.
 
-        Of an error only the kind counts. Its text may have an address of memory in it.
+        Only an error's kind is digested, since its message may contain a memory address.
         """
         try:
-            joined = b"".join(results)  # type: ignore[arg-type]  # a CommandError among them takes the other way
+            joined = b"".join(results)  # type: ignore[arg-type]  # a CommandError takes the slow path
         except TypeError:
             joined = b"".join(
                 [result if isinstance(result, bytes) else f"failed:{result.kind}".encode() for result in results]
@@ -113,14 +113,14 @@ class StateDigests:
             del kept[min(kept)]
 
     def keep_only(self, nodes: Collection[NodeId]) -> None:
-        """Forget all other nodes: they are no members any more."""
+        """Forget the digests of nodes other than `nodes`."""
         for node in [node for node in self._known if node not in nodes and node != self._node_id]:
             del self._known[node]
 
     def compare(self, index: Index, voters: Collection[NodeId]) -> Verdict:
-        """What the nodes have at `index`.
+        """Compare the nodes' digests at `index`.
 
-        Differences without a majority are reported once, when all voters have sent their digest.
+        A split without a majority is reported once, when all voters have sent their digest.
         """
         by_digest: dict[bytes, list[NodeId]] = {}
         for node in sorted(self._known):

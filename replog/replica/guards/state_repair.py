@@ -1,11 +1,10 @@
-"""Repairing a state that has diverged, by the state of a node that is right.
+"""Repairs a diverged state from the snapshot of a healthy node.
 
-1. Each node sends its digests to all members, and compares what it receives at equal index.
-2. A node that differs from a majority of the voters stops serving
-   (`replog.replica.guards.quarantine`).
-3. It asks a node that is right for a snapshot, until one arrives. The snapshot must be newer than
-   its own ones, because those hold the wrong state.
-4. The state is restored from it, and the log behind it is applied again. The log was always right.
+1. Each node sends its digests to all members, and compares those at the same index.
+2. A node that differs from a majority of the voters stops serving (`quarantine`).
+3. It repeatedly requests a snapshot from a healthy node. The snapshot must be newer than its own,
+   which hold the diverged state.
+4. It restores that snapshot, and reapplies the log after it. The log itself was always correct.
 """
 
 from __future__ import annotations
@@ -23,17 +22,17 @@ from replog.replica.messages import SnapshotRequest, StateDigest
 from replog.types import Index, NodeId
 
 _ASK_TICKS: Final = 25
-"""Ticks between two requests for a snapshot. Its sender stops when there are none for 100."""
+"""The interval between snapshot requests. The sender stops after 100 ticks without one."""
 _ASKS_OF_ONE_NODE: Final = 8
-"""Then another node is asked, as the first one may be gone."""
+"""After this many requests, another node is tried."""
 
 
 class StateRepair:
     def __init__(self, node_id: NodeId, core: RaftCore, digests: StateDigests) -> None:
         self.wrong_since: Index | None = None
-        """Where this node's state first differed from the majority's; None: it is right."""
+        """The index at which this node's divergence was detected, or None if it is healthy."""
         self.divergences = 0
-        """How often any node was found to differ."""
+        """The number of divergences detected, on any node."""
         self.repaired = 0
         self._node_id = node_id
         self._core = core
@@ -75,10 +74,7 @@ class StateRepair:
                 self._asked_tick = -_ASK_TICKS
 
     def tick(self, now_ticks: int, snapshot_index: Index) -> Iterator[Effect]:
-        """While the state is wrong: do not lead, and ask for a snapshot.
-
-        `snapshot_index`: that of this node's newest snapshot.
-        """
+        """While diverged, give up leadership and request a snapshot after `snapshot_index`."""
         if self.wrong_since is None:
             return
         core = self._core

@@ -1,4 +1,5 @@
-"""The log as a replica needs it: entries to write, to send, to apply and to read again.
+"""The replica's access to log entries.
 
-Begin with `entries`. `entry_cache` keeps the newest in memory, and `history` reads old ones.
+`entries` encodes and fetches them, `entry_cache` holds the recent ones, and `history` serves the
+change feed.
 """

@@ -1,4 +1,4 @@
-"""The bytes of the log's entries: encoded once, and fetched from the cache or the segments."""
+"""Encodes log entries, and fetches them from the cache or from disk."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from replog.storage.interface import FrameCodec, Storage, Write
 from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term
 
 _JOINED_BYTES_MAX = 32 * 1024
-"""Batches that have no more together leave as one message."""
+"""Batches up to this total size are joined into one message."""
 _UNNEEDED_BYTES_MAX = 2 * 1024 * 1024
-"""Of the cache, while nobody lacks its entries."""
+"""The cache's size limit for entries that no follower or reader needs."""
 
 
 class Entries:
@@ -39,9 +39,9 @@ class Entries:
         return self._frame_codec.encode(first_index, term, kind, payloads, self._clock.now(term), numbers)
 
     def prepare_write(self, ready: Ready) -> Write | None:
-        """What `ready` has for the disk; None if nothing.
+        """The `Write` for `ready`, or None if it has nothing to persist.
 
-        The cache takes the new entries now: they are sent before they are written.
+        New entries are cached now, because they are sent before they are written.
         """
         if not ready.must_sync:
             return None
@@ -61,7 +61,7 @@ class Entries:
         )
 
     def appended(self, frames: EntryFrames) -> None:
-        """These follow the last entry, and are written or about to be."""
+        """Cache a batch that was appended to the log, or is about to be."""
         self._cache.append(frames)
         self._clock.ends_with(frames.origins[-1].time)
 
@@ -73,11 +73,10 @@ class Entries:
         return frames.slice(entries.first_index, entries.last_index)
 
     def attach(self, messages: Sequence[CoreMessage]) -> list[Message]:
-        """Put the bytes of their entries into the appends.
+        """Attach the encoded entries to the appends that lack them.
 
-        One that has what was just proposed has them from the core. An append whose entries are in
-        several larger batches becomes a message for each. Followers that share a range get the same
-        objects.
+        An append that spans several large batches becomes one message per batch. Followers with the
+        same range share the same objects.
         """
         filled: list[Message] = []
         fetched: EntryRange | None = None
@@ -115,7 +114,7 @@ class Entries:
             and newest.last_index == entries.last_index
             and newest.size_bytes <= bytes_max
         ):
-            return [(newest, entries)]  # as nearly always
+            return [(newest, entries)]  # the common case
         fetched = list(self.fetch(entries.first_index, entries.last_index, bytes_max))
         if sum([frames.size_bytes for frames in fetched]) <= min(bytes_max, _JOINED_BYTES_MAX):
             fetched = [join(fetched)]
@@ -126,9 +125,8 @@ class Entries:
         ]
 
     def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
-        """The entries `first` to `last` in pieces.
-
-        What the cache has no more comes from the segments, at most `bytes_max` a piece.
+        """The entries from `first` to `last`, in pieces. Disk reads are limited to `bytes_max`
+        each.
         """
         while first <= last:
             pieces = self._cache.pieces(first, last)
@@ -142,35 +140,35 @@ class Entries:
             first = frames.last_index + 1
 
     def in_memory(self, index: Index) -> EntryFrames | None:
-        """The whole batch that has the entry at `index`, if no disk is needed for it."""
+        """The cached batch that contains `index`, if any."""
         return self._cache.batch_with(index)
 
     def read_again(self) -> None:
-        """Take what is on disk from there from now on, where checksums protect it.
+        """Evict all persisted entries, so that they are reread from disk and verified.
 
-        A state machine may keep the payloads that it gets, and they are those of the cache. If its
-        memory went bad, so did they.
+        A state machine may keep the cache's payload objects, so memory corruption in its state may
+        affect them too.
         """
         self._cache.evict(self._storage.last_index, 0)
 
     def release(self, upto: Index) -> None:
-        """Nobody is known to need the entries up to this one, so only a few of them stay.
+        """Shrink the cache, because no entries up to `upto` are known to be needed.
 
-        Memory that is used again soon is much quicker than new memory.
+        Reusing recently freed memory is much faster than touching new pages.
         """
         self._cache.evict(min(upto, self._storage.last_index), _UNNEEDED_BYTES_MAX)
 
     def evict(self) -> None:
-        """Make the cache keep its limit. Only entries on disk leave it, applied or not."""
+        """Enforce the cache's limit. Only persisted entries are evicted, applied or not."""
         if self._cache.is_too_full():
             self._cache.evict(self._storage.last_index)
 
 
 def _cut(frames: EntryFrames, bytes_max: int) -> Iterator[EntryFrames]:
-    """`frames` in parts of at most `bytes_max`, or of one entry that is larger.
+    """Split `frames` into parts of at most `bytes_max`, or of one larger entry.
 
-    The core knows a batch's size and not that of each entry, so its range may be too large by far
-    where a batch has large and small ones.
+    The core only estimates sizes within a batch, so its range can be far too large if entry sizes
+    vary.
     """
     first, ends = frames.first_index, frames.ends
     while first <= frames.last_index:

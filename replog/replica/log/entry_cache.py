@@ -1,8 +1,7 @@
-"""The newest entries in memory, so that the segments are rarely read.
+"""An in-memory cache of the log's tail, so that segments are rarely read.
 
-The cache ends at the log's last entry and has no gap. It holds batches as they were framed. So a
-range is answered by the batches that it touches, and nothing is done for each entry. Old batches
-leave when the cache is over its limit, but never one that is not on disk yet.
+It is contiguous, and ends at the last entry. It holds whole batches, so lookups do no per-entry
+work. The oldest batches are evicted above the limit, but only once they are on disk.
 """
 
 from __future__ import annotations
@@ -14,10 +13,7 @@ from replog.types import EntryFrames, Index
 
 
 class EntryCache:
-    """Batches of entries without a gap, the newest last.
-
-    Those that are on disk take at most `bytes_max` bytes of memory.
-    """
+    """Contiguous batches of entries, oldest first. The persisted ones fit in `bytes_max`."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -40,7 +36,7 @@ class EntryCache:
         return self.size_bytes > self.bytes_max or len(self._batches) > BATCHES_MAX
 
     def append(self, frames: EntryFrames) -> None:
-        """Add a batch that begins behind the last entry."""
+        """Add a batch that directly follows the last entry."""
         assert not self._batches or frames.first_index == self._batches[-1].last_index + 1
         self._batches.append(frames)
         self._firsts.append(frames.first_index)
@@ -61,10 +57,9 @@ class EntryCache:
         self.size_bytes = 0
 
     def evict(self, upto: Index, bytes_max: int | None = None) -> None:
-        """If the cache is over its limit, drop old batches, but none that ends behind `upto`.
+        """If the cache exceeds its limit, or `bytes_max`, evict old batches up to index `upto`.
 
-        Some more go than have to, as each time costs a move of all that stay. `bytes_max`: in place
-        of its own limit.
+        It evicts a little extra, because each eviction shifts the remaining list.
         """
         limit = self.bytes_max if bytes_max is None else bytes_max
         if self.size_bytes <= limit and len(self._batches) <= BATCHES_MAX:
@@ -102,14 +97,14 @@ class EntryCache:
 
 
 _SPARE_PARTS: Final = 16
-"""Of the limit, one such part is free after old batches were dropped."""
+"""Eviction frees 1/`_SPARE_PARTS` of the limit as headroom."""
 _ENTRY_BYTES: Final = 64
 _BATCH_BYTES: Final = 1_000
-"""What Python needs for each, about. Of lone small commands this is nearly everything."""
+"""Python's approximate overhead per entry and per batch, which dominates for small commands."""
 BATCHES_MAX: Final = 2_048
-"""The garbage collector looks at each batch. With 40,000 it holds the process for 100 ms."""
+"""The garbage collector visits every batch; 40,000 of them cause a 100 ms pause."""
 
 
 def _memory_of(frames: EntryFrames) -> int:
-    """A payload is there twice: in its frame, and alone for the state machine."""
+    """A batch's memory use. Each payload is held twice: in its frame and for the state machine."""
     return 2 * frames.size_bytes + _ENTRY_BYTES * frames.count + _BATCH_BYTES

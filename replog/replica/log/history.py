@@ -1,9 +1,8 @@
-"""What was applied, read again from the log: for those who follow it.
+"""The change feed: applied commands, reread from the log.
 
-A reader has an index and nothing else. So a slow one costs no memory, and one that was away goes on
-where it was. It gets each command that was applied once. Not those that came a second time, were
-refused or raised: nothing follows from them. The log does not tell which these are, so the sessions
-keep their indexes.
+A reader's only state is an index, so a slow reader costs no memory and a disconnected one can
+resume. It gets each applied command exactly once. Duplicates and refused or failed commands had no
+effect and are omitted; the log does not mark them, so the session table tracks their indexes.
 """
 
 from __future__ import annotations
@@ -18,14 +17,14 @@ from replog.storage.interface import Storage
 from replog.types import Applied, EntryFrames, Index, Page
 
 PAGE_BYTES_MAX: Final = 64 * KIB
-"""Of commands in a page. The last one may go over it."""
+"""The payload bytes per page. The last command may exceed it."""
 PAGE_COMMANDS_MAX: Final = 1_024
 _PAGE_ENTRIES_MAX: Final = 16_384
-"""Entries that are looked at for one page."""
+"""The number of entries scanned per page."""
 
 
 class History:
-    """For the owner's thread, while no snapshot is being restored."""
+    """Reads pages. Use it only on the replica's thread, and not during a restore."""
 
     def __init__(self, storage: Storage, entries: Entries, applier: Applier) -> None:
         self._storage = storage
@@ -33,7 +32,7 @@ class History:
         self._applier = applier
 
     def recent(self, since: Index) -> Page | None:
-        """The page behind `since`, if it is in memory. May be called while the disk is written."""
+        """The page after `since`, if it is cached. Safe to call while a write is in progress."""
         if since < self._applier.sessions.without_effect.complete_from:
             return None
         page = _Page(self._applier, since)
@@ -45,9 +44,9 @@ class History:
         return Page(page.commands, page.upto) if page.upto > since else None
 
     def read(self, since: Index) -> Page:
-        """The page behind `since`, which is before the applied index. Only within a turn.
+        """The page after `since`, which must precede the applied index. Call it only within a turn.
 
-        Raises `HistoryCompacted`, `WalError`.
+        Raises `HistoryCompacted` or `WalError`.
         """
         oldest = max(self._storage.first_index - 1, self._applier.sessions.without_effect.complete_from)
         if since < oldest:
@@ -77,7 +76,7 @@ class _Page:
         return self.upto < self._last and self._room_bytes > 0 and len(self.commands) < PAGE_COMMANDS_MAX
 
     def add(self, frames: EntryFrames) -> None:
-        """Take what fits of `frames`, which has the next entry."""
+        """Add the commands that fit from `frames`, which contains the next entry."""
         kinds, payloads, origins, begin = frames.kinds, frames.payloads, frames.origins, frames.first_index
         at_origin = 0
         skips = self._without_effect if self._without_effect.touches(self.upto + 1) else ()

@@ -1,10 +1,8 @@
-"""How much one turn may take in, so that its write and sync stay short beside a heartbeat.
+"""An adaptive limit on a turn's write, which keeps it short relative to the heartbeat interval.
 
-A turn is one write and one sync, and nothing else reaches the disk meanwhile. A quick disk may take
-large turns, which cost least per entry. A slow one would hold up everything. So the limit follows
-the measured time: down at once, and up again step by step.
-
-Small turns change nothing. Their time is mostly the fixed cost of a sync.
+Large batches have the lowest cost per entry, but on a slow disk they would stall everything else.
+So the limit follows the measured latency: it drops immediately, and recovers gradually. Small
+writes are ignored, since their latency is mostly the fixed cost of an fsync.
 """
 
 from __future__ import annotations
@@ -12,14 +10,14 @@ from __future__ import annotations
 from typing import Final
 
 TURN_BYTES_MIN: Final = 64 * 1024
-"""Below this, a turn's time says only what a sync costs."""
+"""Below this, latency reflects only the fixed cost of an fsync."""
 
 
 class TurnSize:
     """Invariant: min(TURN_BYTES_MIN, bytes_max) <= `bytes` <= bytes_max."""
 
     def __init__(self, bytes_max: int, target_seconds: float) -> None:
-        """`target_seconds`: a turn's write and sync should take no longer."""
+        """`target_seconds` is the target latency of a turn's write and sync."""
         self.bytes = bytes_max
         self._bytes_max = bytes_max
         self._bytes_min = min(TURN_BYTES_MIN, bytes_max)

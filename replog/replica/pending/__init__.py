@@ -1,1 +1,1 @@
-"""Who waits for a result: of a proposal (`proposals`), or of a read (`reads`)."""
+"""Callers that are waiting for the result of a proposal or a read."""

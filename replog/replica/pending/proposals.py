@@ -1,8 +1,7 @@
-"""Proposals that wait for their result, in log order.
+"""Proposals that are waiting for their results, in log order.
 
-They are added behind the last one and answered from the front. So they are kept as runs in one
-deque, and an entry costs nothing of its own. All of them are of this leader's term: when it is no
-leader any more, they are all interrupted.
+They are stored as runs in a queue, so there is no per-entry cost. All belong to the leader's
+current term, and all are interrupted when it loses leadership.
 """
 
 from __future__ import annotations
@@ -25,28 +24,29 @@ class _Run(Struct):
     """One for each entry; None for a group."""
     group: Waiter
     results: list[Result]
-    """What a group has so far."""
+    """A group's results so far."""
     numbers: Numbers
-    """Of the first command that somebody waits for."""
+    """The sequence numbers of the first pending command."""
     commands: Sequence[bytes] = ()
     """What each of `waiters` has proposed."""
 
 
 class PendingProposals:
-    """Invariant: runs ascend and do not overlap; every run ends behind the applied index."""
+    """Invariant: runs ascend without overlap, and each ends after the applied index."""
 
     def __init__(self) -> None:
         self._runs: deque[_Run] = deque()
         self._interrupted: tuple[int, int] = (0, 0)
-        """What may be proposed again, as nobody knows its outcome: the newest session of this node
-        that has such commands, and the lowest number.
+        """This node's latest session with interrupted commands, and their lowest number.
+
+        Their outcome is unknown, so they may be proposed again.
         """
 
     def __bool__(self) -> bool:
         return bool(self._runs)
 
     def __len__(self) -> int:
-        """How many entries somebody waits for."""
+        """The number of pending entries."""
         return sum(run.last_index - run.first_index + 1 for run in self._runs) if self._runs else 0
 
     def add(
@@ -56,10 +56,7 @@ class PendingProposals:
         numbers: Numbers = NO_NUMBERS,
         commands: Sequence[bytes] = (),
     ) -> None:
-        """Each of `waiters` waits for one entry, from `first_index` on.
-
-        `commands`: what they have proposed. Nobody may change it any more.
-        """
+        """Add one waiter per entry from `first_index` on. `commands` must not be modified later."""
         self._runs.append(_Run(first_index, first_index + len(waiters) - 1, waiters, None, [], numbers, commands))
 
     def add_group(self, first_index: Index, count: int, waiter: Waiter, numbers: Numbers = NO_NUMBERS) -> None:
@@ -99,7 +96,7 @@ class PendingProposals:
                 run.numbers = run.numbers._replace(first=run.numbers.first + len(part))
 
     def interrupt(self, reason: str) -> Iterator[Fail]:
-        """Nobody is to wait here any longer. `reason`: what has come in between."""
+        """Fail all pending proposals with `Interrupted`."""
         runs, self._runs = self._runs, deque()
         for run in runs:
             waiters = [run.group] if run.waiters is None else run.waiters
@@ -109,7 +106,7 @@ class PendingProposals:
             yield Fail(waiters, Interrupted(reason, run.numbers, waiters), run.commands)
 
     def first_number(self, session: int) -> int | None:
-        """The lowest number of `session` for which somebody waits, or may wait again."""
+        """The lowest number in `session` that is pending or may be retried."""
         if session == self._interrupted[0]:
             return self._interrupted[1]
         return next((run.numbers.first for run in self._runs if run.numbers.session == session), None)

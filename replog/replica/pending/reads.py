@@ -1,4 +1,4 @@
-"""Reads and membership changes that wait until an index is applied here."""
+"""Reads and membership changes that wait for an index to be applied locally."""
 
 from __future__ import annotations
 
@@ -13,13 +13,12 @@ from replog.types import EntryId, Index
 
 
 class PendingReads:
-    """Each waiter that it is given is answered or failed once."""
+    """Resolves or fails each waiter exactly once."""
 
     def __init__(self) -> None:
         self.fresh_tick: int | None = None
-        """The state holds everything that was committed at this tick; None: not known.
-
-        It is when the latest of the answered reads began.
+        """The start tick of the latest completed read, at which the state was known to be
+        current.
         """
         self._contexts: dict[int, tuple[list[Waiter], int]] = {}
         """Reads whose index is not confirmed yet, and the tick at which they began."""
@@ -29,11 +28,10 @@ class PendingReads:
         self.next_context = 1
 
     def __bool__(self) -> bool:
-        """Whether anybody waits."""
         return bool(self._contexts or self._reads or self._changes)
 
     def begin_read(self, waiters: list[Waiter], verb: Callable[[int], None], now_ticks: int) -> Iterator[Fail]:
-        """Ask the core for an index, by `verb`. One round confirms all of them (thesis 6.4)."""
+        """Request a read index from the core through `verb`, shared by all `waiters`."""
         try:
             verb(self.next_context)
         except ReplogError as error:
@@ -42,14 +40,14 @@ class PendingReads:
             self.add(waiters, now_ticks)
 
     def add(self, waiters: list[Waiter], now_ticks: int) -> None:
-        """They wait for the read that the core has just begun, as `next_context`."""
+        """Register `waiters` for the read that the core has just started as `next_context`."""
         self._contexts[self.next_context] = (waiters, now_ticks)
         self.next_context += 1
 
     def confirmed(self, reads: Sequence[ReadReady], applied_index: Index = -1) -> list[Answer | Fail]:
-        """The core has confirmed reads, or could not confirm them.
+        """Process the core's confirmed or failed reads.
 
-        Those up to `applied_index` are answered now, the others by `release`.
+        Those up to `applied_index` are resolved now, and the rest by `release`.
         """
         effects: list[Answer | Fail] = []
         for read in reads:
@@ -107,7 +105,7 @@ class PendingReads:
         self._changes = pending
 
     def _fail_reads_behind(self, committed_index: Index) -> Iterator[Fail]:
-        """There is no leader that could send what these reads wait for."""
+        """Fail the reads beyond `committed_index`, which no leader can now deliver."""
         lost = [read for read in self._reads if read[0] > committed_index]
         self._reads = [read for read in self._reads if read[0] <= committed_index]
         heapify(self._reads)
@@ -118,7 +116,7 @@ class PendingReads:
             )
 
     def fail_reads(self, error: ReplogError) -> Iterator[Fail]:
-        """All reads fail with `error`; changes go on."""
+        """Fail all reads with `error`. Membership changes stay pending."""
         for waiters in [
             *(waiters for waiters, _ in self._contexts.values()),
             *(waiters for _, _, waiters, _ in self._reads),
@@ -128,7 +126,7 @@ class PendingReads:
         self._reads.clear()
 
     def fail(self, error: ReplogError) -> Iterator[Fail]:
-        """The node ends. Reads fail with `error`, and the outcome of changes is unknown."""
+        """The node is stopping: fail reads with `error`, and changes with `OutcomeUnknown`."""
         changes, self._changes = self._changes, []
         if changes:
             unknown = OutcomeUnknown("the node stopped before the change was applied here")

@@ -1,1 +1,1 @@
-"""Client sessions: every command is applied once."""
+"""Client sessions, which make commands exactly-once."""

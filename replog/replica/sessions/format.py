@@ -1,13 +1,13 @@
-"""The bytes of what the system itself writes, and of the sessions in a snapshot.
+"""The encoding of session entries, and of the session table in a snapshot.
 
 ::
 
     payload of a SYSTEM entry     | operation u8 | session u64 | value u64 | ...
-                               or another `replog.codec.SystemEntry`
-    in front of a state's bytes   | "RSES" | version u16 | zero u16 | time u64 | term u64 |
+                                  or another `replog.codec.SystemEntry`
+    before the state's bytes      | "RSES" | version u16 | zero u16 | time u64 | term u64 |
                                   | ended term u64 | drawn u64 | count u32 | sessions ... |
 
-All numbers are little-endian. One of the sessions may be none: see `Sessions.freeze`.
+All numbers are little-endian. One session may be a placeholder; see `Sessions.freeze`.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from replog.types import CommandError, Term, Time
 
 
 class Operation(IntEnum):
-    """What an entry of the kind SYSTEM does, for one session."""
+    """An operation on one session in a SYSTEM entry."""
 
     OPEN = SystemEntry.OPEN_SESSION.value
-    """Open it, unless it is open or may have ended. Its client has drawn its name at `value`."""
+    """Open the session, unless it is open or may have expired. `value` is its creation time."""
     ACKNOWLEDGE = SystemEntry.ACKNOWLEDGE.value
-    """Its client has all results up to `value`."""
+    """The client has received all results up to sequence number `value`."""
 
 
 class Change(NamedTuple):
-    """One of the operations in an entry. An entry without any only lets the time pass."""
+    """One operation of an entry. An entry without any only advances the cluster time."""
 
     operation: Operation
     session: int
@@ -41,7 +41,7 @@ class Change(NamedTuple):
 
 
 VERSIONS: Final = bytes((SystemEntry.COMMANDS,))
-"""In the place of an operation: the rest is for `VersionedStateMachine.announce`."""
+"""The prefix of a SYSTEM entry whose remainder goes to `VersionedStateMachine.announce`."""
 _CHANGE: Final = struct.Struct("<BQQ")
 
 
@@ -62,20 +62,17 @@ _MAGIC: Final = b"RSES"
 _VERSION: Final = 1
 _READ_BYTES: Final = 1 << 20
 _HEAD: Final = struct.Struct("<4sHHQQQQI")
-"""Magic, version, zero, and the fields of `Table`; of its sessions the count."""
+"""Magic, version, zero, the scalar fields of `Table`, and the number of sessions."""
 _SESSION: Final = struct.Struct("<QQQQQII")
-"""Name, used, drawn, highest, acknowledged, and how many gaps and runs of results follow."""
+"""Id, used, drawn, highest, acknowledged, and the numbers of gaps and result runs."""
 _PAIR: Final = struct.Struct("<QQ")
-"""Of a gap: first and last number. Of a run: first number and count."""
+"""A gap as (first, last), or a run of results as (first, count)."""
 _RESULT: Final = struct.Struct("<BI")
-"""0: the bytes of a result. 1: a command's error, as kind, NUL, message."""
+"""Tag and length. Tag 0 is a result's bytes, and 1 an error as kind, NUL, message."""
 
 
 class Table(NamedTuple):
-    """All sessions at one index, as `replog.replica.sessions.table.Sessions` has them.
-
-    Nobody changes them any more, so they can be written in another thread.
-    """
+    """An immutable view of all sessions at one index, which another thread can serialize."""
 
     time: Time
     leader: Term
@@ -105,10 +102,7 @@ def _pack_result(result: Result) -> bytes:
 
 
 def read_table(source: BinaryIO) -> Table:
-    """What `Table.write` has written, in front of a state machine's bytes.
-
-    Raises `MalformedMessage`, `FormatUnknown`.
-    """
+    """Read the output of `Table.write`. Raises `MalformedMessage` or `FormatUnknown`."""
     magic, version, zero, time, leader, ended_leader, drawn_min, count = _HEAD.unpack(_read(source, _HEAD.size))
     if magic == _MAGIC and version > _VERSION and not zero:
         raise FormatUnknown("snapshot", version, _VERSION, "session table format")
@@ -142,7 +136,7 @@ def _read_result(source: BinaryIO) -> Result:
 
 def _read(source: BinaryIO, size: int) -> bytes:
     data = source.read(min(size, _READ_BYTES))
-    if len(data) < size:  # in pieces: a wrong size must not allocate more than the file has
+    if len(data) < size:  # in pieces, so that a bad size cannot cause a huge allocation
         pieces, missing = [data], size - len(data)
         while missing and (piece := source.read(min(missing, _READ_BYTES))):
             pieces.append(piece)

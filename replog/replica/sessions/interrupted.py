@@ -1,4 +1,4 @@
-"""Commands whose leader was lost before they were applied."""
+"""The error for commands whose leader was lost before they were applied."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from replog.types import Numbers
 
 
 class Interrupted(OutcomeUnknown):
-    """Leadership was lost before these commands were applied here.
+    """Leadership was lost before these commands were applied locally.
 
-    They have numbers, so they can be proposed again.
+    They have sequence numbers, so they can safely be proposed again.
     """
 
     def __init__(self, reason: str, numbers: Numbers, waiters: Sequence[Waiter]) -> None:
@@ -22,7 +22,7 @@ class Interrupted(OutcomeUnknown):
         self._positions: dict[int, int] = {}
 
     def numbers_of(self, waiter: Waiter) -> Numbers:
-        """The numbers of what `waiter` has proposed. Without a session there are none."""
+        """The sequence numbers of `waiter`'s commands, or empty ones without a session."""
         if not self._positions:
             self._positions = {id(each): position for position, each in enumerate(self._waiters)}
         session, first, *_ = self._numbers

@@ -1,4 +1,4 @@
-"""A set of indexes that grows at its end, with bounded memory."""
+"""An append-only set of indexes in bounded memory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ RANGES_MAX: Final = 131_072
 
 
 class Ranges:
-    """Indexes, kept as ranges. It knows nothing of what is not behind `complete_from`."""
+    """Indexes stored as ranges. It is complete only for indexes after `complete_from`."""
 
     def __init__(self, complete_from: Index = 0, pairs: Iterable[tuple[Index, Index]] = ()) -> None:
         self.complete_from = complete_from
@@ -23,7 +23,7 @@ class Ranges:
         """First and last index of each range, ascending."""
 
     def add(self, index: Index) -> None:
-        """`index` is larger than all that were added before."""
+        """Add `index`, which must exceed all earlier ones."""
         bounds = self._bounds
         if bounds and bounds[-1] == index - 1:
             bounds[-1] = index

@@ -1,4 +1,4 @@
-"""What is known of one session."""
+"""The state of one client session."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ class Session:
 
     def __init__(self, used: Time, freezes: int = 0) -> None:
         self.used = used
-        """When its newest command was appended."""
+        """The cluster time of its latest command."""
         self.drawn: Time = 0
-        """When its client had drawn its name, as the client says."""
+        """The cluster time at which the client says that it generated the session id."""
         self.freezes = freezes
-        """How often all sessions had been frozen when this was made. A frozen one never changes."""
+        """The table's freeze count when this object was created, for copy-on-write."""
         self.highest = 0
         self.acknowledged = 0
         self.missing: list[tuple[int, int]] = []
         """Ranges of numbers below `highest` that have not arrived, both ends included."""
         self.results: list[tuple[int, Sequence[Result]]] = []
-        """What was not acknowledged: the first number of a run, and its results."""
+        """Unacknowledged results, as runs of (first number, results)."""
         self.result_count = 0
         self.result_bytes = 0
 
     def copy(self, freezes: int) -> Session:
-        """One that may be changed, while a snapshot is made of this one."""
+        """A mutable copy, for use while this one is being written to a snapshot."""
         copy = Session(self.used, freezes)
         copy.drawn = self.drawn
         copy.highest, copy.acknowledged = self.highest, self.acknowledged
@@ -50,15 +50,15 @@ class Session:
         return copy
 
     def trim(self, count_max: int, bytes_max: int) -> tuple[int, int]:
-        """Drop results until the rest is within the limits; the last one always stays.
+        """Drop the oldest results until the limits hold, but always keep the last one.
 
-        It does not matter how the commands were cut into batches. Returns how many, and their
-        bytes. The caller takes them from all counts.
+        The outcome is independent of batch boundaries. Returns the dropped count and bytes, which
+        the caller subtracts from all totals.
         """
         runs, count, size = self.results, self.result_count, self.result_bytes
         run = at = 0
         surplus = count - max(count_max, 1)
-        while surplus > 0:  # these go in any case, so together
+        while surplus > 0:  # the count limit alone drops these, so do it in bulk
             dropped = runs[run][1][:surplus]
             size -= size_of(dropped)
             count -= len(dropped)
@@ -81,7 +81,7 @@ class Session:
         return self.result_count - count, self.result_bytes - size
 
     def acknowledge(self, number: int) -> tuple[int, int]:
-        """Numbers up to this one are settled. Returns as `trim`."""
+        """Drop the results up to `number`. Returns the dropped count and bytes."""
         self.acknowledged = number
         self.missing = [(max(first, number + 1), last) for first, last in self.missing if last > number]
         dropped: list[Sequence[Result]] = []
@@ -89,7 +89,7 @@ class Session:
         for first, results in self.results:
             if first > number:
                 break
-            if first + len(results) > number + 1:  # how the commands were cut into batches must not matter
+            if first + len(results) > number + 1:  # the outcome must not depend on batch boundaries
                 dropped.append(results[: number + 1 - first])
                 self.results[whole] = (number + 1, results[number + 1 - first :])
                 break
@@ -97,15 +97,15 @@ class Session:
             whole += 1
         del self.results[:whole]
         count = sum(map(len, dropped))
-        if 2 * count > self.result_count:  # what stays is measured sooner
+        if 2 * count > self.result_count:  # measuring the remainder is faster
             return count, self.result_bytes - sum([size_of(results) for _, results in self.results])
         return count, sum(map(size_of, dropped))
 
 
 def size_of(results: Sequence[Result]) -> int:
-    """As `StateDigests.add` counts them. An error's text may be another one on each node."""
+    """The size as in `StateDigests.add`, without error messages, which may differ by node."""
     try:
-        return sum(map(len, results))  # type: ignore[arg-type]  # a CommandError among them takes the other way
+        return sum(map(len, results))  # type: ignore[arg-type]  # a CommandError takes the slow path
     except TypeError:
         return sum(
             [len(result if isinstance(result, bytes) else f"failed:{result.kind}".encode()) for result in results]

@@ -1,26 +1,23 @@
-"""Every command is applied once, however often it arrives.
+"""The session table, which applies each command exactly once, however often it is retried.
 
-A client numbers its commands within a session. Here stands, for each session, which numbers were
-applied, and the results that the client has not confirmed yet. A command that arrives again is not
-applied again: its caller gets the first result.
-
-::
+A client numbers its commands within a session. For each session, the table records which numbers
+were applied, and caches the results that the client has not acknowledged. A duplicate is not
+applied again, and gets the cached result::
 
     numbers of a session      1 2 3 4 5 6 7 8 9 . .
                               |-----|   | |---|
                    acknowledged     ^   ^     ^ highest
-                                    missing: 5 was lost on its way, and may still come
+                                    missing: 5 was lost in transit, and may still arrive
 
-All of it follows from the log alone, so it is the same on every node. It is part of every snapshot.
+The table is derived from the log alone, so it is identical on all nodes, and it is part of every
+snapshot.
 
-A session ends when it was idle for too long by the cluster's clock. Its client is told so by name,
-and nothing is applied. A session that has ended never opens again, however late a request arrives
-that would open it: a client says when it has drawn the name, and that must be later than the last
-use of every session that has ended.
+An idle session expires by cluster time, and its commands then fail with `SessionExpired`. It can
+never be reopened, even by a delayed request: a client states when it generated ("drew") the id, and
+that must be later than the last use of every expired session.
 
-Clients choose the names of their sessions at random, from `CLIENT_SESSION_MIN` on. What is proposed
-on the leader's own node belongs to the session that has the leader's term as its name. Nobody else
-can have that name, as a term has one leader.
+Clients choose random ids from `CLIENT_SESSION_MIN` up. Proposals on the leader itself use its term
+as the session id, which is unique because a term has one leader.
 """
 
 from __future__ import annotations
@@ -40,68 +37,65 @@ CLIENT_SESSION_MIN: Final = 2**63
 SESSION_MS_MAX: Final = 600_000
 
 _ENDED_AT_ONCE_MAX: Final = 1_000
-"""The others end with the next step of the clock: after a quiet hour they may be very many."""
+"""The limit per clock advance, since very many sessions may be due after an idle hour."""
 
 
 class Limits(NamedTuple):
-    """How much is kept. It must be the same on every node."""
+    """The table's limits, which must be the same on every node."""
 
     idle_ms: int = SESSION_MS_MAX
-    """A session ends when it was idle for so long."""
+    """The idle time after which a session expires."""
     sessions: int = 100_000
-    """With one more, the one that was idle for longest ends."""
+    """Above this many sessions, the least recently used one is evicted."""
     idle_ms_min: int = 60_000
-    """... but not one that was used since. Then new ones have to wait."""
+    """The minimum idle time for eviction. Otherwise new sessions must wait."""
     results: int = 65_536
-    """Of one session. Those of the lowest numbers go first.
-
-    Who asks for them again is told that they are gone.
+    """Cached results per session. The oldest are dropped, and their retries get
+    `OutcomeUnknown`.
     """
     result_bytes: int = 16 * 1024 * 1024
     all_results: int = 262_144
-    """Of all sessions together. Over it, those that were idle for longest lose theirs."""
+    """Cached results in total. Above it, the least recently used sessions lose theirs."""
     all_result_bytes: int = 64 * 1024 * 1024
     gaps: int = 1_024
-    """Ranges of missing numbers of one session. The lowest are then taken as applied."""
+    """Ranges of missing numbers per session. Above it, the lowest count as applied."""
     untold_results: int = 32_768
-    """With so many new results, a leader tells the log which of them may be forgotten."""
+    """After this many new results, the leader logs the clients' acknowledgements."""
     untold_batches: int = 2_048
-    """The same for so many batches of commands. Each keeps its results in a list of its own, and
-    to collect, forget or write 30,000 lists stops every node for 25 ms or more.
+    """The same for batches. Each has its own list of results, and collecting, dropping or
+    serializing 30,000 lists pauses every node for 25 ms or more.
     """
 
 
 _first: Final = itemgetter(0)
 _NOTED: Final = 0
-"""See `Sessions.freeze`."""
+"""The id of the placeholder session; see `Sessions.freeze`."""
 
 
 class Sessions:
     """The sessions as of the applied index. Only the applier may change them."""
 
-    def __init__(self, limits: Limits = Limits()) -> None:  # noqa: B008 - it cannot be changed
+    def __init__(self, limits: Limits = Limits()) -> None:  # noqa: B008 - immutable
         self.time: Time = 0
         """The cluster's clock at the applied index."""
         self.result_count = 0
-        """Results that are kept, of all sessions."""
+        """The total number of cached results."""
         self.without_effect = Ranges()
-        """Commands in the log that were refused, or that raised. Nothing follows from them, so
-        `replog.replica.log.history` leaves them out.
-        """
+        """The indexes of duplicate, refused and failed commands, which the change feed omits."""
         self.limits = limits
         self._result_bytes = 0
         self._leader: Term = 0
-        """The newest term that has begun. Its session does not end."""
+        """The latest term that has begun. Its session does not expire."""
         self._ended_leader: Term = 0
-        """Of the sessions with the name of a term, the newest that has ended."""
+        """The latest term whose session has expired."""
         self._drawn_min: Time = 0
-        """All sessions that have ended were drawn before."""
+        """All expired client sessions were created before this time."""
         self._sessions: dict[int, Session] = {}
-        """The one that was idle for longest is the first."""
+        """In least recently used order."""
         self._expires: Time = 0
-        """No session ends earlier."""
+        """A lower bound on the next expiry."""
         self._freezes = 0
-        """How often `freeze` was called. What it has seen is copied before it changes."""
+        """The number of `freeze` calls. Sessions from before the latest are copied on write."""
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -112,9 +106,9 @@ class Sessions:
     # -- commands ---------------------------------------------------------------------------------
 
     def new_upto(self, origins: Sequence[Origin], first: Index, last: Index) -> Index:
-        """The commands from `first` to the returned index have surely not been applied before.
+        """The last index up to which the commands from `first` are certainly not duplicates.
 
-        It is `first` - 1 if the command at `first` has to be looked at alone.
+        Returns `first - 1` if the command at `first` needs an individual check.
         """
         if len(origins) == 1:
             _, _, session, shift = origins[0]
@@ -137,7 +131,7 @@ class Sessions:
         return last
 
     def applied(self, origins: Sequence[Origin], first: Index, results: Sequence[Result], result_bytes: int) -> None:
-        """The commands from `first` on gave `results`. `new_upto` has let them pass."""
+        """Record the results of the commands from `first` on, which `new_upto` has cleared."""
         if len(origins) == 1:
             _, _, session, shift = origins[0]
             if session:
@@ -155,7 +149,7 @@ class Sessions:
                 self._add(self._use(session), start - shift, part, size_of(part))
 
     def _use(self, session: int) -> Session:
-        """The session, to be changed. It is the last one now."""
+        """A mutable version of the session, marked as most recently used."""
         held = self._sessions.pop(session)
         if held.freezes != self._freezes:
             held = held.copy(self._freezes)
@@ -164,7 +158,7 @@ class Sessions:
         return held
 
     def _add(self, held: Session, number: int, results: Sequence[Result], result_bytes: int) -> None:
-        """Results of numbers that are higher than all before."""
+        """Record results whose numbers are above the session's highest."""
         if number > held.highest + 1:
             held.missing.append((held.highest + 1, number - 1))
             if len(held.missing) > self.limits.gaps:
@@ -174,7 +168,7 @@ class Sessions:
         self._count(held, len(results), result_bytes)
 
     def _count(self, held: Session, count: int, size_bytes: int) -> None:
-        """So many results were added to those of a session, or taken away."""
+        """Adjust the result totals by a positive or negative amount, and enforce the limits."""
         held.result_count += count
         held.result_bytes += size_bytes
         self.result_count += count
@@ -186,14 +180,14 @@ class Sessions:
                 self._count(held, -dropped, -dropped_bytes)
 
     def first_result(self, session: int, number: int) -> Result | None:
-        """What the command gets without being applied: its first result, or a refusal.
+        """The cached result or refusal for a command that must not be applied.
 
-        None: it was never applied, and is to be applied now. Tell its result to `late`.
+        Returns None if the command is new. Apply it, and pass the result to `late`.
         """
         held = self._sessions.get(session)
         if held is None:
-            # The session of a term begins with its first command. That may come when the leader of
-            # the term has been replaced, and had nothing committed.
+            # A term's session is opened by its first command, which may arrive through a later
+            # leader if that term committed nothing.
             if self._ended_leader < session <= self._leader:
                 return None
             return Refusal(self._expired(self.time))
@@ -210,7 +204,7 @@ class Sessions:
         return Refusal(OutcomeUnknown("the command was applied before, and its result is not kept any more"))
 
     def late(self, session: int, number: int, result: Result) -> None:
-        """A single command that `first_result` has let pass gave `result`."""
+        """Record the result of a single command that `first_result` has cleared."""
         if session not in self._sessions:
             self._sessions[session] = Session(self.time, self._freezes)
         held, size_bytes = self._use(session), size_of((result,))
@@ -228,13 +222,13 @@ class Sessions:
     # -- sessions and time ------------------------------------------------------------------------
 
     def begin_term(self, term: Term) -> None:
-        """A leader has begun its term. The session of the one before may end from now on."""
+        """Start a leader's term. The previous term's session can now expire."""
         if self._leader in self._sessions:
             self._use(self._leader)
         self._leader = term
 
     def advance(self, time: Time) -> None:
-        """The cluster's clock is at `time` now. Sessions that were idle for too long end."""
+        """Advance the cluster time, and expire idle sessions."""
         self.time = time
         if time >= self._expires:
             self._expire()
@@ -259,7 +253,7 @@ class Sessions:
             self._end(session)
 
     def _forget_oldest_results(self) -> None:
-        """Half of what is allowed stays, so that this is rare."""
+        """Drop results down to half of the limits, so that this rarely runs."""
         for session, held in self._sessions.items():
             if (
                 self.result_count <= self.limits.all_results // 2
@@ -272,7 +266,7 @@ class Sessions:
                 self._count(changed, -held.result_count, -held.result_bytes)
 
     def change(self, changes: Iterable[Change]) -> None:
-        """Carry out what an entry of the kind SESSION says."""
+        """Apply the session operations of a SYSTEM entry."""
         for operation, session, value in changes:
             if operation is Operation.OPEN:
                 if session not in self._sessions:
@@ -281,24 +275,24 @@ class Sessions:
                 self._acknowledge(session, value)
 
     def _open(self, session: int, drawn: Time) -> None:
-        """Open it, unless it may have ended."""
+        """Open the session, unless it may have expired before."""
         if session < CLIENT_SESSION_MIN or drawn < self._drawn_min:
             return
         if len(self._sessions) >= self.limits.sessions:
             oldest = self._oldest_idle(self.time)
             if oldest is not None:
                 self._end(oldest)
-            # Without one there are too many for a while: the leader refuses further ones. To refuse
-            # this one would not be for ever, and its client would go on with another one.
+            # If none can be evicted, the limit is exceeded for now, and the leader refuses further
+            # sessions. A refusal here would be temporary, yet make the client switch sessions.
         held = self._sessions[session] = Session(self.time, self._freezes)
         held.drawn = drawn
 
     def _expired(self, now: Time) -> SessionExpired:
-        """It names a time from which on a session may be drawn."""
+        """The error, with a time that is valid for creating the next session."""
         return SessionExpired(time=max(now, self._drawn_min))
 
     def _oldest_idle(self, now: Time) -> int | None:
-        """The client's session that may end to make room."""
+        """The session that can be evicted, if any."""
         oldest = next((session for session in self._sessions if session != self._leader), None)
         if oldest is None or self._sessions[oldest].used + self.limits.idle_ms_min > now:
             return None
@@ -311,9 +305,9 @@ class Sessions:
         if drawn < self._drawn_min:
             return self._expired(now)
         if drawn > now + self.limits.idle_ms_min:
-            # A leader that was cut off may have named a time to come. It must not be far away: when
-            # the session has ended, no other one that was drawn before may begin. This refusal is
-            # not for ever, so the client must keep its numbers.
+            # A partitioned leader may have reported a future time. It must be bounded, because once
+            # this session expires, none with an earlier time can open. The refusal is temporary, so
+            # the client must keep its numbers.
             return Unavailable(f"the session was drawn at {drawn} of the cluster's time, and it is {now}; try again")
         if len(self._sessions) >= self.limits.sessions and self._oldest_idle(now) is None:
             return Busy("client sessions", len(self._sessions), self.limits.sessions)
@@ -341,7 +335,7 @@ class Sessions:
             self._count(held, -dropped, -dropped_bytes)
 
     def forget_results(self) -> None:
-        """Keep what was applied, and not with which result."""
+        """Drop all cached results, but keep the record of what was applied."""
         for held in self._sessions.values():
             held.results = []
             self._count(held, -held.result_count, -held.result_bytes)
@@ -349,11 +343,10 @@ class Sessions:
     # -- snapshots --------------------------------------------------------------------------------
 
     def freeze(self, index: Index = 0) -> Table:
-        """What a snapshot at `index` holds of them.
+        """A cheap copy-on-write view of the table, for a snapshot at `index`.
 
-        Cheap: each session is copied when it next changes. The last one is none. It has the name
-        0, which no session has, and `without_effect` as its missing numbers. So a node of the first
-        version can read it, too. That one lets it end as any other.
+        A placeholder session with the unused id 0 carries `without_effect` as its missing numbers.
+        This keeps the format readable by older nodes, which simply let that session expire.
         """
         self._freezes += 1
         noted = Session(0)
@@ -362,17 +355,14 @@ class Sessions:
         return Table(self.time, self._leader, self._ended_leader, self._drawn_min, {**self._sessions, _NOTED: noted})
 
     def restore(self, source: BinaryIO, index: Index = 0) -> None:
-        """Go on from what `freeze` has given for a snapshot at `index`.
-
-        Raises `MalformedMessage`.
-        """
+        """Load the table of the snapshot at `index`. Raises `MalformedMessage`."""
         found = read_table(source)
         self.time, self._leader, self._ended_leader, self._drawn_min, self._sessions = found
         noted = self._sessions.pop(_NOTED, None)
         if noted is not None and noted.highest == index:
             self.without_effect = Ranges(noted.acknowledged, noted.missing)
         else:
-            self.without_effect = Ranges(index)  # a node of the first version wrote it, and noted nothing
+            self.without_effect = Ranges(index)  # written by an older node, without the placeholder
         self._expires = self._freezes = 0
         self.result_count = sum([held.result_count for held in self._sessions.values()])
         self._result_bytes = sum([held.result_bytes for held in self._sessions.values()])

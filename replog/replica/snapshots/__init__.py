@@ -1,5 +1,4 @@
-"""When a replica takes a snapshot, and how one comes to a node that needs it.
+"""Taking, transferring and restoring snapshots.
 
-Begin with `policy`, which decides. `transfer` sends and receives, and `restorer`
-replaces the state by what was received.
+`policy` decides when, `transfer` streams them, and `restorer` replaces the state.
 """

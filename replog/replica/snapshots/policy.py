@@ -1,7 +1,4 @@
-"""When a snapshot is taken, what may be purged then, and who gets one.
-
-`replog.replica.snapshots.transfer` sends and receives the bytes.
-"""
+"""When to take a snapshot, how far to compact the log, and which peers to send one to."""
 
 from __future__ import annotations
 
@@ -22,9 +19,7 @@ from replog.storage.interface import Storage
 from replog.types import Index, SnapshotMeta
 
 RETRY_TICKS: Final = 50
-"""The pause after a snapshot that failed, as on a full disk. It doubles with each further failure:
-an attempt costs a frozen state and a file.
-"""
+"""The initial delay of the exponential backoff after a failed snapshot, as on a full disk."""
 _RETRY_DOUBLINGS_MAX: Final = 6
 
 
@@ -54,15 +49,15 @@ class Snapshots:
         self._applier = applier
         self._quarantine = quarantine
         self.is_writing = False
-        """A snapshot of an earlier state is on its way to the disk."""
+        """A snapshot is being written."""
         self._failures = 0
-        """Snapshots that failed in a row."""
+        """Consecutive failed snapshots."""
         self._now_ticks = 0
         self._not_before_ticks = 0
-        """The pause after a failure ends at this tick."""
+        """The tick at which the backoff ends."""
         self._waiters: list[Waiter] = []
         self._next_waiters: list[Waiter] = []
-        """They came while a snapshot was being written, so they get the next one."""
+        """Waiters that arrived during a write, and need the next snapshot."""
 
     @property
     def index(self) -> Index:
@@ -75,7 +70,7 @@ class Snapshots:
     # -- taking -----------------------------------------------------------------------------------
 
     def request(self, waiters: Sequence[Waiter]) -> Iterator[Effect]:
-        """Somebody wants a snapshot of the state as it is now."""
+        """Request a snapshot of the current state for `waiters`."""
         if self.is_writing:
             self._next_waiters += waiters
             return
@@ -101,8 +96,8 @@ class Snapshots:
                 Unavailable("cannot take a snapshot: the state is diverged or not restored; use another node")
             )
             return
-        # A node that joins knows no membership before the first one in its log. A snapshot there
-        # would lack it.
+        # A joining node has no membership until it applies the first one, and a snapshot must
+        # record one.
         if index <= self.index or not self._applier.membership.voters:
             yield from self._answer_waiters(None)
             return
@@ -124,7 +119,7 @@ class Snapshots:
             yield TakeSnapshot(meta, writer)
 
     def on_done(self, meta: SnapshotMeta, error: Exception | None) -> Iterator[Effect]:
-        """A snapshot is durable, or has failed with `error`. The log behind it is purged."""
+        """Handle a finished or failed snapshot. On success, compact the log."""
         self.is_writing = False
         self.last_error = error
         if error is None:
@@ -162,7 +157,7 @@ class Snapshots:
     # -- sending ----------------------------------------------------------------------------------
 
     def start(self, installs: Sequence[InstallSnapshot]) -> Iterator[Effect]:
-        """These nodes need entries that the log has no more: send them the newest snapshot."""
+        """Start sending the latest snapshot to followers that need compacted entries."""
         for install in installs:
             meta = self._storage.newest_snapshot()
             try:
@@ -190,9 +185,9 @@ class Snapshots:
         committed_index: Index,
         arrived: list[SnapshotChunk],
     ) -> Iterator[Effect]:
-        """The last chunk of a snapshot that is whole and verified now is added to `arrived`.
+        """Handle a snapshot message. A completed snapshot's last chunk is added to `arrived`.
 
-        One that ends at or before `committed_index` is refused.
+        A snapshot at or before `committed_index` is refused.
         """
         core = self._core
         if isinstance(message, SnapshotRequest) and self.index < message.snapshot_index:
@@ -208,7 +203,7 @@ class Snapshots:
             arrived.append(outcome.arrived)
 
     def close(self, error: Exception) -> Iterator[Fail]:
-        """The node ends: who waits for a snapshot fails with `error`."""
+        """Fail all snapshot waiters with `error` when the node stops."""
         waiters, self._waiters, self._next_waiters = [*self._waiters, *self._next_waiters], [], []
         if waiters:
             yield Fail(waiters, error)

@@ -1,7 +1,7 @@
-"""Replacing the state by that of a snapshot: one that the leader has sent, or that repairs a state.
+"""Restores the state from a snapshot: the leader's, or one that repairs a divergence.
 
-A snapshot is durable here before the state machine gets it. If it cannot be restored, the state is
-in doubt (`replog.replica.guards.quarantine`), and the same snapshot is tried again later.
+The snapshot is durable before the state machine sees it. If the restore fails, the state is
+quarantined (`replog.replica.guards.quarantine`) and the restore is retried later.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from replog.types import SnapshotMeta
 
 
 class Restorer:
-    """Gives the state machine another state, and tells all who depend on it."""
+    """Restores the state machine, and updates the components that depend on its state."""
 
     def __init__(
         self,
@@ -55,19 +55,21 @@ class Restorer:
         self._read_floor = read_floor
 
     def installed(self, meta: SnapshotMeta) -> Iterator[Effect]:
-        """The leader's snapshot is durable. Our state is replaced unless it is newer and right."""
+        """Restore the leader's now durable snapshot, unless the local state is newer and
+        healthy.
+        """
         self._snapshots.meta = meta
         if meta.index > self._applier.applied_index or self._state_repair.wrong_since is not None:
             yield from self.restore(meta)
             self._core.applied(max(meta.index, self._core.applied_index))
 
     def repair(self, meta: SnapshotMeta) -> Iterator[Effect]:
-        """Replace a wrong state by a right one, and apply the log behind it again.
+        """Replace a diverged state, and reapply the log after the snapshot.
 
-        Where the snapshot cannot be used now, another one is asked for.
+        A snapshot that cannot be used now is ignored, and another is requested.
         """
         if self._snapshots.is_writing:
-            return  # that one is of the wrong state, and would land on top of this one
+            return  # that snapshot holds the diverged state, and could overwrite this one
         if meta.index + 1 < self._core.first_index or meta.index <= self._snapshots.index:
             return
         if meta.index > self._core.applied_index:

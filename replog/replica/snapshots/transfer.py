@@ -1,14 +1,14 @@
-"""Snapshots on their way: chunks at the sender, a verified file at the receiver.
+"""Chunked, resumable snapshot transfer between nodes.
 
-The receiver answers each chunk with the next offset that it wants. After a broken connection the
-sender goes on from there. It has at most `snapshot_chunks_in_flight` chunks without an answer, so
-its memory stays flat and a slow receiver sets the pace. `snapshot_bytes_per_second` limits it too.
+The receiver answers each chunk with the next offset that it expects, and the sender resumes there
+after a disconnect. `snapshot_chunks_in_flight` bounds the sender's memory and provides
+backpressure, and `snapshot_bytes_per_second` limits the rate.
 
-The leader sends snapshots unasked. Any node sends one to a node that asks for it because its state
-has diverged (`replog.replica.guards.state_repair`), and stops when it is not asked any more.
+The leader sends snapshots on its own initiative. Any node also sends one on request to a diverged
+peer (`replog.replica.guards.state_repair`), for as long as the requests continue.
 
-The core sees none of this. The sender's core gets `snapshot_sent` or `snapshot_failed`, and the
-receiver's an `InstallSnapshot` once the whole body has verified.
+The cores see only the outcome: `snapshot_sent` or `snapshot_failed` on the sender, and an
+`InstallSnapshot` on the receiver once the body is verified.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ from replog.storage.interface import Storage
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term
 
 _RESEND_TICKS: Final = 50
-"""What was sent is sent again after so long without an answer."""
+"""The retransmission timeout."""
 _GIVE_UP_TICKS: Final = 3_000
-"""A receiver is given up after so long without an answer."""
+"""A transfer is aborted after this long without a reply."""
 _REQUEST_TICKS: Final = 100
-"""A receiver that has asked for a snapshot has to ask again within this time."""
+"""A requested transfer stops unless the request is repeated within this time."""
 _KEEP_TICKS: Final = 3_000
-"""The log is kept for so long at most while a receiver installs what it got."""
+"""The longest that compaction is held back while a receiver installs its snapshot."""
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What a message or a tick led to."""
+    """The effects of a message or a tick."""
 
     messages: list[Message] = field(default_factory=list)
     sent: tuple[NodeId, Index] | None = None
-    """Who has all of its snapshot now, and the snapshot's index."""
+    """A completed transfer, as (receiver, snapshot index)."""
     failed: list[NodeId] = field(default_factory=list)
-    """Receivers that get no more of theirs."""
+    """Receivers whose transfer was aborted."""
     arrived: SnapshotChunk | None = None
-    """The last chunk of a snapshot that is whole and verified here now."""
+    """The last chunk of an incoming snapshot that is now complete and verified."""
 
 
 @dataclass(slots=True)
@@ -63,20 +63,19 @@ class _Sending:
     resent_tick: int
     done_sent: bool
     asked_tick: int | None
-    """When the receiver last asked for it; None: this node leads, and sends it unasked."""
+    """The tick of the receiver's latest request, or None if this node sends as the leader."""
 
 
 class SnapshotStreams:
-    """All snapshots that this node sends, at most one a receiver, and the one it receives."""
+    """This node's outgoing snapshots, at most one per receiver, and its incoming one."""
 
     def __init__(self, config: NodeConfig, storage: Storage, *, tick_seconds: float) -> None:
-        """`tick_seconds`: length of a tick, for the throttle."""
         self._config = config
         self._storage = storage
         self._tick_seconds = tick_seconds
         self._sending: dict[NodeId, _Sending] = {}
         self._installing: dict[NodeId, tuple[Index, int]] = {}
-        """Who installs a snapshot now: its index, and when all of it was sent."""
+        """Peers that are installing a snapshot: its index, and the tick when the transfer ended."""
         self.now_ticks = 0
         self._allowance_bytes = 0.0
         self._allowance_tick = 0
@@ -84,10 +83,9 @@ class SnapshotStreams:
         self.chunks_received = 0
 
     def keep_behind(self, match_index: Mapping[NodeId, Index]) -> Index:
-        """The log must be kept behind this index.
+        """The highest index that may be compacted.
 
-        A snapshot on its way, or being installed, needs the entries that follow it. `match_index`:
-        what the leader knows of each follower.
+        A snapshot that is in flight or being installed needs the entries after it.
         """
         for node, (index, sent_tick) in list(self._installing.items()):
             if match_index.get(node, INDEX_MAX) >= index or self.now_ticks - sent_tick >= _KEEP_TICKS:
@@ -102,11 +100,9 @@ class SnapshotStreams:
     # -- the sender -------------------------------------------------------------------------------
 
     def begin(self, install: InstallSnapshot, meta: SnapshotMeta, *, asked_tick: int | None = None) -> list[Message]:
-        """Start to send `meta` to `install.target`, or go on where that is under way.
+        """Start sending `meta` to `install.target`, unless that transfer is already running.
 
-        `asked_tick`: when the receiver asked for it; None: this node leads.
-
-        Raises `SnapshotDamaged`, `StorageFailed`.
+        `asked_tick` is as in `_Sending`. Raises `SnapshotDamaged` or `StorageFailed`.
         """
         running = self._sending.get(install.target)
         if running is not None and (running.meta.index, running.meta.term) == (meta.index, meta.term):
@@ -129,7 +125,7 @@ class SnapshotStreams:
         return self._fill(sending)
 
     def tick(self, *, leads: bool, term: Term) -> Outcome:
-        """Go on where the throttle held back, and repeat what got no answer."""
+        """Resume throttled transfers, retransmit, and abort those that timed out."""
         outcome = Outcome()
         messages = outcome.messages
         for target in sorted(self._sending):
@@ -140,7 +136,7 @@ class SnapshotStreams:
                 self._end(target)
                 continue
             if sending.next_offset == sending.acknowledged and not sending.done_sent:
-                sending.answered_tick = self.now_ticks  # the throttle holds it back, not the receiver
+                sending.answered_tick = self.now_ticks  # the delay is the throttle's, not the receiver's
             elif self.now_ticks - sending.answered_tick >= _GIVE_UP_TICKS:
                 self._end(target)
                 outcome.failed.append(target)
@@ -153,7 +149,7 @@ class SnapshotStreams:
         return outcome
 
     def peer_lost(self, peer: NodeId) -> None:
-        """The connection broke: send again what was not answered."""
+        """Retransmit the unacknowledged chunks after a disconnect."""
         sending = self._sending.get(peer)
         if sending is not None:
             sending.next_offset = sending.acknowledged
@@ -203,7 +199,7 @@ class SnapshotStreams:
         return messages
 
     def _allowed(self, size_bytes: int) -> bool:
-        """Whether the throttle lets so many bytes leave now: a token bucket of one second."""
+        """Take `size_bytes` from the rate limiter, a token bucket with a one-second burst."""
         limit = self._config.snapshot_bytes_per_second
         if not limit:
             return True
@@ -256,7 +252,7 @@ class SnapshotStreams:
             except MalformedMessage as error:
                 refused = str(error)
             except DiskFull as error:
-                # This node still keeps its promises and votes. The sender tries again later.
+                # This is not fatal: the node can still vote, and the sender retries later.
                 refused = f"no space for the snapshot: {error}"
         outcome.messages.append(
             SnapshotChunkReply(
@@ -291,7 +287,7 @@ class SnapshotStreams:
                 outcome.sent = (reply.source, reply.snapshot_index)
             return outcome
         if reply.next_offset < sending.acknowledged or reply.next_offset > sending.next_offset:
-            # The receiver began anew, or it has kept a part from before: go on where it stands.
+            # The receiver restarted or has an earlier partial file, so resume at its offset.
             sending.next_offset = reply.next_offset
             sending.done_sent = False
         sending.acknowledged = reply.next_offset
@@ -299,18 +295,18 @@ class SnapshotStreams:
         return outcome
 
     def _on_request(self, request: SnapshotRequest, term: Term) -> Outcome:
-        """Send our newest snapshot, if it helps, or go on with the one that is under way."""
+        """Send the latest snapshot if it is recent enough, or keep the running transfer alive."""
         outcome = Outcome()
         if request.term < term:
             return outcome
         sending = self._sending.get(request.source)
         if sending is not None and sending.asked_tick is None:
-            return outcome  # it is sent one already, as this node leads
+            return outcome  # the leader's own transfer is already running
         meta = self._storage.newest_snapshot()
         if sending is not None and sending.install.term == request.term:
             sending.asked_tick = self.now_ticks
         elif meta is not None and meta.index >= request.snapshot_index:
             install = InstallSnapshot(source=self._config.node_id, target=request.source, term=request.term, meta=meta)
-            with suppress(StorageError):  # it asks another node after a while
+            with suppress(StorageError):  # the peer will try another node
                 outcome.messages += self.begin(install, meta, asked_tick=self.now_ticks)
         return outcome
