@@ -1,7 +1,7 @@
-"""replog: a replicated log for Python.
+"""replog: a Raft replicated log for Python.
 
-You write a state machine. replog keeps it identical and durable on several machines (Raft), as long
-as a majority of them is there::
+You write a deterministic state machine, and replog replicates it durably across a cluster, which
+stays available while a majority of its nodes is up::
 
     class Counter(replog.StateMachine):
         def __init__(self) -> None:
@@ -20,7 +20,7 @@ as a majority of them is there::
     cluster = replog.ClusterConfig(initial_members={"n1": "127.0.0.1:7001"})
     config = replog.NodeConfig(node_id="n1", data_dir="data/n1", bind_address="127.0.0.1:7001")
     async with replog.Node(cluster, config, Counter()) as node:
-        await node.propose(b"3")     # returns b"3", once a majority holds it on its synced disks
+        await node.propose(b"3")     # returns b"3", once it is durable on a majority
         await node.read_barrier()    # now the local state has every acknowledged write
 
 The public API is what `__all__` lists here and in these packages. All other modules are internal.

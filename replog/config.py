@@ -85,6 +85,7 @@ class CertificateFiles:
     certificate: str
     """The certificate to present, followed by any intermediate certificates."""
     key: str
+    """The certificate's private key."""
     authority: str
     """The trusted certificate authority (CA) certificates, one or more."""
 

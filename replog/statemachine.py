@@ -24,6 +24,7 @@ class BytesSnapshot:
         self._body = body
 
     def write(self, sink: BinaryIO) -> None:
+        """Write the bytes to `sink`."""
         sink.write(self._body)
 
 

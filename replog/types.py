@@ -67,9 +67,12 @@ class Entry(NamedTuple):
     """A committed log entry, as passed to `StateMachine.apply`."""
 
     index: Index  # type: ignore[assignment]  # shadows tuple.index
+    """The entry's position in the log, starting at 1."""
     term: Term
+    """The term of the leader that appended it."""
     kind: EntryKind
     payload: bytes
+    """The command, as it was proposed."""
     time: Time = 0
     """The cluster time in milliseconds when the entry was appended, identical on all nodes."""
 
@@ -161,11 +164,15 @@ class Membership:
     """
 
     voters: tuple[NodeId, ...] = ()
+    """The voting members; during joint consensus, the incoming ones."""
     voters_outgoing: tuple[NodeId, ...] = ()
+    """The previous voters during joint consensus; otherwise empty."""
     learners: tuple[NodeId, ...] = ()
+    """Members that receive the log, but do not count toward a quorum."""
     learners_next: tuple[NodeId, ...] = ()
     """Outgoing voters that become learners when joint consensus ends."""
     auto_leave: bool = False
+    """Whether the leader ends joint consensus automatically once it is committed."""
     members: Mapping[NodeId, Member] = field(default_factory=dict)
     """The details of every voter and learner, by node id."""
     epoch: int = 0
@@ -173,10 +180,12 @@ class Membership:
 
     @property
     def is_joint(self) -> bool:
+        """Whether the cluster is in joint consensus."""
         return bool(self.voters_outgoing)
 
     @property
     def all_voters(self) -> frozenset[NodeId]:
+        """The incoming and outgoing voters."""
         return frozenset(self.voters) | frozenset(self.voters_outgoing)
 
     @property
@@ -185,6 +194,7 @@ class Membership:
         return tuple(sorted(self.all_voters.union(self.learners, self.learners_next)))
 
     def is_voter(self, node: NodeId) -> bool:
+        """Whether `node` is an incoming or outgoing voter."""
         return node in self.voters or node in self.voters_outgoing
 
 

@@ -78,6 +78,7 @@ class CoreConfig:
 
     @classmethod
     def from_configs(cls, cluster: ClusterConfig, node: NodeConfig) -> CoreConfig:
+        """The core's settings for a node with these configurations."""
         return cls(
             node_id=node.node_id,
             heartbeat_ticks=cluster.heartbeat_ticks,

@@ -531,6 +531,7 @@ class RaftCore:
     # -- status ------------------------------------------------------------------------------------
 
     def status(self) -> CoreStatus:
+        """The core's current state as an immutable value."""
         s = self._s
         log = s.log
         return CoreStatus(
@@ -573,10 +574,12 @@ class RaftCore:
 
     @property
     def role(self) -> Role:
+        """This node's current role."""
         return self._s.role
 
     @property
     def is_leader(self) -> bool:
+        """Whether this node considers itself the leader."""
         return self._s.role is _LEADER
 
     def hears_quorum(self, within_ticks: int) -> bool:
@@ -584,6 +587,7 @@ class RaftCore:
         return self._s.role is _LEADER and quorum_is_active(self._s, within_ticks)
 
     def lease_is_valid(self) -> bool:
+        """Whether this node holds a leader lease at the last observed time."""
         return lease_is_valid(self._s, self._s.now_ticks)
 
     def is_newest(self, applied_index: Index, now_ticks: int) -> bool:
@@ -596,14 +600,17 @@ class RaftCore:
 
     @property
     def term(self) -> Term:
+        """The current term."""
         return self._s.term
 
     @property
     def vote(self) -> NodeId | None:
+        """The candidate that this node voted for in the current term, if any."""
         return self._s.vote
 
     @property
     def leader(self) -> NodeId | None:
+        """The leader of the current term, if it is known."""
         return self._s.leader
 
     @property
@@ -654,22 +661,27 @@ class RaftCore:
 
     @property
     def first_index(self) -> Index:
+        """The first index that has not been compacted."""
         return self._s.log.first_index
 
     @property
     def last_index(self) -> Index:
+        """The last index in the log, durable or not."""
         return self._s.log.last_index
 
     @property
     def persisted_index(self) -> Index:
+        """The last index that is durable on this node."""
         return self._s.log.persisted_index
 
     @property
     def committed_index(self) -> Index:
+        """The last index that is known to be committed."""
         return self._s.log.committed_index
 
     @property
     def applied_index(self) -> Index:
+        """The last index that was reported with `applied`."""
         return self._s.log.applied_index
 
     def term_at(self, index: Index) -> Term | None:
@@ -707,6 +719,7 @@ class RaftCore:
 
     @property
     def membership(self) -> Membership:
+        """The latest membership in the log, committed or not."""
         return self._s.membership
 
     def membership_at(self, index: Index) -> Membership:

@@ -141,6 +141,8 @@ class Heartbeat(PeerMessage, frozen=True, kw_only=True):
 
 
 class HeartbeatReply(PeerMessage, frozen=True, kw_only=True):
+    """Acknowledges the heartbeat `round`, and all earlier ones."""
+
     round: int = 0
     clock: int = 0
     """The sender's time, opaque to the receiver, or 0 if unknown."""
@@ -169,6 +171,8 @@ class ReadIndexRequest(PeerMessage, frozen=True, kw_only=True):
 
 
 class ReadIndexReply(PeerMessage, frozen=True, kw_only=True):
+    """The reply to the `ReadIndexRequest` with this `context`."""
+
     context: int
     read_index: Index | None
     """`None` if the sender is not the leader or is overloaded. The read should be retried."""

@@ -29,7 +29,7 @@ class Log(Protocol):
     def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]: ...
 
 
-class _Stretch(Struct, frozen=True):
+class _Span(Struct, frozen=True):
     """Entries of one term and one time."""
 
     first: Index
@@ -139,54 +139,52 @@ class Applier:
         begin = self.applied_index + 1
         assert frames.first_index <= begin <= frames.last_index
         terms, origins = frames.terms, frames.origins
-        stretches: Iterable[_Stretch]
+        spans: Iterable[_Span]
         if len(terms) == 1 and len(origins) == 1:  # as nearly always
-            stretches = (_Stretch(begin, frames.last_index, terms[0][1], origins[0].time, origins),)
+            spans = (_Span(begin, frames.last_index, terms[0][1], origins[0].time, origins),)
         else:
-            stretches = _stretches(frames, begin)
-        for stretch in stretches:
-            if stretch.time > self.sessions.time:
-                if not self._application.prepare_advance(stretch.time):
+            spans = _spans(frames, begin)
+        for span in spans:
+            if span.time > self.sessions.time:
+                if not self._application.prepare_advance(span.time):
                     return
-                self._application.advance(stretch.time, stretch.first)
-            low, high = stretch.first - frames.first_index, stretch.last - frames.first_index + 1
+                self._application.advance(span.time, span.first)
+            low, high = span.first - frames.first_index, span.last - frames.first_index + 1
             kinds = frames.kinds[low:high]
             if kinds.count(_COMMAND) == len(kinds):
-                yield from self._apply_commands(frames, low, high, stretch)
+                yield from self._apply_commands(frames, low, high, span)
             else:
                 start = low
                 for at in range(low, high):
                     if frames.kinds[at] in COMMAND_KINDS:
                         continue
                     if start < at:
-                        yield from self._apply_commands(frames, start, at, stretch)
+                        yield from self._apply_commands(frames, start, at, span)
                         if self.applied_index < frames.first_index + at - 1:
                             return
-                    self._apply_internal(frames.first_index + at, stretch.term, frames.kinds[at], frames.payloads[at])
+                    self._apply_internal(frames.first_index + at, span.term, frames.kinds[at], frames.payloads[at])
                     start = at + 1
                 if start < high:
-                    yield from self._apply_commands(frames, start, high, stretch)
-            if self.applied_index < stretch.last:
+                    yield from self._apply_commands(frames, start, high, span)
+            if self.applied_index < span.last:
                 return
 
-    def _apply_commands(
-        self, frames: EntryFrames, low: int, high: int, stretch: _Stretch
-    ) -> Iterator[Reply | ReplyGroup]:
+    def _apply_commands(self, frames: EntryFrames, low: int, high: int, span: _Span) -> Iterator[Reply | ReplyGroup]:
         """Apply the commands at the positions `low` to `high` - 1, or the first ones of them."""
         application, sessions, payloads = self._application, self.sessions, frames.payloads
-        # One leader wrote the whole stretch, so its commands are all of one format.
+        # One leader wrote the whole span, so its commands are all of one format.
         apply = application.apply_some if frames.kinds[low] == _COMMAND else application.apply_format_1
         while True:
             first = frames.first_index + low
             end = min(high, low + application.commands_at_once, low + self._digests.room(first))
-            new_upto = sessions.new_upto(stretch.origins, first, frames.first_index + end - 1)
+            new_upto = sessions.new_upto(span.origins, first, frames.first_index + end - 1)
             if new_upto < first:
-                results, are_bytes = self._apply_once(first, stretch, payloads[low]), False
+                results, are_bytes = self._apply_once(first, span, payloads[low]), False
             else:
                 end = new_upto - frames.first_index + 1
-                results, are_bytes = apply(first, stretch.term, self.sessions.time, payloads, low, end)
+                results, are_bytes = apply(first, span.term, self.sessions.time, payloads, low, end)
                 if results:
-                    sessions.applied(stretch.origins, first, results, self._digests.add(results))
+                    sessions.applied(span.origins, first, results, self._digests.add(results))
                 if not are_bytes:
                     self._note_failed(first, results)
             if not results:
@@ -198,15 +196,15 @@ class Applier:
             if low >= high or application.is_turn_over:
                 return
 
-    def _apply_once(self, index: Index, stretch: _Stretch, payload: bytes) -> list[Result]:
+    def _apply_once(self, index: Index, span: _Span, payload: bytes) -> list[Result]:
         """Apply a command unless it is a duplicate. Returns its result, or nothing if it paused."""
-        origin = next(each for each in reversed(stretch.origins) if each.first_index <= index)
+        origin = next(each for each in reversed(span.origins) if each.first_index <= index)
         number = index - origin.shift
         known = self.sessions.first_result(origin.session, number)
         if known is not None:
             self.sessions.without_effect.add(index)
             return [known]
-        results, _ = self._application.apply_some(index, stretch.term, self.sessions.time, [payload], 0, 1)
+        results, _ = self._application.apply_some(index, span.term, self.sessions.time, [payload], 0, 1)
         if results:
             self._digests.add(results)
             self.sessions.late(origin.session, number, results[0])
@@ -250,7 +248,7 @@ def _bytes_upto(frames: EntryFrames, count: int) -> int:
     return int(frames.ends[count - 1]) if count else 0
 
 
-def _stretches(frames: EntryFrames, begin: Index) -> Iterator[_Stretch]:
+def _spans(frames: EntryFrames, begin: Index) -> Iterator[_Span]:
     """The entries from `begin` on, cut where the term or the time changes."""
     terms, origins = frames.terms, frames.origins
     at_term = 0
@@ -268,5 +266,5 @@ def _stretches(frames: EntryFrames, begin: Index) -> Iterator[_Stretch]:
             term_ends = terms[at_term + 1][0] - 1 if at_term + 1 < len(terms) else last
             end = min(last, term_ends)
             if end >= begin:
-                yield _Stretch(max(first, begin), end, terms[at_term][1], origin.time, group)
+                yield _Span(max(first, begin), end, terms[at_term][1], origin.time, group)
             first = end + 1

@@ -57,7 +57,7 @@ from replog.storage.opening import (
     open_directory,
     wal_options,
 )
-from replog.storage.repairs import Repair, log_repairs, restored, snapshot_repair, with_way_back
+from replog.storage.repairs import Repair, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.snapshots.files import storage_error
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWriter
 
@@ -170,7 +170,7 @@ class DiskStorage:
                 if isinstance(error, OSError)
                 else error
             )
-            advised = with_way_back(named, directory, node.node_id)
+            advised = with_remedy(named, directory, node.node_id)
             if advised is error:
                 raise
             raise advised from error.__cause__ or error

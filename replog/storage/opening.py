@@ -124,7 +124,7 @@ def open_directory(
         raise CommittedEntriesLost(
             f"{path}: no log found, but {hard_state_file.FILE_NAME} exists; term {stored.hard_state.term}"
         )
-    stored = _remember_promises(fs, directory, stored, options)
+    stored = _record_truncation_bound(fs, directory, stored, options)
     is_in_snapshot = newest is not None and stored.durable_index <= newest.index
     try:
         durable_sequence = None if is_in_snapshot else stored.durable_index + 1
@@ -191,7 +191,7 @@ def check_identity(directory: str, stored: StoredHardState, cluster_id: str, nod
         raise IdentityMismatch(path, "node id", stored.node_id, node_id)
 
 
-def _remember_promises(
+def _record_truncation_bound(
     fs: FileSystem, directory: str, stored: StoredHardState, options: wal.WalOptions
 ) -> StoredHardState:
     """Record which entries may have been acknowledged, before recovery truncates them."""

@@ -1,23 +1,22 @@
-"""A cluster that has lost its quorum for good: one member becomes a single-node cluster.
+"""Recovery from permanent quorum loss: one surviving member becomes a single-node cluster.
 
-For an operator, with every node stopped, when a majority of the directories is gone. It is the one
-operation that may lose acknowledged entries. So it is planned first, in words::
+An operator runs it with all nodes stopped, when a majority of the data directories is gone. It is
+the only operation that can lose acknowledged entries, so it first produces a plan for review::
 
-    committed for certain      maybe committed             maybe committed elsewhere
+    known to be committed      maybe committed             maybe committed elsewhere
     [1 ............... 100]  [101 ................ 131]  [132 ............ ?]
-       the newest snapshot      the rest of this log         only in the lost logs: gone
+       the latest snapshot      the rest of this log         only in the lost logs: gone
                                 becomes committed
 
-Of several surviving directories take the one whose plan reaches furthest (`last_term`, then
-`last_index`): it has most of what was acknowledged.
+Among several survivors, choose the one with the highest `last_term`, then `last_index`.
 
-`execute` appends a membership of this node alone, in a new term and with a higher cluster epoch.
-The node then elects itself, and everybody else joins as a new learner. Old members that come back
-still have the former epoch, so the handshake refuses them, whatever their term.
+Executing the plan appends a membership of this node alone, in a new term and a higher cluster
+epoch. The node then elects itself, and others join as new learners. Former members still have the
+old epoch, so the handshake fences them whatever their term.
 
-Two more entries follow in the same write. A RECOVERY entry has the state machine move its counters
-beyond those of the lost history (`StateMachine.after_recovery`). It needs cluster version 3, so the
-entry before it raises the version: the only member is this node, which supports it.
+Two more entries follow in the same write. A RECOVERY entry makes the state machine move its
+counters beyond those of the lost history (`StateMachine.after_recovery`). It needs cluster version
+3, so the entry before it raises the version, which the only member supports.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ def restored(directory: str, node_id: str, former: int, incarnation: int) -> Rep
     return Repair(RepairKind.DIRECTORY_RESTORED.value, text)
 
 
-def with_way_back(error: StorageError, directory: str, node_id: str) -> StorageError:
+def with_remedy(error: StorageError, directory: str, node_id: str) -> StorageError:
     """Add recovery steps to an error that prevents a node from starting.
 
     Returns `error` itself if they do not apply.

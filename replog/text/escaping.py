@@ -57,7 +57,7 @@ def _quote_character(character: str) -> str:
 
 
 def readable(value: object) -> str:
-    """`value` as a text that can be encoded and is not too long. Never fails."""
+    """`str(value)`, truncated and encodable as UTF-8, even if its `__str__` raises."""
     try:
         text = str(value)
     except BaseException as error:  # noqa: BLE001 - an application's exception may fail in its own `__str__`

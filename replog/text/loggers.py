@@ -58,7 +58,7 @@ quota: Final = Quota()
 def named_logger(name: str) -> logging.Logger:
     """Like `logging.getLogger`, for trusted message templates with untrusted arguments."""
     logger = logging.getLogger(name)  # noqa: TID251 - the one permitted call
-    logger.addFilter(_judge)  # idempotent
+    logger.addFilter(_sanitize)  # idempotent
     return logger
 
 
@@ -90,7 +90,7 @@ class _Escaped:
         return escaped(repr(self._value))
 
 
-def _judge(record: logging.LogRecord) -> bool:
+def _sanitize(record: logging.LogRecord) -> bool:
     """Escape the record's arguments, and return whether the rate limit lets it pass."""
     if record.levelno > logging.DEBUG:
         say_left_out()

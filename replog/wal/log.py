@@ -235,6 +235,7 @@ class Log:
 
     @property
     def segment_count(self) -> int:
+        """The number of segment files."""
         return len(self._set)
 
     def segments(self) -> tuple[SegmentInfo, ...]:

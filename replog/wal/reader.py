@@ -26,7 +26,7 @@ from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.options import ENTRY_BYTES_MAX_DEFAULT, WalOptions
 from replog.wal.recovery import inspect
-from replog.wal.recovery.decisions import ROWS, Action, Found, Place
+from replog.wal.recovery.decisions import ROWS, Action, Found, Location
 from replog.wal.segment import BLOCK_BYTES, SparseIndex, is_zero, parse_segment_name, segment_name
 from replog.wal.segment_set import Frames
 
@@ -204,8 +204,8 @@ class Reader:
             if not sealed and offset < size and is_zero(file, offset, min(size, offset + _ZEROS_BYTES)):
                 found = Found.ZEROS
             else:
-                found, _ = inspect.judge_end(file, self._codec, stop, offset, size)
-            row = ROWS[found, Place.SEALED if sealed else Place.LAST]
+                found, _ = inspect.classify_end(file, self._codec, stop, offset, size)
+            row = ROWS[found, Location.SEALED if sealed else Location.LAST]
             if row.action is not Action.REFUSE:
                 self._idle = True
                 if sealed or found not in (Found.CLEAN_END, Found.ZEROS) or not self._is_passed():

@@ -29,7 +29,7 @@ from replog.storage.snapshots.store import newest_usable
 from replog.wal.format.header import HEADER_BYTES, Header
 from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
 from replog.wal.recovery.apply import cut_and_zero
-from replog.wal.recovery.decisions import Action, Place
+from replog.wal.recovery.decisions import Action, Location
 from replog.wal.recovery.inspect import Finding, Inspection
 from replog.wal.segment import copy_aside, free_broken_name, make_segment, parse_segment_name, segment_name
 
@@ -85,7 +85,7 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> Plan:
     firsts = segment_firsts(fs, directory)
     by_path: dict[str, list[Finding]] = {}
     for finding in inspection.findings:
-        if finding.row.place is not Place.DIRECTORY and finding.row.action is not Action.OPEN:
+        if finding.row.place is not Location.DIRECTORY and finding.row.action is not Action.OPEN:
             by_path.setdefault(finding.path, []).append(finding)
     covered, snapshot_index = _covered_segments(fs, inspection, firsts)
     reason = f"there is damage in it or behind it, and the snapshot of index {snapshot_index} covers it"
@@ -96,7 +96,7 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> Plan:
         path = join(directory, segment_name(first))
         found = by_path.get(path, [])
         if at == covered > 0:
-            found = [finding for finding in found if finding.row.place is not Place.BETWEEN]
+            found = [finding for finding in found if finding.row.place is not Location.BETWEEN]
         whole = next((finding for finding in found if finding.offset < HEADER_BYTES), None)
         if whole is not None:
             steps += _set_aside(fs, inspection, firsts, at, whole.detail)
@@ -162,7 +162,7 @@ def _covered_segments(fs: FileSystem, inspection: Inspection, firsts: list[int])
     covered = 0
     for finding in inspection.damage:
         at = firsts.index(parse_segment_name(finding.path.rpartition("/")[2]) or 0)
-        behind = at if finding.row.place is Place.BETWEEN else at + 1
+        behind = at if finding.row.place is Location.BETWEEN else at + 1
         if behind == len(firsts) or firsts[behind] > newest.index + 1:
             continue
         segment = inspection.scans[at].segment

@@ -47,6 +47,8 @@ class AddLearner:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveNode:
+    """Remove `node`, a voter or a learner, from the cluster."""
+
     node: NodeId
 
 

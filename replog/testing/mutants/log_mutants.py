@@ -81,7 +81,10 @@ LOG: tuple[Mutant, ...] = (
         breaks="damage in the last segment counts as the end of the log",
         edits=(
             Edit(
-                "replog.wal.recovery.torn_write", "judge_bad_entry", "return Found.BAD_ENTRY", "return Found.FILE_ENDS"
+                "replog.wal.recovery.torn_write",
+                "classify_bad_entry",
+                "return Found.BAD_ENTRY",
+                "return Found.FILE_ENDS",
             ),
         ),
         kills=(Seed(profile="rotting-disks", seed=8, breaks=("S14",)),),
@@ -96,7 +99,12 @@ LOG: tuple[Mutant, ...] = (
         name="maybe_promised dropped",
         breaks="a node whose log recovery cut forgets what it may have promised",
         edits=(
-            Edit("replog.storage.opening", "_remember_promises", "if promised > stored.maybe_promised:", "if False:"),
+            Edit(
+                "replog.storage.opening",
+                "_record_truncation_bound",
+                "if promised > stored.maybe_promised:",
+                "if False:",
+            ),
         ),
         kills=(Scenario(acknowledged_batch_loses_a_sector_like_a_torn_one, ("S4",)),),
     ),

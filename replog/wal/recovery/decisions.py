@@ -22,7 +22,7 @@ from replog.errors import (
 from replog.wal.format.header import HeaderFault
 
 
-class Place(Enum):
+class Location(Enum):
     """Where in the log a finding is."""
 
     LAST = "last segment"
@@ -73,7 +73,7 @@ class Row(NamedTuple):
     """One row of the table."""
 
     found: Found
-    place: Place
+    place: Location
     meaning: str
     action: Action
     error: type[WalDamaged] | None = None
@@ -81,32 +81,37 @@ class Row(NamedTuple):
 
 _NO = Action.REFUSE
 RECOVERY_TABLE: Final[tuple[Row, ...]] = (
-    Row(Found.CLEAN_END, Place.LAST, "clean end", Action.OPEN),
-    Row(Found.ZEROS, Place.LAST, "clean end of a preallocated segment", Action.OPEN),
-    Row(Found.MISSING_SECTOR, Place.LAST, "torn write", Action.CUT),
-    Row(Found.FILE_ENDS, Place.LAST, "torn write", Action.CUT),
-    Row(Found.PREFIX, Place.LAST, "torn write", Action.CUT),
-    Row(Found.BAD_ENTRY, Place.LAST, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BYTE_CHANGED, Place.LAST, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BAD_LENGTH, Place.LAST, "damaged length", _NO, WalLengthDamaged),
-    Row(Found.LENGTH_CHANGED, Place.LAST, "damaged length", _NO, WalLengthDamaged),
-    Row(Found.LEFT_OVER, Place.LAST, "rest of a torn write that another program has written over", Action.KEEP_AND_CUT),
-    Row(Found.HEADER_MISSING, Place.LAST, "crash while it was created", Action.REMOVE),
-    Row(Found.CLEAN_END, Place.SEALED, "sealed", Action.OPEN),
-    Row(Found.ZEROS, Place.SEALED, "trailing zeros in a sealed segment", _NO, WalTrailingBytes),
-    Row(Found.TRAILING_BYTES, Place.SEALED, "trailing bytes in a sealed segment", _NO, WalTrailingBytes),
-    Row(Found.FILE_ENDS, Place.SEALED, "short sealed segment", _NO, WalSegmentShort),
-    Row(Found.MISSING_SECTOR, Place.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.PREFIX, Place.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BAD_ENTRY, Place.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BYTE_CHANGED, Place.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BAD_LENGTH, Place.SEALED, "damaged length", _NO, WalLengthDamaged),
-    Row(Found.LENGTH_CHANGED, Place.SEALED, "damaged length", _NO, WalLengthDamaged),
-    Row(Found.LEFT_OVER, Place.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.HEADER_MISSING, Place.SEALED, "header missing", _NO, WalHeaderDamaged),
-    Row(Found.HEADER_MISSING, Place.ONLY, "header missing", _NO, WalHeaderDamaged),
-    Row(Found.GAP, Place.BETWEEN, "missing entries", _NO, WalSegmentGap),
-    Row(Found.OVERLAP, Place.BETWEEN, "entries twice", _NO, WalSegmentOverlap),
+    Row(Found.CLEAN_END, Location.LAST, "clean end", Action.OPEN),
+    Row(Found.ZEROS, Location.LAST, "clean end of a preallocated segment", Action.OPEN),
+    Row(Found.MISSING_SECTOR, Location.LAST, "torn write", Action.CUT),
+    Row(Found.FILE_ENDS, Location.LAST, "torn write", Action.CUT),
+    Row(Found.PREFIX, Location.LAST, "torn write", Action.CUT),
+    Row(Found.BAD_ENTRY, Location.LAST, "damaged entry", _NO, WalEntryDamaged),
+    Row(Found.BYTE_CHANGED, Location.LAST, "damaged entry", _NO, WalEntryDamaged),
+    Row(Found.BAD_LENGTH, Location.LAST, "damaged length", _NO, WalLengthDamaged),
+    Row(Found.LENGTH_CHANGED, Location.LAST, "damaged length", _NO, WalLengthDamaged),
+    Row(
+        Found.LEFT_OVER,
+        Location.LAST,
+        "rest of a torn write that another program has written over",
+        Action.KEEP_AND_CUT,
+    ),
+    Row(Found.HEADER_MISSING, Location.LAST, "crash while it was created", Action.REMOVE),
+    Row(Found.CLEAN_END, Location.SEALED, "sealed", Action.OPEN),
+    Row(Found.ZEROS, Location.SEALED, "trailing zeros in a sealed segment", _NO, WalTrailingBytes),
+    Row(Found.TRAILING_BYTES, Location.SEALED, "trailing bytes in a sealed segment", _NO, WalTrailingBytes),
+    Row(Found.FILE_ENDS, Location.SEALED, "short sealed segment", _NO, WalSegmentShort),
+    Row(Found.MISSING_SECTOR, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
+    Row(Found.PREFIX, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
+    Row(Found.BAD_ENTRY, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
+    Row(Found.BYTE_CHANGED, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
+    Row(Found.BAD_LENGTH, Location.SEALED, "damaged length", _NO, WalLengthDamaged),
+    Row(Found.LENGTH_CHANGED, Location.SEALED, "damaged length", _NO, WalLengthDamaged),
+    Row(Found.LEFT_OVER, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
+    Row(Found.HEADER_MISSING, Location.SEALED, "header missing", _NO, WalHeaderDamaged),
+    Row(Found.HEADER_MISSING, Location.ONLY, "header missing", _NO, WalHeaderDamaged),
+    Row(Found.GAP, Location.BETWEEN, "missing entries", _NO, WalSegmentGap),
+    Row(Found.OVERLAP, Location.BETWEEN, "entries twice", _NO, WalSegmentOverlap),
     *(
         Row(found, place, meaning, _NO, error)
         for found, meaning, error in (
@@ -116,10 +121,10 @@ RECOVERY_TABLE: Final[tuple[Row, ...]] = (
             (Found.ENCODING_UNKNOWN, "another length encoding", WalFormatUnknown),
             (Found.CHECKSUM_UNKNOWN, "another checksum type", WalFormatUnknown),
         )
-        for place in (Place.LAST, Place.SEALED, Place.ONLY)
+        for place in (Location.LAST, Location.SEALED, Location.ONLY)
     ),
-    Row(Found.TEMPORARY, Place.DIRECTORY, "crash before rename", Action.REMOVE),
-    Row(Found.RESET, Place.DIRECTORY, "crash during a reset", Action.FINISH),
+    Row(Found.TEMPORARY, Location.DIRECTORY, "crash before rename", Action.REMOVE),
+    Row(Found.RESET, Location.DIRECTORY, "crash during a reset", Action.FINISH),
 )
 ROWS: Final = {(row.found, row.place): row for row in RECOVERY_TABLE}
 

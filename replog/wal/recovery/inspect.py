@@ -15,9 +15,9 @@ from replog.filesystem import File, FileSystem, join
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop
 from replog.wal.format.header import HeaderFault
 from replog.wal.options import WalOptions
-from replog.wal.recovery.decisions import HEADER_FAULTS, ROWS, Action, Found, Place, Row
+from replog.wal.recovery.decisions import HEADER_FAULTS, ROWS, Action, Found, Location, Row
 from replog.wal.recovery.leftovers import hides_entries, is_left_over
-from replog.wal.recovery.torn_write import judge_bad_entry
+from replog.wal.recovery.torn_write import classify_bad_entry
 from replog.wal.segment import (
     Segment,
     SegmentScan,
@@ -103,7 +103,7 @@ def inspect(
                 scans.append(scan)
             finally:
                 file.close()
-        findings += _judge(fs, directory, firsts, scans, segments, options)
+        findings += _classify_segments(fs, directory, firsts, scans, segments, options)
     return Inspection(directory=directory, segments=tuple(segments), scans=tuple(scans), findings=tuple(findings))
 
 
@@ -124,7 +124,7 @@ def check(inspection: Inspection, durable_sequence: int | None) -> None:
         raise WalEntriesLost(path, offset, end, reason)
 
 
-def judge_end(
+def classify_end(
     file: File, codec: Codec, stop: Stop, offset: int, size: int, *, sole_writer: bool = False
 ) -> tuple[Found, int]:
     """Classify the bytes after the last valid entry, and count them up to the last nonzero one.
@@ -143,7 +143,7 @@ def judge_end(
         assert decoded is not None
         frame_bytes = decoded[0] + decoded[1] + codec.check_bytes
     content = file.pread(max(frame_bytes, min(behind, _REST_READ_BYTES_MAX)), offset)
-    found = judge_bad_entry(codec, stop, content, offset, frame_bytes)
+    found = classify_bad_entry(codec, stop, content, offset, frame_bytes)
     if len(content) >= behind:
         written = content[:behind]
         if found in (Found.MISSING_SECTOR, Found.FILE_ENDS, Found.PREFIX):
@@ -163,18 +163,18 @@ def _list(fs: FileSystem, directory: str) -> Sequence[str]:
 
 
 def _in_directory(found: Found, path: str) -> Finding:
-    return _finding(found, Place.DIRECTORY, path, 0, None, found.value)
+    return _finding(found, Location.DIRECTORY, path, 0, None, found.value)
 
 
 def _finding(
-    found: Found, place: Place, path: str, offset: int, sequence: int | None, detail: str, bytes_behind: int = 0
+    found: Found, place: Location, path: str, offset: int, sequence: int | None, detail: str, bytes_behind: int = 0
 ) -> Finding:
     return Finding(
         row=ROWS[found, place], path=path, offset=offset, sequence=sequence, detail=detail, bytes_behind=bytes_behind
     )
 
 
-def _judge(
+def _classify_segments(
     fs: FileSystem,
     directory: str,
     firsts: list[int],
@@ -194,8 +194,8 @@ def _judge(
         if previous is not None:
             # After corruption, entries are unreadable rather than missing.
             may_end_early = (at == last and is_last_unborn) or findings[-1].row.action is Action.REFUSE
-            findings += _judge_border(previous, first, path, may_end_early=may_end_early)
-        place = Place.ONLY if last == 0 else Place.LAST if at == last else Place.SEALED
+            findings += _check_boundary(previous, first, path, may_end_early=may_end_early)
+        place = Location.ONLY if last == 0 else Location.LAST if at == last else Location.SEALED
         if scan.segment is None or scan.header is None:
             assert scan.fault is not None
             findings.append(_finding(HEADER_FAULTS[scan.fault], place, path, 0, first, scan.fault_text))
@@ -210,7 +210,7 @@ def _judge(
         file = fs.open(path)
         try:
             findings.append(
-                _judge_segment_end(
+                _classify_segment_end(
                     file, path, scan, next_first, may_be_last=may_be_last, sole_writer=options.sole_writer
                 )
             )
@@ -220,27 +220,27 @@ def _judge(
     return findings
 
 
-def _judge_border(previous: Segment, first: int, path: str, *, may_end_early: bool) -> list[Finding]:
+def _check_boundary(previous: Segment, first: int, path: str, *, may_end_early: bool) -> list[Finding]:
     """Check for a gap or an overlap between `previous` and the segment that starts at `first`."""
     if previous.next_sequence > first:
         detail = f"the previous segment, {previous.path}, continues to sequence {previous.next_sequence - 1}"
-        return [_finding(Found.OVERLAP, Place.BETWEEN, path, 0, first, detail)]
+        return [_finding(Found.OVERLAP, Location.BETWEEN, path, 0, first, detail)]
     if previous.next_sequence < first and not may_end_early:
         detail = f"the previous segment, {previous.path}, ends at sequence {previous.next_sequence - 1}"
-        return [_finding(Found.GAP, Place.BETWEEN, path, 0, previous.next_sequence, detail)]
+        return [_finding(Found.GAP, Location.BETWEEN, path, 0, previous.next_sequence, detail)]
     return []
 
 
-def _judge_segment_end(
+def _classify_segment_end(
     file: File, path: str, scan: SegmentScan, next_first: int | None, *, may_be_last: bool, sole_writer: bool
 ) -> Finding:
     """The finding for the bytes after a segment's last valid entry."""
     segment = scan.segment
     assert segment is not None
     offset = segment.end_offset
-    found, behind = judge_end(file, segment.codec, scan.scan.stop, offset, scan.size_bytes, sole_writer=sole_writer)
+    found, behind = classify_end(file, segment.codec, scan.scan.stop, offset, scan.size_bytes, sole_writer=sole_writer)
     detail = found.value
-    place = Place.LAST if may_be_last else Place.SEALED
+    place = Location.LAST if may_be_last else Location.SEALED
     if next_first is not None:
         is_complete = segment.next_sequence == next_first
         if not may_be_last and is_complete and found not in (Found.CLEAN_END, Found.ZEROS):
@@ -248,5 +248,5 @@ def _judge_segment_end(
         # This segment was sealed before its successor was created. Zeros may follow its entries,
         # but a torn write cannot.
         if may_be_last and ROWS[found, place].action is not Action.OPEN:
-            place = Place.SEALED
+            place = Location.SEALED
     return _finding(found, place, path, offset, segment.next_sequence, detail, behind)

@@ -30,7 +30,7 @@ from replog.wal.recovery.decisions import Found
 _ONE_BYTE_SEARCH_BYTES_MAX: Final = 1 << 17
 
 
-def judge_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame_bytes: int) -> Found:
+def classify_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame_bytes: int) -> Found:
     """Classify the invalid entry at the start of `rest` as torn or corrupt.
 
     `rest` starts at file offset `offset`, and extends to the last nonzero byte or to the end of the

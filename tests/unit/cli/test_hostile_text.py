@@ -19,7 +19,7 @@ from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.rendering import TextConsole
 from replog.errors import DirectoryCopied, HardStateDamaged, MembershipRefused
 from replog.server.local import LocalCluster
-from replog.storage.repairs import with_way_back
+from replog.storage.repairs import with_remedy
 from replog.text.escaping import escape, quote
 from replog.types import Member
 from tests.unit.cli.conftest import flip, get_command, make_app, make_log, segments
@@ -194,7 +194,7 @@ def test_the_live_table_of_up_fits_80_columns():
 
 @pytest.mark.parametrize("directory", ["/my data", HOSTILE, "\udcff\\1\x011"])
 def test_commands_in_the_errors_of_the_library_can_be_pasted(directory):
-    errors = f"{DirectoryCopied(directory, 'n1')} {with_way_back(HardStateDamaged('gone'), directory, 'n1')}"
+    errors = f"{DirectoryCopied(directory, 'n1')} {with_remedy(HardStateDamaged('gone'), directory, 'n1')}"
 
     commands = re.findall(r"`(replog (?:moved|recover) .*?)`", errors) + re.findall(
         r"aside \((mv .*?)\), start", errors

@@ -10,7 +10,7 @@ from replog import wal
 from replog.errors import WalDamaged, WalEntriesLost
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding
-from replog.wal.recovery.decisions import RECOVERY_TABLE, Action, Found, Place, Row
+from replog.wal.recovery.decisions import RECOVERY_TABLE, Action, Found, Location, Row
 from tests.unit.wal.support import SMALL, all_of, codec, flipped, path, reopened, segment
 
 Files = dict[str, bytes]
@@ -62,11 +62,11 @@ def as_last(content: bytes) -> Files:
     return {path(0): segment(0, [A, C]), path(2): content}
 
 
-def anywhere(found: Found, content: bytes) -> dict[tuple[Found, Place], Files]:
+def anywhere(found: Found, content: bytes) -> dict[tuple[Found, Location], Files]:
     return {
-        (found, Place.LAST): as_last(content),
-        (found, Place.SEALED): before_last(content),
-        (found, Place.ONLY): only(content),
+        (found, Location.LAST): as_last(content),
+        (found, Location.SEALED): before_last(content),
+        (found, Location.ONLY): only(content),
     }
 
 
@@ -77,40 +77,40 @@ LEFT_OVER_FILES = {
     path(1) + ".new": segment(1, []),
 }
 HUGE = b"\xff\xff\xff\x7f" + b"data"
-SHOWN: dict[tuple[Found, Place], Files] = {
-    (Found.CLEAN_END, Place.LAST): last(b""),
-    (Found.ZEROS, Place.LAST): last(ZEROS),
-    (Found.MISSING_SECTOR, Place.LAST): last(lost_sector(1)),
-    (Found.FILE_ENDS, Place.LAST): last(FRAME_B[:-1]),
-    (Found.PREFIX, Place.LAST): last(FRAME_B[:500] + ZEROS),
-    (Found.BAD_ENTRY, Place.LAST): last(flipped(FRAME_B, 400) + ZEROS),
-    (Found.BYTE_CHANGED, Place.LAST): last(CHANGED + ZEROS),
-    (Found.BAD_LENGTH, Place.LAST): last(HUGE + FRAME_B + ZEROS),
-    (Found.LENGTH_CHANGED, Place.LAST): last(flipped(FRAME_B, 1, 0x04) + ZEROS),
-    (Found.LEFT_OVER, Place.LAST): last(FRAME_B[300:500] + ZEROS),
-    (Found.LEFT_OVER, Place.SEALED): sealed(FRAME_B[300:500], 2),
-    (Found.HEADER_MISSING, Place.LAST): as_last(bytes(4096)),
-    (Found.CLEAN_END, Place.SEALED): last(b""),
-    (Found.ZEROS, Place.SEALED): sealed(bytes(7)),
-    (Found.TRAILING_BYTES, Place.SEALED): sealed(b"something"),
-    (Found.FILE_ENDS, Place.SEALED): sealed(FRAME_B[:-1], 2),
-    (Found.MISSING_SECTOR, Place.SEALED): sealed(lost_sector(1), 2),
-    (Found.PREFIX, Place.SEALED): sealed(FRAME_B[:500] + bytes(len(FRAME_B) - 500), 2),
-    (Found.BAD_ENTRY, Place.SEALED): sealed(flipped(FRAME_B, 400), 2),
-    (Found.BYTE_CHANGED, Place.SEALED): sealed(CHANGED, 2),
-    (Found.BAD_LENGTH, Place.SEALED): sealed(HUGE + FRAME_B, 2),
-    (Found.LENGTH_CHANGED, Place.SEALED): sealed(flipped(FRAME_B, 1, 0x04), 2),
-    (Found.HEADER_MISSING, Place.SEALED): before_last(b"WAL"),
-    (Found.HEADER_MISSING, Place.ONLY): only(bytes(100)),
-    (Found.GAP, Place.BETWEEN): {path(0): segment(0, [A]), path(2): segment(2, [C])},
-    (Found.OVERLAP, Place.BETWEEN): {path(0): segment(0, [A, B, C]), path(2): segment(2, [C])},
+SHOWN: dict[tuple[Found, Location], Files] = {
+    (Found.CLEAN_END, Location.LAST): last(b""),
+    (Found.ZEROS, Location.LAST): last(ZEROS),
+    (Found.MISSING_SECTOR, Location.LAST): last(lost_sector(1)),
+    (Found.FILE_ENDS, Location.LAST): last(FRAME_B[:-1]),
+    (Found.PREFIX, Location.LAST): last(FRAME_B[:500] + ZEROS),
+    (Found.BAD_ENTRY, Location.LAST): last(flipped(FRAME_B, 400) + ZEROS),
+    (Found.BYTE_CHANGED, Location.LAST): last(CHANGED + ZEROS),
+    (Found.BAD_LENGTH, Location.LAST): last(HUGE + FRAME_B + ZEROS),
+    (Found.LENGTH_CHANGED, Location.LAST): last(flipped(FRAME_B, 1, 0x04) + ZEROS),
+    (Found.LEFT_OVER, Location.LAST): last(FRAME_B[300:500] + ZEROS),
+    (Found.LEFT_OVER, Location.SEALED): sealed(FRAME_B[300:500], 2),
+    (Found.HEADER_MISSING, Location.LAST): as_last(bytes(4096)),
+    (Found.CLEAN_END, Location.SEALED): last(b""),
+    (Found.ZEROS, Location.SEALED): sealed(bytes(7)),
+    (Found.TRAILING_BYTES, Location.SEALED): sealed(b"something"),
+    (Found.FILE_ENDS, Location.SEALED): sealed(FRAME_B[:-1], 2),
+    (Found.MISSING_SECTOR, Location.SEALED): sealed(lost_sector(1), 2),
+    (Found.PREFIX, Location.SEALED): sealed(FRAME_B[:500] + bytes(len(FRAME_B) - 500), 2),
+    (Found.BAD_ENTRY, Location.SEALED): sealed(flipped(FRAME_B, 400), 2),
+    (Found.BYTE_CHANGED, Location.SEALED): sealed(CHANGED, 2),
+    (Found.BAD_LENGTH, Location.SEALED): sealed(HUGE + FRAME_B, 2),
+    (Found.LENGTH_CHANGED, Location.SEALED): sealed(flipped(FRAME_B, 1, 0x04), 2),
+    (Found.HEADER_MISSING, Location.SEALED): before_last(b"WAL"),
+    (Found.HEADER_MISSING, Location.ONLY): only(bytes(100)),
+    (Found.GAP, Location.BETWEEN): {path(0): segment(0, [A]), path(2): segment(2, [C])},
+    (Found.OVERLAP, Location.BETWEEN): {path(0): segment(0, [A, B, C]), path(2): segment(2, [C])},
     **anywhere(Found.NAME_MISMATCH, segment(2, [A], said_first=7)),
     **anywhere(Found.MAGIC_UNKNOWN, header_with(0, 0x77)),
     **anywhere(Found.VERSION_UNKNOWN, header_with(4, 2)),
     **anywhere(Found.ENCODING_UNKNOWN, header_with(6, 5)),
     **anywhere(Found.CHECKSUM_UNKNOWN, header_with(7, 0)),
-    (Found.TEMPORARY, Place.DIRECTORY): {path(0): segment(0, [A]), **LEFT_OVER_FILES},
-    (Found.RESET, Place.DIRECTORY): {
+    (Found.TEMPORARY, Location.DIRECTORY): {path(0): segment(0, [A]), **LEFT_OVER_FILES},
+    (Found.RESET, Location.DIRECTORY): {
         path(0): b"anything",
         path(9): b"old",
         "log/reset-00000000000000000005": segment(5, []),

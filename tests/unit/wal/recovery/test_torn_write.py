@@ -10,7 +10,7 @@ import pytest
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, Codec, LengthEncoding
 from replog.wal.recovery.decisions import Found
-from replog.wal.recovery.inspect import judge_end
+from replog.wal.recovery.inspect import classify_end
 from tests.hunting import sweep
 from tests.unit.wal.support import codec
 
@@ -23,7 +23,7 @@ def judge(of: Codec, content: bytes, start: int) -> Found:
     """The verdict on what stands at `start` of a file, and behind the good entries there."""
     file = MemoryFileSystem({"f": content}).open("f")
     scan = of.scan(content, start, len(content), [])
-    return judge_end(file, of, scan.stop, scan.position, len(content))[0]
+    return classify_end(file, of, scan.stop, scan.position, len(content))[0]
 
 
 def filler(start: int) -> bytes:
