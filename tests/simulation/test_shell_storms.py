@@ -56,7 +56,7 @@ def hold(seed: int, seconds: float = 4.0) -> Counter[str]:
 
 
 def answer_at_once(self: Queries, request: bytes) -> asyncio.Future[bytes]:
-    batch = QueryBatch(asyncio.get_running_loop(), self._state_machine, [request], [self._create_future()])
+    batch = QueryBatch(self, asyncio.get_running_loop(), self._state_machine, [request], [self._create_future()])
     batch.set_result(0)
     return batch._futures[0]
 
