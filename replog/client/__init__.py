@@ -1,4 +1,4 @@
-"""The asynchronous client: finds the leader, batches, retries what is safe, names each outcome."""
+"""The asyncio clients: `ReplogClient` for commands and queries, `AdminClient` for operations."""
 
 from replog.client.admin import AdminClient
 from replog.client.client import ReplogClient

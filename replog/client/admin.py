@@ -1,4 +1,4 @@
-"""Operating a cluster from outside: one node's admin service, one method a call."""
+"""`AdminClient`, the client of a node's admin service, and constructors for membership changes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from replog.validation.arguments import check_seconds, check_sequence, check_typ
 
 
 class Unreachable(Unavailable):
-    """Nothing answers at the address, so nothing was done there. Ask another node, or again."""
+    """The node could not be reached, and nothing was changed. Retry, or use another node."""
 
 
 _MESSAGE_BYTES_MAX: Final = 16 * MIB
@@ -45,19 +45,28 @@ Kind = pb.MemberChange.Kind
 
 
 class AdminClient:
-    """Calls go to the node at `address` and nowhere else.
+    """A client for the status, membership, leadership and snapshots of one node.
 
-    What only the leader can do raises `NotLeader` on other nodes, with the leader's address.
+    Use it as `async with AdminClient(address) as admin:`, or call `close`. It can be created
+    anywhere, and then belongs to the event loop of its first call.
 
-    Errors are those of `Node`'s methods, `Unreachable` when nothing answers, and `PeerRefused` when
-    a certificate is missing or not believed (nothing was done).
-    A wrong argument is a `TypeError`.
+    All calls go to the node at `address`; nothing is redirected or retried. On a follower, an
+    operation that needs the leader raises `NotLeader` with the leader's address.
 
-    It may be made anywhere, and then belongs to the event loop of its first call.
+    The methods raise the errors of their `Node` counterparts, and also:
+
+    - `Unreachable`: the node did not respond, and nothing was changed.
+    - `OutcomeUnknown`: the request was sent, but no response arrived.
+    - `PeerRefused`: a certificate is missing, untrusted or revoked.
+    - `PermissionDenied`: the client's role does not allow the operation.
+    - `TypeError`: an argument has the wrong type.
     """
 
     def __init__(self, address: str, *, timeout: float = 10.0, tls: Tls = None) -> None:
-        """`timeout`: seconds that each call may take. `tls`: as for `ReplogClient`."""
+        """Create a client for the node at `address` (`host:port`). It connects on first use.
+
+        `timeout` limits each call, in seconds. `tls` is as for `ReplogClient`.
+        """
         check_type("address", address, str)
         check_address("address", address)
         self.address = address
@@ -74,7 +83,7 @@ class AdminClient:
 
     @property
     def timeout(self) -> float:
-        """Seconds that each call may take."""
+        """The time limit of each call, in seconds."""
         return self._timeout
 
     @timeout.setter
@@ -83,7 +92,7 @@ class AdminClient:
         self._timeout = seconds
 
     async def status(self) -> dict[str, Any]:
-        """The node's `NodeStatus` as its `to_json` has it."""
+        """Return the node's `NodeStatus` in its JSON form, as a dict."""
         reply = pb.StatusReply()
         await self._ask(methods.STATUS, pb.StatusRequest(), reply, harmless=True)
         if reply.HasField("failure"):
@@ -103,15 +112,17 @@ class AdminClient:
         return completed(status)
 
     async def health(self) -> tuple[bool, bool, str]:
-        """(live, ready, why not)."""
+        """Return `(live, ready, reason)`. `reason` explains why the node is not ready."""
         reply = pb.HealthReply()
         await self._ask(methods.HEALTH, pb.HealthRequest(), reply, harmless=True)
         return reply.live, reply.ready, reply.reason
 
     async def change_membership(self, changes: Sequence[pb.MemberChange], *, force: bool = False) -> str:
-        """Make all of `changes` as one. Returns what was done, for people.
+        """Apply `changes` as one membership change, and return a readable summary.
 
-        `add_learner` and the functions below it make a change.
+        Build the changes with `add_learner`, `add_voter`, `promote`, `demote`, `remove` and
+        `update_address` from `replog.client.admin`. `force` allows a change that leaves fewer than
+        a majority of healthy voters.
         """
         check_sequence("changes", changes, "MemberChange")
         for position, change in enumerate(changes):
@@ -120,10 +131,10 @@ class AdminClient:
         return await self._do(methods.CHANGE_MEMBERSHIP, pb.ChangeMembershipRequest(changes=changes, force=force))
 
     async def replace(self, outgoing: NodeId, incoming: NodeId, address: str, *, force: bool = False) -> str:
-        """Put `incoming`, a new node that runs at `address`, in the place of `outgoing`.
+        """Replace the member `outgoing` with `incoming`, a new node running at `address`.
 
-        It becomes a learner, catches up, and then one change swaps the two. May be called again
-        when it was interrupted.
+        The new node joins as a learner and catches up; one change then swaps the two. If the call
+        is interrupted, repeat it to resume.
         """
         for name, value in (("outgoing", outgoing), ("incoming", incoming), ("address", address)):
             check_type(name, value, str)
@@ -132,24 +143,25 @@ class AdminClient:
         return await self._do(methods.REPLACE_MEMBER, request)
 
     async def readmit(self, node: NodeId, address: str = "", *, force: bool = False) -> str:
-        """Take back a member that runs again, and whose data directory was wiped or restored.
+        """Readmit a running member whose data directory was wiped or restored.
 
-        It is a learner at first, and promoted when it has caught up. `address`: if that is new.
+        It rejoins as a learner, and is promoted once it has caught up. Pass `address` if it has
+        changed.
         """
         return await self.replace(node, node, address, force=force)
 
     async def transfer_leadership(self, target: NodeId | None = None) -> str:
-        """Hand leadership to `target` (None: the follower closest to the leader's log)."""
+        """Transfer leadership to `target`, by default the most up-to-date follower."""
         if target is not None:
             check_type("target", target, str)
         return await self._do(methods.TRANSFER_LEADERSHIP, pb.TransferLeadershipRequest(target=target or ""))
 
     async def take_snapshot(self) -> str:
-        """Have the node write a snapshot now."""
+        """Make the node write a snapshot now, and return a readable summary."""
         return await self._do(methods.SNAPSHOT_TAKE, pb.SnapshotTakeRequest())
 
     async def close(self) -> None:
-        """End the connection; calls under way fail. May be called twice."""
+        """Close the connection, failing any calls in flight. Closing twice is harmless."""
         self._closed = True
         if self._loop is asyncio.get_running_loop():
             while self._connections:
@@ -215,9 +227,9 @@ class AdminClient:
         except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
         except ConnectFailed as error:
-            raise Unreachable(f"{method} at {self.address}: UNAVAILABLE: failed to connect to {error}") from None
+            raise Unreachable(str(error)) from None
         except TimeoutError:
-            raise Unreachable(f"{method} at {self.address}: DEADLINE_EXCEEDED: failed to connect in time") from None
+            raise Unreachable(f"{self.address}: no answer within {self.timeout:g} s") from None
         except DecodeError:
             raise Unavailable(f"{self.address}: the response to {method} is not a replog reply") from None
         except Refused as error:
@@ -243,36 +255,36 @@ class AdminClient:
 
 
 def add_learner(node: NodeId, address: str, *, stays: bool = False) -> pb.MemberChange:
-    """A new node gets the log and does not vote.
+    """A change that adds a learner: a node that receives the log but does not vote.
 
-    It is promoted when it has caught up, unless it `stays` a learner, or `auto_promote` is off.
+    It is promoted once it has caught up, unless `stays` is true or `auto_promote` is off.
     """
     check_type("stays", stays, bool)
     return _change(pb.MemberChange.ADD_LEARNER, node, address, stays_learner=stays)
 
 
 def add_voter(node: NodeId, address: str) -> pb.MemberChange:
-    """A new node votes at once. Better: `add_learner`, then `promote` when it has caught up."""
+    """A change that adds a voter immediately. `add_learner` is safer: it catches up first."""
     return _change(pb.MemberChange.ADD_VOTER, node, address)
 
 
 def promote(node: NodeId) -> pb.MemberChange:
-    """A learner becomes a voter."""
+    """A change that makes a learner a voter."""
     return _change(pb.MemberChange.PROMOTE, node)
 
 
 def demote(node: NodeId) -> pb.MemberChange:
-    """A voter becomes a learner, and stays one until it is promoted."""
+    """A change that makes a voter a learner. It is not promoted again automatically."""
     return _change(pb.MemberChange.DEMOTE, node, stays_learner=True)
 
 
 def remove(node: NodeId) -> pb.MemberChange:
-    """The node leaves the cluster. It learns of it, and serves no more."""
+    """A change that removes a member. The node is notified, and stops serving."""
     return _change(pb.MemberChange.REMOVE, node)
 
 
 def update_address(node: NodeId, address: str) -> pb.MemberChange:
-    """The node is reached at another address from now on."""
+    """A change that gives a member a new address."""
     return _change(pb.MemberChange.UPDATE_ADDRESS, node, address)
 
 

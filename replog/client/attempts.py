@@ -1,7 +1,7 @@
-"""The attempts of a client's calls: the first one, and those that follow when it fails.
+"""Sending and retrying calls.
 
-The first attempt goes to an open connection at once, without a task. Only a call that has to wait
-or has failed gets one. It tries until the call's deadline, as `replog.client.retry` allows.
+The first attempt goes straight to an open connection, without a task. Only a call that must wait or
+has failed gets a task, which retries until the deadline as `replog.client.retry` allows.
 """
 
 from __future__ import annotations
@@ -23,27 +23,26 @@ from replog.client.sessions import Sessions
 from replog.errors import ClientClosed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
 
 HINTS_IN_A_ROW_MAX: Final = 4
-"""Hints that are followed without a pause. Two nodes that take each other for the leader would
-otherwise send a request to and fro for ever.
+"""Redirects followed without backoff. Two nodes that each take the other for the leader would
+otherwise bounce a request forever.
 """
 _PAUSE_SECONDS_MIN: Final = 0.01
 _DUE_KEPT: Final = 64
-"""So many calls that are over may wait to be forgotten, and as many as are under way."""
+"""Finished calls stay in the heap until they outnumber the live ones by this many."""
 _CLOCK_SECONDS: Final = 0.001
-"""A loop may call so much too early."""
+"""A timer may fire this much early."""
 
 
 class Attempts:
-    """Sends each call to the leader, until it has an end."""
+    """Sends each call to the leader until it succeeds, fails permanently or times out."""
 
     def __init__(
         self, tracker: LeaderTracker, connections: Connections, sessions: Sessions, *, through_others: bool
     ) -> None:
-        """`through_others`: where the leader cannot be reached, another node hands commands on."""
+        """`through_others`: if the leader is unreachable, let another node forward commands."""
         self.retries = 0
-        """Attempts beyond the first, of all calls."""
+        """Total number of retries."""
         self.closed = False
-        """No attempt begins any more."""
         self._tracker = tracker
         self._connections = connections
         self._sessions = sessions
@@ -52,7 +51,7 @@ class Attempts:
         self._deadlines = Deadlines()
 
     def begin(self, call: Call) -> None:
-        """The first attempt: at once where the session is open."""
+        """Make the first attempt, immediately if a connection is open."""
         if self.closed:
             call.end(ClientClosed())
             return
@@ -64,7 +63,7 @@ class Attempts:
             self._drive(call)
 
     def on_failure(self, call: Call, error: ReplogError) -> None:
-        """An attempt failed. Wake the task that retries the call, or begin one, or end the call."""
+        """Handle a failed attempt: wake or start the call's retry task, or fail the call."""
         if isinstance(error, OutcomeUnknown):
             call.maybe_appended = True
         if isinstance(error, SessionExpired):
@@ -91,7 +90,7 @@ class Attempts:
             self._drive(call)
 
     async def close(self) -> None:
-        """End the calls that are being tried again."""
+        """Cancel all retries."""
         calls = list(self._calls)
         for task in calls:
             task.cancel()
@@ -104,7 +103,7 @@ class Attempts:
         task.add_done_callback(partial(self._driven, call))
 
     def _driven(self, call: Call, task: asyncio.Task[None]) -> None:
-        """End the call, however the task has ended, also if it was cancelled before it began."""
+        """End the call however its task ended, even if it was cancelled before it started."""
         self._calls.discard(task)
         if call.over:
             return
@@ -114,7 +113,7 @@ class Attempts:
             call.give_up(f"this client failed: {task.exception()!r}", Unavailable)
 
     async def _retry(self, call: Call) -> None:
-        """Attempt after attempt until the call is over. Its deadline and `close` cancel this."""
+        """Retry until the call ends. Its deadline and `close` cancel this task."""
         first = call.last_error
 
         async def attempt() -> None:
@@ -126,7 +125,7 @@ class Attempts:
                 connection = await self._connections.to_leader()
             except ReplogError as error:
                 call.last_error = error
-                call.open = False  # one who joined now would have only the rest of this call's time
+                call.open = False  # a caller who joined now would get only the remaining time
                 raise
             self.retries += call.last_error is not None
             call.attempt = asyncio.get_running_loop().create_future()
@@ -144,15 +143,15 @@ class Attempts:
 
 
 class Deadlines:
-    """Ends the calls whose time is up.
+    """Fails calls at their deadlines.
 
-    All share one timer of the loop. A timer for each would cost more than the rest of the call's
-    way out, and nearly none is ever reached.
+    All calls share one timer. A timer per call would cost more than sending it, and almost none
+    ever fires.
     """
 
     def __init__(self) -> None:
         self._due: list[Due] = []
-        """A heap. Invariant: `_timer` ends at the first of them or before."""
+        """A heap. Invariant: `_timer` fires no later than the first deadline."""
         self._numbers = count()
         self._cleaned_at = _DUE_KEPT
         self._timer: asyncio.TimerHandle | None = None
@@ -188,7 +187,7 @@ class Deadlines:
 
 
 class _Pause:
-    """No pause where a hint was given, otherwise a longer one each time, with jitter."""
+    """Exponential backoff with jitter, or no delay after a redirect."""
 
     def __init__(self, call: Call) -> None:
         self._call = call

@@ -1,8 +1,8 @@
-"""One request and those who wait for it.
+"""`Call`: one request and its waiting callers.
 
-A call is open until a connection takes it. Until then more callers may join it. Each attempt ends
-with `answered` or `failed`. The callers get an end once: results, the last error, or the deadline.
-What is asked, and how the answer is shared out, is in `replog.client.requests`.
+More callers can join a call until a connection takes it. Each attempt ends in `answered` or
+`failed`. Callers are resolved exactly once: with results, the last error, or a timeout. The
+concrete request types are in `replog.client.requests`.
 """
 
 from __future__ import annotations
@@ -19,39 +19,40 @@ from replog.rpc.methods import FOLLOW_VERSION
 
 OnFailure = Callable[["Call", ReplogError], None]
 Due = list[Any]
-"""A deadline (the loop's time), a number that no other one has, and the call; None: it is over."""
+"""Heap entry: deadline (loop time), a unique tiebreaker, and the call, or None once it has
+ended.
+"""
 
 
 class Call:
-    """What all kinds have in common. `on_failure` decides what follows after a failed attempt."""
+    """Base class of all requests. `on_failure` decides what follows a failed attempt."""
 
     what = "request"
 
-    # These stand here and not in `__init__`, which is quicker: most calls never change them.
+    # Class-level defaults make construction cheaper; most calls never change them.
     open = True
-    """More may be added."""
+    """More items may be added."""
     in_flight = False
     """Sent, and neither answered nor known to be lost."""
     maybe_appended = False
-    """An attempt was sent whose outcome nobody knows."""
+    """An attempt was sent and its outcome is unknown."""
     over = False
     """The callers have their results or errors."""
     last_error: ReplogError | None = None
     sent_to = ""
-    """Address of the node that had it last."""
+    """The address of the latest attempt."""
     hinted = False
-    """The last answer said what to do: go to another leader, or begin a new session."""
+    """The last response gave a remedy: another leader, or a new session."""
     hand_on = False
-    """The last answer named a leader that cannot be reached from here."""
+    """The last response named a leader that this client cannot reach."""
     hints_followed = 0
-    """In a row, without a pause."""
+    """Consecutive redirects without backoff."""
     retrying: asyncio.Task[None] | None = None
-    """Makes the attempts after the first."""
     attempt: asyncio.Future[None] | None = None
     """What `retrying` waits for."""
     size_bytes = 0
     due: Due | None = None
-    """Where `Deadlines` has it."""
+    """The call's entry in `Deadlines`."""
 
     def __init__(self, *, timeout: float, on_failure: OnFailure) -> None:
         loop = self._loop = asyncio.get_running_loop()
@@ -61,12 +62,12 @@ class Call:
 
     # -- for the connection -----------------------------------------------------------------------
 
-    def fits(self, welcome: pb.Welcome) -> bool:  # noqa: ARG002 - for the kinds that have items
-        """End the items that the node would not take. Returns whether something is left to send."""
+    def fits(self, welcome: pb.Welcome) -> bool:  # noqa: ARG002 - for subclasses that have items
+        """Fail the items that exceed the node's limits. Returns whether any are left to send."""
         return True
 
     def is_known_to(self, welcome: pb.Welcome) -> bool:
-        """Whether the node can follow the log. If not, this call is ended."""
+        """Whether the node supports the change feed. If not, fail the call."""
         if welcome.version < FOLLOW_VERSION:
             self.end(Unavailable(f"{welcome.node} runs a version of replog that has no changes yet; upgrade it"))
         return welcome.version >= FOLLOW_VERSION
@@ -78,7 +79,7 @@ class Call:
         self.fill(request)
 
     def answered(self, reply: pb.Reply) -> bool:
-        """Take a reply. True: no other one is expected."""
+        """Handle a reply. Returns True if it was the last one."""
         if self.over:
             self.in_flight = False
             return True
@@ -99,7 +100,7 @@ class Call:
         return True
 
     def failed(self, error: ReplogError) -> None:
-        """The attempt got no answer. What was in flight has an unknown outcome."""
+        """The attempt got no response. If it was in flight, its outcome is unknown."""
         self.open = False
         if self.in_flight:
             self.in_flight = False
@@ -113,7 +114,7 @@ class Call:
     # -- for the client ---------------------------------------------------------------------------
 
     def end(self, error: BaseException) -> None:
-        """Give the callers their error."""
+        """Fail all callers."""
         if self.over:
             return
         if self.is_read and isinstance(error, OutcomeUnknown):
@@ -128,7 +129,7 @@ class Call:
         return False
 
     def begin_anew(self) -> bool:
-        """The session has ended. Whether the request can go on in a new one."""
+        """The session has expired. Returns whether the request can continue in a new one."""
         return False
 
     def _finish(self) -> None:
@@ -143,7 +144,6 @@ class Call:
         self.give_up(f"no answer within {self.timeout:.3f} s", DeadlineExceeded)
 
     def client_closed(self) -> None:
-        """Nobody tries it again."""
         reason = "this client was closed"
         if self.is_read:
             self.end(Unavailable(f"{self.what}: {reason}"))
@@ -151,9 +151,9 @@ class Call:
             self.give_up(reason, Unavailable)
 
     def give_up(self, reason: str, error: type[DeadlineExceeded | Unavailable]) -> None:
-        """End it now.
+        """Fail the call now.
 
-        What is in flight has an unknown outcome. The rest gets the last error, or `error`.
+        A write in flight gets `OutcomeUnknown`; any other call gets its last error, or `error`.
         """
         self.open = False
         if self.in_flight and not self.is_read:
@@ -162,15 +162,15 @@ class Call:
         else:
             self.end(self.last_error or error(f"{self.what}: {reason}"))
 
-    # -- for each kind ----------------------------------------------------------------------------
+    # -- for subclasses ---------------------------------------------------------------------------
 
     def fill(self, request: pb.Request) -> None:
         raise NotImplementedError
 
     def resolve(self, reply: pb.Reply) -> bool:
-        """Give the callers their results. False: some are left, and another reply follows.
+        """Deliver results. Returns False if another reply will follow.
 
-        Raises `ValueError` for an answer of the wrong shape.
+        Raises `ValueError` if the reply does not match the request.
         """
         raise NotImplementedError
 

@@ -1,11 +1,9 @@
-"""`ReplogClient`: finds the leader, and follows it when it changes.
+"""`ReplogClient`: leader discovery, batching and exactly-once retries.
 
-Every command is applied once, however often it has to be sent (`replog.client.sessions`).
-
-What is proposed in one iteration of the loop, or while a message is being written, leaves as one
-batch. Each caller has its own future. A failed batch is sent again until its deadline, as
-`replog.client.retry` allows. Commands of a caller that waits for each answer stay in order. Batches
-in flight together may overtake each other when the leader changes.
+Commands proposed in one loop iteration, or while a write is pending, are sent as one batch; each
+caller keeps its own future. A failed batch is retried until its deadline (`replog.client.retry`),
+and sessions deduplicate the retries (`replog.client.sessions`). A caller that awaits each result
+keeps its order. Concurrent batches may be reordered when the leader changes.
 """
 
 from __future__ import annotations
@@ -58,22 +56,23 @@ _BatchCall = TypeVar("_BatchCall", ProposeCall, QueryCall)
 
 
 class ReplogClient(ObjectAccess):
-    """A client of a cluster. It connects with the first request.
+    """An asyncio client of a cluster. It finds the leader, batches requests and retries them.
 
-    Use it as ``async with ReplogClient([...]) as client:`` or `close` it.
+    Use it as `async with ReplogClient([...]) as client:`, or call `close`. It connects on the first
+    request and then belongs to that event loop: from another loop, or after a fork, every call
+    raises `RuntimeError`.
 
-    It may be made anywhere. It belongs to the event loop of its first request. From another loop,
-    or after a fork, every call raises `RuntimeError`. Fork before the first client or node is used:
-    gRPC does not work in a process that was forked later.
+    Commands and queries are `bytes`. Other types raise `TypeError`, including `bytearray` and
+    `memoryview`, which could change while in flight. Each command is applied exactly once, however
+    often it is retried.
 
-    Commands and queries are `bytes`; a `bytearray` or `memoryview` is refused, as it could change
-    under way. A wrong argument is a `TypeError`.
+    A request's `timeout`, in seconds, covers all its attempts. Requests can raise:
 
-    A request's `timeout` (seconds) bounds all its attempts together. Errors: `CommandFailed`
-    (committed, and `apply` raised), `ProposalTooLarge`, `Busy`, `Unavailable`, `DeadlineExceeded`
-    (nothing was appended), `OutcomeUnknown` (the time is up, and it may be committed or not),
-    `SessionExpired` (the same, after ten minutes without an answer), `PeerRefused` (another
-    cluster).
+    - `CommandFailed`: the command was committed, and `apply` raised.
+    - `ProposalTooLarge`, `Busy`, `Unavailable`, `DeadlineExceeded`: nothing was appended.
+    - `OutcomeUnknown`: the request timed out, and the command may have been committed.
+    - `SessionExpired`: the same, after ten minutes without a response.
+    - `PeerRefused`: the nodes belong to another cluster, or a certificate was rejected.
     """
 
     def __init__(
@@ -86,13 +85,15 @@ class ReplogClient(ObjectAccess):
         through_others: bool = True,
         tls: Tls = None,
     ) -> None:
-        """`addresses`: ``host:port`` of some nodes; better of all. These tell where the others are.
+        """Create a client. Nothing is sent until the first request.
 
-        `cluster_id`: empty for whichever answers. `timeout`: seconds for requests that name none.
-        `follow_leader`: False to stay with the node at the address, so that stale reads show its
-        own state. `through_others`: where the leader cannot be reached from here, have another node
-        hand commands on to it. `tls`: the directory with this client's certificate, or its files;
-        empty for plain text. None: as `replog.security.finding` says.
+        - `addresses`: `host:port` of some nodes, preferably all. The others are discovered.
+        - `cluster_id`: the cluster to expect; empty to accept any.
+        - `timeout`: the default time limit of a request, in seconds.
+        - `follow_leader`: False stays with the given node, so that stale reads show its state.
+        - `through_others`: if the leader is unreachable, let another node forward commands.
+        - `tls`: the directory of the client's certificate, or its `CertificateFiles`. An empty
+          string means plain text. None uses `REPLOG_CERTIFICATES`, or a local cluster's files.
         """
         check_sequence("addresses", addresses, "host:port")
         check_type("cluster_id", cluster_id, str)
@@ -105,7 +106,6 @@ class ReplogClient(ObjectAccess):
             check_address("addresses", address)
         self.timeout = timeout
         self._loop: asyncio.AbstractEventLoop | None = None
-        """That of the first request."""
         self._tls = chosen(tls, addresses)
         self._leader_tracker = LeaderTracker(addresses, lambda: asyncio.get_running_loop().time())
         certificates = Certificates(self._tls, listens=False) if self._tls is not None else None
@@ -118,11 +118,11 @@ class ReplogClient(ObjectAccess):
         self._spare_futures: list[asyncio.Future[bytes]] = []
         self._open_queries: dict[_QueryKey, QueryCall] = {}
         self._plain_query: QueryCall | None = None
-        """The one of `_PLAIN`, to be found without making and hashing a key."""
+        """The open call for `_PLAIN`, cached to avoid building and hashing a key."""
 
     @property
     def timeout(self) -> float:
-        """Seconds for a request that names none."""
+        """The default time limit of a request, in seconds."""
         return self._timeout
 
     @timeout.setter
@@ -134,15 +134,16 @@ class ReplogClient(ObjectAccess):
 
     @property
     def retries(self) -> int:
-        """Attempts beyond the first, of all requests."""
+        """The total number of retries so far."""
         return self._attempts.retries
 
     # -- requests ---------------------------------------------------------------------------------
 
     async def propose(self, command: bytes, *, timeout: float | None = None, idempotent: bool | None = None) -> bytes:
-        """Commit `command`; returns what the state machine's `apply` returned.
+        """Commit `command`, and return the result of the state machine's `apply`.
 
-        It is applied once, however often it has to be sent. `idempotent` is deprecated.
+        The command is applied exactly once, however often it is retried. `idempotent` is deprecated
+        and has no effect.
         """
         if idempotent is not None:
             attributes.warn_of_idempotent()
@@ -154,10 +155,10 @@ class ReplogClient(ObjectAccess):
         return await (call.add(command) if call is not None and call.open else self._propose_first(command, timeout))
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
-        """As `propose`, but begins at once and returns a future. Also the errors are its.
+        """Start proposing `command`, and return a future for its result or error.
 
-        This costs less than a coroutine or a task, so use it where thousands of commands are under
-        way. If the future is cancelled, the command may be committed or not.
+        This is cheaper than a task around `propose`; use it to keep thousands of commands in
+        flight. If the future is cancelled, the command may still be committed.
         """
         if type(command) is not bytes:
             return asyncio.get_running_loop().create_task(self.propose(command))
@@ -165,7 +166,7 @@ class ReplogClient(ObjectAccess):
         return call.add(command) if call is not None and call.open else self._propose_first(command, None)
 
     def _propose_first(self, command: bytes, timeout: float | None) -> asyncio.Future[bytes]:
-        """Begin a batch, which others may join until it leaves."""
+        """Start a batch that other callers can join until it is sent."""
         self._enter()
         call = ProposeCall(
             NumberedBatch(self._sessions),
@@ -181,10 +182,10 @@ class ReplogClient(ObjectAccess):
     async def propose_many(
         self, commands: Sequence[bytes], *, timeout: float | None = None, idempotent: bool | None = None
     ) -> list[Result]:
-        """Commit `commands`, in their order, as one batch.
+        """Commit `commands` in order as one batch, and return their results.
 
-        Over 2 MiB they go as several batches, one after another. Returns their results in order,
-        with a `CommandError` where `apply` raised. `idempotent` is deprecated.
+        A command whose `apply` raised has a `CommandError` as its result. More than 2 MiB are sent
+        as several consecutive batches. `idempotent` is deprecated and has no effect.
         """
         if idempotent is not None:
             attributes.warn_of_idempotent()
@@ -193,7 +194,7 @@ class ReplogClient(ObjectAccess):
             check_seconds("timeout", timeout)
         clock = self._enter().time
         deadline = clock() + (self._timeout if timeout is None else timeout)
-        commands = list(commands)  # what the caller does to its own list while this waits changes nothing
+        commands = list(commands)  # the caller may modify its list meanwhile
         largest_bytes = max(map(len, commands), default=0)
         results: list[Result] = []
         for part in in_parts(commands):
@@ -216,9 +217,9 @@ class ReplogClient(ObjectAccess):
         return results
 
     async def propose_again(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
-        """Propose commands that have numbers, because they were proposed before.
+        """Propose commands again under the session `numbers` of their first attempt.
 
-        For nodes that lost their leadership, or that help a client to reach the leader.
+        Nodes use this after losing leadership, and to forward a client's commands.
         """
         self._enter()
         call = ProposeCall(
@@ -235,11 +236,13 @@ class ReplogClient(ObjectAccess):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        """Ask the state machine, with the consistency named.
+        """Query the state machine, and return its response.
 
-        "linearizable" sees every write that was acknowledged before. "lease" does too, as long as
-        the clocks do not drift too much. "stale" sees any earlier state; `max_age` bounds its age
-        in seconds. Raises `QueryFailed` when the state machine refuses the request.
+        - `"linearizable"` sees every write acknowledged before the call.
+        - `"lease"` does too, provided clock drift stays within `lease_drift_percent`.
+        - `"stale"` may see any earlier state. `max_age` bounds its age, in seconds.
+
+        Raises `QueryFailed` if the state machine raises.
         """
         if type(request) is not bytes:
             check_bytes("request", request)
@@ -269,7 +272,7 @@ class ReplogClient(ObjectAccess):
         return await future
 
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
-        """See `ObjectAccess.query_with_index`."""
+        """Run a linearizable query, and return the response with the log index of its state."""
         check_bytes("request", request)
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -277,19 +280,23 @@ class ReplogClient(ObjectAccess):
         call = QueryCall(timeout=self._timeout if timeout is None else timeout, on_failure=self._attempts.on_failure)
         call.wants_index = True
         future = call.add(request)
-        call.open = False  # one answer, from one state
+        call.open = False  # the index must belong to this response alone
         self._attempts.begin(call)
         return await future, call.index
 
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
     ) -> bool:
-        """See `ObjectAccess.wait_for`."""
+        """Wait up to `seconds` for a query `method` to return a true value; return whether it
+        did.
+        """
         self._enter()
         return await wait_for(self._attempts, seconds, query_of(method), *args, **kwargs)
 
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
-        """See `ObjectAccess.follow`."""
+        """Return the next page of commands applied after index `since`. `changes` builds on
+        this.
+        """
         check_number("since", since, 0, INDEX_MAX)
         self._enter()
         call = FollowCall(since, objects, timeout=self._timeout, on_failure=self._attempts.on_failure)
@@ -305,7 +312,7 @@ class ReplogClient(ObjectAccess):
         return future
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
-        """The index that a linearizable read beginning now has to see."""
+        """Return the log index that a linearizable read starting now must observe."""
         return await self._begin_barrier(timeout)
 
     def _begin_barrier(self, timeout: float | None) -> asyncio.Future[Index]:
@@ -317,9 +324,10 @@ class ReplogClient(ObjectAccess):
         return call.future
 
     async def status(self, address: str | None = None, *, timeout: float | None = None) -> dict[str, Any]:
-        """The status of the node at `address`, with the fields of `NodeStatus`.
+        """Return the status of the node at `address`, as a dict with the fields of `NodeStatus`.
 
-        None: the node that leads, as far as this client knows, or the next one that answers.
+        By default, the client asks the presumed leader, and then the other nodes until one
+        responds.
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -339,17 +347,19 @@ class ReplogClient(ObjectAccess):
 
     @property
     def leader_address(self) -> str:
-        """Where this client believes the leader to be."""
+        """The address of the presumed leader."""
         return self._leader_tracker.current
 
     def connect_in(self, context: Context) -> None:
-        """Make connections in `context`, for a client that serves many callers."""
+        """Open connections in `context`, so that they do not inherit a caller's context
+        variables.
+        """
         self._connections.context = context
 
     async def close(self) -> None:
-        """End all sessions. May be called twice.
+        """Close all connections. Closing twice is harmless.
 
-        What is under way fails with `OutcomeUnknown` or `Unavailable`.
+        Requests in flight fail with `OutcomeUnknown` or `Unavailable`.
         """
         if self._loop is not None and not self._loop.is_closed():
             self._enter()
@@ -368,10 +378,7 @@ class ReplogClient(ObjectAccess):
         await self.close()
 
     def _enter(self) -> asyncio.AbstractEventLoop:
-        """The loop that this runs on.
-
-        Raises `RuntimeError` when the client belongs to another one.
-        """
+        """Return the running loop. Raises `RuntimeError` if the client belongs to another one."""
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             if self._loop is not None:
@@ -383,15 +390,15 @@ class ReplogClient(ObjectAccess):
 
 
 def _look_at(future: asyncio.Future[Any]) -> None:
-    """Keep asyncio from logging an error that nobody waits for."""
+    """Keep asyncio from logging an exception that was never retrieved."""
     if not future.cancelled():
         future.exception()
 
 
 def _keep_open(calls: dict[_Key, _BatchCall], key: _Key, call: _BatchCall) -> None:
-    """Let others join `call`.
+    """Register `call` for others to join.
 
-    Every timeout is a key of its own, so closed calls are removed now and then.
+    Every distinct timeout is a key, so closed calls are pruned from time to time.
     """
     if len(calls) >= _OPEN_CALLS_KEPT:
         for old in [old for old, known in calls.items() if not known.open]:

@@ -1,7 +1,7 @@
-"""What the nodes of a cluster say of themselves, put together for terminals and browsers.
+"""A report on the whole cluster, merged from the statuses of its nodes.
 
-A report is one plain value, made of the nodes' statuses. Its notes tell in words what is wrong: a
-node that does not answer, is refused, was wiped, was removed or has failed.
+The CLI and the status page both render it. Its notes describe problems, such as a node that is
+unreachable, rejected, wiped, removed or failed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Status = dict[str, Any]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeRow:
-    """One member, or a node that answers and is none."""
+    """One member, or a node that responds but is not a member."""
 
     node: str
     address: str
@@ -40,22 +40,22 @@ class NodeRow:
     snapshot_index: int | None = None
     log_bytes: int | None = None
     lag: int | None = None
-    """Entries of the leader's log that the node is not known to hold; None: nobody knows."""
+    """Entries of the leader's log that the node is not known to have; None if unknown."""
     staleness_seconds: float | None = None
-    """Its state holds all that was committed so long ago; None: it does not know."""
+    """An upper bound on the age of its state; None if unknown."""
     silent_seconds: float | None = None
-    """There has been no connection to it for so long; None: there is one, or nobody knows."""
+    """How long it has been disconnected; None if connected or unknown."""
     incarnation: int = 0
-    """Recorded in the membership; 0: not yet."""
+    """As recorded in the membership; 0 if not yet recorded."""
     incarnation_shown: int = 0
-    """That of its data directory; 0: not known."""
+    """As found in its data directory; 0 if unknown."""
     removed: bool = False
     shut_out_by_epoch: int = 0
     bootstrap_pending: str = ""
     repairs: tuple[Mapping[str, str], ...] = ()
-    """What its storage cut off, put aside or passed over since its start: `kind` and `text`."""
+    """Storage repairs since the node started, each with `kind` and `text`."""
     application_failures: tuple[Mapping[str, Any], ...] = ()
-    """By method of the application: `hook`, `count` and the `last` one."""
+    """Failures per state machine method, each with `hook`, `count` and `last`."""
     certificate_seconds_left: int | None = None
     cluster_version: int | None = None
     cluster_version_max: int | None = None
@@ -66,13 +66,13 @@ class NodeRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterReport:
-    """The cluster, as its nodes see it now."""
+    """The cluster as its nodes currently see it."""
 
     cluster_id: str | None = None
     leader: str | None = None
-    """The leader of the highest term, by its own answer or by that of a follower."""
+    """The leader of the highest term, according to itself or to a follower."""
     leaderless_seconds: float | None = None
-    """Nobody who answers has heard from a leader for so long; None: there is one."""
+    """How long no responding node has heard from a leader; None if there is one."""
     term: int | None = None
     epoch: int | None = None
     cluster_version: int | None = None
@@ -85,7 +85,7 @@ class ClusterReport:
     transfer_target: str | None = None
     nodes: tuple[NodeRow, ...] = ()
     notes: tuple[str, ...] = ()
-    """What somebody should look at."""
+    """Problems that need attention."""
 
     def as_json(self) -> dict[str, Any]:
         fields = asdict(self)
@@ -97,11 +97,11 @@ class _Sorted:
     by_node: dict[str, Status] = field(default_factory=dict)
     addresses: dict[str, str] = field(default_factory=dict)
     silent: dict[str, str] = field(default_factory=dict)
-    """Why an address gave no answer."""
+    """The error of each address that did not respond."""
 
 
 def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
-    """Put the answers (by address) together."""
+    """Merge statuses, keyed by address. A string is the error of a node that did not respond."""
     statuses = {address: each if isinstance(each, str) else completed(each) for address, each in statuses.items()}
     best = newest(statuses.values())
     found = _Sorted()
@@ -259,8 +259,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         if row.bootstrap_pending:
             notes.append(f"{row.node}: {row.bootstrap_pending}")
         notes += [f"{row.node}: {repair['text']}" for repair in row.repairs]
-        # The caller of a command that raises has its error. For the other methods there is no
-        # caller.
+        # A failure of `apply` goes to the command's caller. The other methods have no caller.
         notes += [f"{row.node}: {each['last']}" for each in row.application_failures if each["hook"] != "apply"]
         left = timedelta(seconds=row.certificate_seconds_left or 0)
         if row.certificate_seconds_left is not None and left < timedelta(days=WARNING_DAYS):
@@ -323,15 +322,15 @@ def _different_releases(found: _Sorted) -> list[str]:
 
 
 def _cause(error: str, address: str = "") -> str:
-    """The cause of a failed connection, out of gRPC's long text, without the address."""
+    """The cause of a failed connection, without the address."""
     error = error.removeprefix(f"{address}: ")
     return error.rpartition(": ")[2] if "failed to connect to all addresses" in error else error
 
 
 def newest(statuses: Iterable[Status | str]) -> Status | None:
-    """The status that counts for the whole cluster; None when nobody answers.
+    """The most authoritative status; None if no node responded.
 
-    It is that of the leader with the highest term, else of the node with the newest membership.
+    That is the one of the leader with the highest term, or else the one with the newest membership.
     """
     answering = [status for status in statuses if isinstance(status, dict)]
     return max(

@@ -1,11 +1,8 @@
-"""One session with one node: calls go out as the connection takes them, answers find their call by
-number.
+"""A connection to one node, with many calls in flight. Replies are matched by request id.
 
-What is proposed in one iteration of the loop leaves together, and so does what is proposed while a
-write waits. So batches grow with the load, and with none there is no wait. Many calls are in flight
-at a time.
-
-A session ends for all of its calls or for none.
+Calls submitted in one loop iteration, or while the socket is blocked, are written together. So
+batches grow with the load and add no latency without it. If the connection breaks, all its calls
+fail.
 """
 
 from __future__ import annotations
@@ -29,22 +26,22 @@ from replog.rpc.methods import CLIENT_PROTOCOL, OLDEST_VERSION, PROTOCOL_VERSION
 
 REQUESTS_BYTES_TARGET: Final = 2 * MIB
 REQUEST_OVERHEAD_BYTES: Final = 32
-"""Of a request beside its items, at most."""
+"""Upper bound on the size of a request without its items."""
 SILENCE_SECONDS_MIN: Final = 1.0
-"""A client is less close to a node than its peers are, so it never judges within less than this."""
+"""Floor of the keepalive timeout. Clients are usually farther from a node than its peers are."""
 SILENCE_SECONDS_MAX: Final = 60.0
 _SILENCE_SECONDS_UNKNOWN: Final = 2.0
-"""For a node that does not say its election timeout: the default one."""
+"""Used if the node does not announce its election timeout; equals the default one."""
 _HELLO_ID: Final = 0
 _TOO_MANY_REQUESTS: Final = 429
 
 
 class TurnedAway(NotSent):
-    """The node works, but takes no more sessions now."""
+    """The node is up, but has reached its session limit."""
 
 
 class TooLate(NotSent):
-    """The node may work, but did not greet us in time."""
+    """The handshake timed out; the node may be up."""
 
 
 class Sendable(Protocol):
@@ -64,7 +61,7 @@ class Sendable(Protocol):
 
 
 class Connection:
-    """Made open by `open`. `broken` when it is of no more use: then all its calls have failed."""
+    """Usable after `open`. Once it is `broken`, all its calls have failed."""
 
     def __init__(
         self,
@@ -76,13 +73,12 @@ class Connection:
         may_leave: Callable[[], bool] = lambda: True,
         certificates: Certificates | None = None,
     ) -> None:
-        """`may_leave`: whether there is another node to go to, should this one fall silent."""
+        """`may_leave` tells whether there is another node to try if this one stops responding."""
         self.address = address
         self.broken = False
         self.fell_silent = False
-        """That is why it is broken."""
+        """It broke because of a keepalive timeout."""
         self.welcome = pb.Welcome()
-        """What the node said when it was greeted."""
         self._leader_told = False
         self._on_broken = on_broken
         self._may_leave = may_leave
@@ -92,7 +88,7 @@ class Connection:
         self._awaited: dict[int, Sendable] = {}
         self._next_id = _HELLO_ID + 1
         self._greeted: asyncio.Future[bytes] | None = None
-        """The answer to the hello."""
+        """The reply to the hello."""
         self._is_writing_later = False
         self._frames = Frames(
             payload_bytes_max=message_bytes_max,
@@ -105,8 +101,10 @@ class Connection:
         )
 
     async def open(self, seconds: float) -> None:
-        """Connect and greet. Raises `TooLate` when that takes longer than `seconds`, `NotSent` when
-        there is nobody, `PeerRefused` when it is not one of ours. Then it is closed again.
+        """Connect and handshake. On failure, the connection is closed.
+
+        Raises `TooLate` after `seconds`, `NotSent` if the node is unreachable, and `PeerRefused` if
+        it belongs to another cluster.
         """
         try:
             async with asyncio.timeout(seconds):
@@ -140,26 +138,22 @@ class Connection:
         self.welcome = replies[0].welcome
 
     def _gives_up(self) -> bool:
-        """Whether to leave a node that has fallen silent.
+        """Whether to abandon an unresponsive node.
 
-        The only node may just be busy, and answer later. But once a call has waited in vain, the
-        connection may as well be dead, and all later calls would wait in vain too.
+        The only known node may just be busy. But once a call has timed out, the connection may be
+        dead, and later calls would time out too.
         """
         return self._may_leave() or any(call.over for call in self._awaited.values())
 
     def take_leader(self) -> tuple[str, str]:
-        """Who leads and where, as the node said when it was greeted. Only once: later its word is
-        old.
-        """
+        """The leader's id and address from the handshake. Returned only once, as it goes stale."""
         if self._leader_told:
             return "", ""
         self._leader_told = True
         return self.welcome.leader, self.welcome.leader_address
 
     def submit(self, call: Sendable) -> None:
-        """Queue `call`. It leaves at the end of this iteration of the loop, or behind a write that
-        waits.
-        """
+        """Queue `call`. It is sent at the end of this loop iteration, or once the socket drains."""
         call.sent_to = self.address
         if self.broken:
             call.failed(NotSent(f"the session with {self.address} is closed"))
@@ -171,17 +165,16 @@ class Connection:
 
     @property
     def is_idle(self) -> bool:
-        """Nobody waits for anything here."""
         return not self._queue and all(call.over for call in self._awaited.values())
 
     async def close(self) -> None:
-        """End the session; what was under way fails."""
+        """Close the connection, failing the calls in flight."""
         if self._greeted is not None:
-            self._greeted.cancel()  # unless it is there, nobody waits for it any more
+            self._greeted.cancel()  # no effect if the handshake is complete
         self._break("closed by this client")
         self._frames.close()
 
-    # -- what goes out ----------------------------------------------------------------------------
+    # -- sending ----------------------------------------------------------------------------------
 
     def _write(self) -> None:
         self._is_writing_later = False
@@ -189,7 +182,7 @@ class Connection:
         while queue and frames.is_open and not frames.is_blocked:
             try:
                 data = self._take()
-            except Exception as error:  # noqa: BLE001 - a mistake of ours: the calls are told, and not left waiting
+            except Exception as error:  # noqa: BLE001 - a bug: fail the calls instead of leaving them waiting
                 self._break(repr(error))
                 frames.close()
                 return
@@ -197,9 +190,7 @@ class Connection:
                 frames.write((data,))
 
     def _take(self) -> bytes:
-        """What is queued, up to the target, as one message. Only a call that is larger by itself
-        goes over it.
-        """
+        """Serialize queued calls into one message. Only a single large call exceeds the target."""
         requests = pb.Requests()
         size = 0
         queue, awaited = self._queue, self._awaited
@@ -215,7 +206,7 @@ class Connection:
             size += call.size_bytes + REQUEST_OVERHEAD_BYTES
         return requests.SerializeToString()
 
-    # -- what comes in ----------------------------------------------------------------------------
+    # -- receiving --------------------------------------------------------------------------------
 
     def _deliver(self, payloads: list[bytes]) -> None:
         greeted = self._greeted
@@ -236,7 +227,6 @@ class Connection:
                     awaited.pop(reply.id, None)
 
     def _end(self, error: Exception | None) -> None:
-        """The connection is over."""
         self.fell_silent = isinstance(error, TimeoutError)
         reason = str(error) if error is not None else "the node ended the session"
         greeted = self._greeted
@@ -245,7 +235,7 @@ class Connection:
         self._break(reason)
 
     def _refusal(self, error: Exception | None, reason: str) -> ReplogError:
-        """What the end means for somebody who waits to be greeted."""
+        """The error for a connection that ended during the handshake."""
         if isinstance(error, Goodbye):
             if error.status == streams.INVALID_ARGUMENT:
                 return PeerRefused(f"{self.address} refused this client: {reason}")
@@ -254,7 +244,9 @@ class Connection:
         return NotSent(f"{self.address}: {reason}")
 
     def _break(self, reason: str) -> None:
-        """Fail all calls: those that left have an unknown outcome, which they know themselves."""
+        """Fail all calls. Each call knows whether it was in flight, and so has an unknown
+        outcome.
+        """
         if self.broken:
             return
         self.broken = True

@@ -1,4 +1,4 @@
-"""The client's connections: one session with each node, opened once for all who want it."""
+"""The client's connection pool: at most one connection per node, shared by all calls."""
 
 from __future__ import annotations
 
@@ -16,49 +16,48 @@ from replog.net.certificates import Certificates
 from replog.net.scheduling import ConnectPermit
 
 MESSAGE_BYTES_MAX: Final = 80 * MIB
-"""Of a message from a node; the node's own limit is lower."""
+"""Limit on a message from a node. The node's own limit is lower."""
 CONNECT_PATIENCE_SECONDS: Final = 1.0
-"""A request waits so long for a connection. Then it goes elsewhere, while the attempt to connect
-goes on for later requests.
+"""A request waits this long for a connection and then tries another node. The attempt to connect
+continues, for later requests.
 """
 GREETING_SECONDS_MIN: Final = 3.0
 GREETING_SECONDS_MAX: Final = 60.0
-"""The first attempt to connect may take the former, and each one behind an attempt that took too
-long twice as much. When thousands come to a node at once, it needs time for them. If all gave up
-early and came back, it would never get through.
+"""The handshake timeout starts at the minimum and doubles after each timeout. A node that thousands
+of clients connect to needs time; if all gave up early and retried, none would get through.
 """
 
 
 class Connections:
-    """Tells `tracker` which nodes answer, and which do not."""
+    """Opens connections, and reports successes and failures to `tracker`."""
 
     def __init__(
         self, cluster_id: str, tracker: LeaderTracker, follow_leader: bool, certificates: Certificates | None
     ) -> None:
-        """`follow_leader`: go where a node that was greeted says that the leader is."""
+        """`follow_leader`: move to the leader that a node names in its handshake."""
         self._cluster_id = cluster_id
         self._tracker = tracker
         self._follow_leader = follow_leader
         self._certificates = certificates
         self.context: Context | None = None
-        """In which connections are made; None: that of whoever is the first to want one.
+        """The context for opening connections; None for that of the first caller.
 
-        A connection outlives its first user. It would keep what belongs to that one's request.
+        A connection outlives its first caller, and would keep that caller's context variables
+        alive.
         """
         self._greeting_seconds = GREETING_SECONDS_MIN
         self._open: dict[str, Connection] = {}
         self._opening: dict[str, tuple[ConnectPermit, asyncio.Task[Connection]]] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._refusals: dict[str, PeerRefused] = {}
-        """The errors of those configured addresses where no node of this cluster answers."""
+        """The errors of configured addresses that refused this client."""
 
     def get(self, address: str) -> Connection | None:
-        """The session with `address`, if one is open."""
         connection = self._open.get(address)
         return connection if connection is not None and not connection.broken else None
 
     async def to_leader(self) -> Connection:
-        """A session with the leader, as far as it is known. Raises `NotSent`, `PeerRefused`."""
+        """A connection to the presumed leader. Raises `NotSent` or `PeerRefused`."""
         address = self._tracker.current
         connection = await self._to(address)
         leader, leader_address = connection.take_leader()
@@ -68,7 +67,7 @@ class Connections:
         return connection
 
     async def close(self) -> None:
-        """End all sessions. What they had under way fails."""
+        """Close all connections, failing the calls in flight."""
         opening = [task for _, task in self._opening.values()]
         for task in opening:
             task.cancel()
@@ -114,7 +113,7 @@ class Connections:
             certificates=self._certificates,
         )
 
-        # Also when every caller's own time is up before: the next one begins elsewhere.
+        # Even if all callers time out earlier, the next one should start at another node.
         late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._tracker.failed, address)
         try:
             await connection.open(self._greeting_seconds)
@@ -136,10 +135,7 @@ class Connections:
         return connection
 
     def _on_refused(self, address: str, error: PeerRefused) -> None:
-        """Raise `NotSent`, unless all configured addresses refuse.
-
-        One wrong address does no harm.
-        """
+        """Raise `NotSent` unless all configured addresses refuse: one wrong address is harmless."""
         configured = self._tracker.configured
         if address in configured:
             self._refusals[address] = error
@@ -147,13 +143,13 @@ class Connections:
             raise NotSent(str(error)) from error
 
     def _on_broken(self, connection: Connection) -> None:
-        """Let go of it. Its calls have failed already."""
+        """Drop a broken connection. Its calls have already failed."""
         if self._open.get(connection.address) is connection:
             del self._open[connection.address]
             self._tracker.failed(connection.address)
         self._close_later(connection)
         if connection.fell_silent:
-            # What silenced it may have silenced the others. Each would cost a caller its answer.
+            # The same outage may have killed the others, and each would cost a caller a timeout.
             for other in [other for other in self._open.values() if other.is_idle]:
                 del self._open[other.address]
                 self._close_later(other)
@@ -165,7 +161,7 @@ class Connections:
 
 
 def _look_at(turn: ConnectPermit, task: asyncio.Task[Connection]) -> None:
-    """Keep asyncio from logging the error of an attempt that nobody waits for any more."""
+    """Release the permit, and keep asyncio from logging an exception that nobody retrieves."""
     turn.end()
     if not task.cancelled():
         task.exception()

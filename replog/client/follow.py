@@ -1,4 +1,4 @@
-"""Requests that wait: for the next changes, or until a query gives something true."""
+"""Long polls: for the next page of changes, or until a query returns a true value."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from replog.types import Applied, Index, Page, PageOfEpoch
 from replog.validation.arguments import check_seconds
 
 WAIT_SECONDS: Final = 5.0
-"""A node that has no change for so long answers with an empty page."""
+"""A node that has no change for this long responds with an empty page."""
 _LOOK_SECONDS_MIN, _LOOK_SECONDS_MAX = 0.02, 0.5
-"""Pauses between questions to a node that answers at once, as older ones do."""
+"""Polling backoff for nodes that respond immediately, as older releases do."""
 LONG_POLLS_MAX: Final = 2_048
-"""Half of what a node lets wait in one session. Further queries are answered immediately."""
+"""Half of a node's per-session limit. Further queries are answered immediately."""
 
 
 class FollowCall(Call):
-    """Its `timeout` is for a node to be reached."""
+    """A request for the next page of changes. `timeout` is the time allowed to reach a node."""
 
     what = "changes"
 
@@ -66,7 +66,7 @@ class FollowCall(Call):
 
 
 async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args: Any, **kwargs: Any) -> bool:
-    """See `ObjectAccess.wait_for`. The node that is asked looks whenever its state changes."""
+    """See `ObjectAccess.wait_for`. The node re-evaluates the query whenever its state changes."""
     check_seconds("seconds", seconds)
     request = method.encode(*args, **kwargs)
     clock = asyncio.get_running_loop().time
@@ -81,10 +81,10 @@ async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args:
         except ClientClosed:
             raise
         except TryLater:
-            pass  # no leader, for now
+            pass  # no leader at the moment
         now = clock()
         if now - asked >= _LOOK_SECONDS_MAX and now < ends:
-            pause = _LOOK_SECONDS_MIN  # the node has waited
+            pause = _LOOK_SECONDS_MIN  # the node did wait, so no backoff is needed
             continue
         if now + pause >= ends:
             await asyncio.sleep(max(ends - now, 0.0))
@@ -94,7 +94,7 @@ async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args:
 
 
 class LongPolls:
-    """Stale queries that the node holds back, for some seconds at most, until it has news."""
+    """Stale queries that the node holds, for a few seconds at most, until the result changes."""
 
     def __init__(self, attempts: Attempts, timeout: float, check_loop: Callable[[], object]) -> None:
         self._attempts = attempts
@@ -103,7 +103,7 @@ class LongPolls:
         self._count = 0
 
     async def ask(self, request: bytes, max_age: float) -> bytes:
-        """As `ReplogClient.query`. The answer may come early and without news."""
+        """Like `ReplogClient.query`. It may return early with an unchanged result."""
         self._check_loop()
         self._count += 1
         try:
@@ -120,7 +120,7 @@ async def _ask(
     if max_age is not None:
         call.consistency, call.staleness_max_ms = "stale", round(max_age * 1000)
     future = call.add(request)
-    call.open = False  # nobody else may join it
+    call.open = False  # a long poll is never batched
     attempts.begin(call)
     try:
         return await future

@@ -1,4 +1,4 @@
-"""Futures for many callers, who may be gone when their results come."""
+"""Creating and resolving futures in bulk. Any of them may have been cancelled."""
 
 from __future__ import annotations
 
@@ -10,21 +10,20 @@ from typing import Any, Final, TypeVar
 
 _T = TypeVar("_T")
 _AHEAD: Final = range(16, 4_097)
-"""Fewer futures are not worth a call, and more would hold the loop."""
+"""Fewer futures are not worth preallocating; more would block the loop."""
 
 
 def make_ahead(spare: list[asyncio.Future[_T]], count: int) -> None:
-    """`count` callers wait for other nodes now. Use the time to make their next futures."""
+    """Preallocate futures for the next requests of `count` callers while they wait for replies."""
     missing = min(count, _AHEAD[-1]) - len(spare)
     if missing in _AHEAD:
         spare += starmap(asyncio.get_running_loop().create_future, repeat((), missing))
 
 
 def set_results(futures: Iterable[asyncio.Future[_T]], results: Iterable[_T]) -> None:
-    """Give each future its result. One that is done already, as its caller is gone, stays as it is.
+    """Set the result of each future, skipping those that are already done.
 
-    This takes half the time of a loop that looks at each future first. Raises ValueError when there
-    are more futures than results, or fewer.
+    This is twice as fast as checking each future first. Raises `ValueError` if the lengths differ.
     """
     set_result: Any = asyncio.Future.set_result
     pairs = zip(futures, results, strict=True)
@@ -32,7 +31,7 @@ def set_results(futures: Iterable[asyncio.Future[_T]], results: Iterable[_T]) ->
         try:
             deque(starmap(set_result, pairs), maxlen=0)
         except asyncio.InvalidStateError:
-            continue  # with the pair after the one that was done
+            continue  # resume with the next pair
         return
 
 

@@ -1,7 +1,7 @@
-"""What a client asks for: a batch of commands or queries, or a barrier.
+"""The request types: a batch of commands, a batch of queries, and a read barrier.
 
-Large results come in several replies. Callers that have their result leave the batch, so another
-attempt asks only for the rest.
+Large results arrive in several replies. Items that have their result leave the batch, so a retry
+sends only the rest.
 """
 
 from __future__ import annotations
@@ -22,15 +22,13 @@ from replog.types import CommandError, Index
 
 BATCH_ITEMS_MAX: Final = 4_096
 BATCH_BYTES_MAX: Final = MIB
-"""A batch with so many items or bytes is closed, and the next one begun."""
+"""A batch is closed once it has this many items or bytes."""
 _ITEM_OVERHEAD_BYTES: Final = 6
-"""Of a command in a request."""
+"""Protobuf overhead per command."""
 _PART_ITEMS_MAX: Final = 32_768
-"""Most commands of `propose_many` in one request. More would hold the node's loop for long."""
+"""Commands of `propose_many` per request. More would block the node's loop too long."""
 READ_ATTEMPT_SECONDS_MAX: Final = 2.0
-"""A node has so long to have a read confirmed. Then another one is asked, as this one may be cut
-off from the others.
-"""
+"""Time that a node gets to confirm a read. Then another is tried, in case it is partitioned."""
 
 Result = bytes | CommandError
 Consistency = Literal["linearizable", "lease", "stale"]
@@ -39,16 +37,16 @@ CONSISTENCIES: Final = tuple(_CONSISTENCY)
 
 
 class BatchCall(Call):
-    """Many items, each with its own future, or (`whole`) one future for all of them.
+    """A batch with one future per item, or one future (`whole`) for all of them.
 
-    Of many callers one half gets its results first, the other half in the next iteration of the
-    loop. The first half then asks again, and the node works on that while the other half runs.
-    Otherwise all callers move in step, and node and client wait for each other.
+    In a large batch, half of the callers are resolved now and half in the next loop iteration. The
+    node then works on the first half's next requests while the second half runs. Otherwise all
+    callers would move in lockstep, and client and node would wait for each other.
     """
 
     answered_at_once_min = 1_024
-    """So many callers and fewer get their results together. A second message and sync would cost
-    more than they save.
+    """Batches up to this size are resolved together: a second message and sync would cost more than
+    pipelining saves.
     """
 
     def __init__(self, *, timeout: float, on_failure: OnFailure) -> None:
@@ -57,13 +55,12 @@ class BatchCall(Call):
         self.futures: list[asyncio.Future[bytes]] = []
         self.whole: asyncio.Future[list[Result]] | None = None
         self._whole_results: list[Result] = []
-        """What has come so far for `whole`."""
         self.spare: list[asyncio.Future[bytes]] = []
-        """See `make_ahead`. The calls of a client may share them."""
-        self._create_future = self._loop.create_future  # asking which loop runs is a system call (Python 3.11)
+        """Preallocated futures (`make_ahead`), shared among the client's calls."""
+        self._create_future = self._loop.create_future  # `get_running_loop` is a system call in Python 3.11
 
     def add(self, item: bytes) -> asyncio.Future[bytes]:
-        """Only while `open`."""
+        """Add an item. The call must be `open`."""
         items, spare = self.items, self.spare
         items.append(item)
         size_bytes = self.size_bytes = self.size_bytes + len(item)
@@ -74,7 +71,7 @@ class BatchCall(Call):
         return future
 
     def add_whole(self, items: list[bytes]) -> asyncio.Future[list[Result]]:
-        """The whole batch at once, with one future. The list belongs to the call from now on."""
+        """Set all items, with one future for all results. Takes ownership of the list."""
         assert not self.items
         self.items = items
         self.size_bytes = sum(map(len, items))
@@ -83,7 +80,7 @@ class BatchCall(Call):
         return self.whole
 
     def _refuse_larger_than(self, limit: int, error: Callable[[int, int], ReplogError]) -> bool:
-        """End items of more bytes than `limit` (0: not known). False: none is left."""
+        """Fail items larger than `limit` (0 if unknown). Returns whether any are left."""
         if not limit or self.size_bytes <= limit or max(map(len, self.items)) <= limit:
             return True
         kept = []
@@ -112,12 +109,11 @@ class BatchCall(Call):
             if not answer.more:
                 set_result(self.whole, self._whole_results)
         elif errors is None and count == 1:
-            set_result(self.futures[0], results[0])  # a lone command: the quickest way
+            set_result(self.futures[0], results[0])  # fast path for a single command
         elif errors is None:
             half = min(count, max(self.answered_at_once_min, (count + 1) // 2))
             set_results(self.futures[:half], results[:half])
             if half < count:
-                # After the first half has run.
                 self._loop.call_soon(set_results, self.futures[half:count], results[half:])
         else:
             for position, future in enumerate(self.futures[:count]):
@@ -130,7 +126,7 @@ class BatchCall(Call):
         return not answer.more
 
     def _mixed(self, results: list[bytes], errors: dict[int, ReplogError]) -> list[Result]:
-        """Results with the errors of the state machine. Any other error is raised for the whole."""
+        """Merge in the state machine's errors. Any other error fails the whole batch."""
         mixed: list[Result] = [*results]
         for position, error in errors.items():
             if not isinstance(error, CommandFailed):
@@ -142,7 +138,7 @@ class BatchCall(Call):
 
     def _finish(self) -> None:
         super()._finish()
-        # The client may keep this call for longer, but nobody needs its items.
+        # The client may keep this call for a while; free its items now.
         self.items, self.futures = [], []
 
     def reject(self, error: BaseException) -> None:
@@ -155,8 +151,8 @@ class BatchCall(Call):
 class ProposeCall(BatchCall):
     what = "propose"
     largest_bytes = 0
-    """The largest command of a whole that goes as several calls. If it is refused, all of them
-    are.
+    """The largest command of a `propose_many` that spans several calls. If it is too large, all are
+    rejected.
     """
 
     def __init__(self, numbers: NumberedBatch, *, timeout: float, on_failure: OnFailure) -> None:
@@ -180,7 +176,7 @@ class ProposeCall(BatchCall):
             request.propose.hand_on = True
         self._numbers.fill(request.propose)
         if len(self.futures) > 1:
-            self._loop.call_soon(make_ahead, self.spare, len(self.futures))  # when this has left
+            self._loop.call_soon(make_ahead, self.spare, len(self.futures))  # runs after the request is sent
 
     def resolve(self, reply: pb.Reply) -> bool:
         before = len(self.items)
@@ -202,10 +198,10 @@ class QueryCall(BatchCall):
     consistency: Consistency = "linearizable"
     staleness_max_ms = 0
     waits = False
-    """For one query of replicated objects: the node may wait until it gives something true."""
+    """A long poll: the node may wait until the query returns a true value."""
     wants_index = False
     index: Index = 0
-    """That of the state which gave the last answer, if it is wanted."""
+    """The log index of the state that gave the last response, if `wants_index`."""
 
     def fits(self, welcome: pb.Welcome) -> bool:
         if self.wants_index and not self.is_known_to(welcome):
@@ -258,7 +254,7 @@ class BarrierCall(Call):
 
 
 def in_parts(commands: list[bytes]) -> Iterator[list[bytes]]:
-    """`commands`, cut where a request would become too large; one command is never cut."""
+    """Split `commands` into lists that each fit in one request."""
     size = sum(map(len, commands)) + len(commands) * _ITEM_OVERHEAD_BYTES
     if 0 < len(commands) <= _PART_ITEMS_MAX and size <= REQUESTS_BYTES_TARGET:
         yield commands
@@ -285,5 +281,5 @@ def _left_ms(deadline: float) -> int:
 
 
 def _attempt_ms(deadline: float) -> int:
-    """Milliseconds that a node gets to confirm a read, up to `deadline`."""
+    """Milliseconds that a node gets to confirm a read, capped by `deadline`."""
     return min(_left_ms(deadline), int(READ_ATTEMPT_SECONDS_MAX * 1000))

@@ -1,7 +1,7 @@
-"""Which error may be retried, and where. Pure, and the only place that decides it.
+"""The retry policy: which errors are retried, and at which node. No I/O.
 
-A command has a number, and is applied once. So it may be sent again also when an attempt may have
-been successful. Only what was refused for good, and results, are never sent again.
+Commands are deduplicated by session and number, so a retry is safe even if an earlier attempt
+succeeded. Only permanent errors are not retried.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ _PAUSE_LEADERLESS_SECONDS_MAX: Final = 0.2
 
 
 class NotSent(ReplogError):
-    """The connection broke, or could not be made, before the request left.
+    """The connection failed before the request was sent.
 
-    The client sends it elsewhere. Callers never see this error.
+    The client retries at another node; callers never see this error.
     """
 
 
@@ -45,30 +45,30 @@ _RULES: Final[tuple[tuple[type[ReplogError], Retry], ...]] = (
     (NodeStopped, Retry.ELSEWHERE),
     (Unavailable, Retry.ELSEWHERE),
     (OutcomeUnknown, Retry.ELSEWHERE),
-    (DeadlineExceeded, Retry.ELSEWHERE),  # who cannot confirm a read may be cut off
+    (DeadlineExceeded, Retry.ELSEWHERE),  # a node that cannot confirm a read may be partitioned
     (Busy, Retry.LATER),
     (SessionExpired, Retry.LATER),  # in a new session, if the command was never sent before
 )
 
 
 def decide(error: BaseException) -> Retry:
-    """What may be done about `error`; errors that are not in the table are the caller's."""
+    """How to retry after `error`. Errors that are not in the table go to the caller."""
     return next((what for kind, what in _RULES if isinstance(error, kind)), Retry.NO)
 
 
 def pause_seconds_max(error: BaseException | None) -> float:
-    """The longest pause after an attempt that failed with `error`.
+    """The cap on the backoff after `error`.
 
-    It is short while nodes answer that nobody leads. A pause that begins just before the end of an
-    election makes it longer for the caller.
+    It is lower while there is no leader, because a pause that begins just before an election ends
+    prolongs the outage for the caller.
     """
     return _PAUSE_LEADERLESS_SECONDS_MAX if isinstance(error, NotLeader) else _PAUSE_SECONDS_MAX
 
 
 def final_error(error: BaseException, *, maybe_appended: bool, what: str, reads: bool = False) -> BaseException:
-    """The caller's error when the time is up, or nothing more can be tried.
+    """The error for the caller once retries have ended.
 
-    `maybe_appended`: the outcome of some attempt is unknown. `reads`: it changes nothing.
+    `maybe_appended`: some attempt has an unknown outcome. `reads`: the request is read-only.
     """
     if maybe_appended and not isinstance(error, (OutcomeUnknown, SessionExpired)):
         unknown = OutcomeUnknown(f"{what}: an attempt was sent and never answered, then: {error}")

@@ -1,7 +1,7 @@
-"""Numbers for the commands of one client, so that none is applied twice.
+"""Client sessions, which number commands for exactly-once application.
 
-A command keeps its number through all attempts. So it can be sent again when the outcome of an
-attempt is unknown: the cluster knows the number, and gives the first result again.
+A command keeps its number across attempts. If it is resent after an unknown outcome, the cluster
+recognizes the number and returns the original result.
 """
 
 from __future__ import annotations
@@ -14,34 +14,34 @@ from replog.rpc import client_pb2 as pb
 from replog.types import Numbers, Time
 
 _IDLE_SECONDS_MAX: Final = 300.0
-"""The cluster ends a session that is idle for twice as long. It is left before."""
+"""The client abandons an idle session well before the cluster expires it, at twice this age."""
 _OPENS_SECONDS_MAX: Final = 30.0
-"""A session is opened by its first commands. If no answer comes for so long, the next commands get
-another one. The cluster opens none that was drawn long ago, as it may have ended since.
+"""A session is opened by its first commands. If they get no response for this long, later commands
+use a new session: the cluster refuses to open an old one, which may have expired already.
 """
 
 
 class Session:
-    """One session, as its client knows it."""
+    """The client's state of one session."""
 
     def __init__(self, name: int, drawn: Time, now: float) -> None:
         self.name = name
         self.drawn = drawn
-        """The cluster's clock, as far as it was known here."""
+        """The cluster time at which the session was created, as known to the client."""
         self.next_number = 1
         self.is_open = False
-        """A command in it was answered."""
+        """A command in it has been answered."""
         self.used = self.born = now
         self._unsettled: dict[int, None] = {}
-        """The first numbers of batches whose callers still wait, ascending."""
+        """The first number of each batch that is still awaited, ascending."""
 
     @property
     def settled(self) -> int:
-        """Nobody waits for a number up to this one any more."""
+        """No result up to this number is awaited any more."""
         return next(iter(self._unsettled), self.next_number) - 1
 
     def take(self, count: int, now: float) -> int:
-        """The first of `count` new numbers."""
+        """Allocate `count` numbers, and return the first."""
         first = self.next_number
         self.next_number += count
         self.used = now
@@ -49,22 +49,22 @@ class Session:
         return first
 
     def settle(self, first: int) -> None:
-        """The callers of the batch that took its numbers from `first` on have their end."""
+        """Mark the batch that starts at `first` as no longer awaited."""
         self._unsettled.pop(first, None)
 
 
 class Sessions:
-    """The session of a client, and the next one when that is too old."""
+    """The client's current session, which is replaced when it is too old."""
 
     def __init__(self, clock: Callable[[], float], draw: Callable[[], int] = lambda: secrets.randbits(63)) -> None:
         self._clock = clock
         self._draw = draw
         self._present: Session | None = None
         self.cluster_time: Time = 0
-        """The newest that a node has named."""
+        """The latest cluster time reported by a node."""
 
     def take(self, count: int) -> tuple[Session, int]:
-        """A session, and the first of `count` new numbers in it."""
+        """Allocate `count` numbers. Returns their session and the first number."""
         now = self._clock()
         session = self._present
         if (
@@ -76,16 +76,16 @@ class Sessions:
         return session, session.take(count, now)
 
     def leave(self, session: Session) -> None:
-        """The cluster does not know this session any more."""
+        """Abandon a session that the cluster has expired."""
         if session is self._present:
             self._present = None
 
 
 class NumberedBatch:
-    """The numbers of one batch. It takes them when it is sent for the first time."""
+    """The session numbers of one batch, allocated when it is first sent."""
 
     def __init__(self, sessions: Sessions, given: Numbers | None = None) -> None:
-        """`given`: they were taken elsewhere, by a node that lost its leadership."""
+        """`given`: numbers that were allocated elsewhere, such as by a former leader."""
         self._sessions = sessions
         self._session: Session | None = None
         self._given = given
@@ -93,7 +93,7 @@ class NumberedBatch:
         self._answered = 0
 
     def fill(self, propose: pb.Propose) -> None:
-        """Put the numbers into a request that has the commands."""
+        """Add the numbers to a request that already has its commands."""
         if self._given is not None:
             propose.session, propose.first_number = self._given.session, self._given.first + self._answered
             propose.opens, propose.drawn = self._given.opens, self._given.drawn
@@ -107,17 +107,17 @@ class NumberedBatch:
             propose.opens, propose.drawn = True, session.drawn
 
     def welcomed(self, cluster_time: Time) -> None:
-        """The node that is about to get the batch has named the cluster's time."""
+        """Record the cluster time reported by the node that is about to receive the batch."""
         self._sessions.cluster_time = max(self._sessions.cluster_time, cluster_time)
 
     def answered(self, count: int) -> None:
-        """The first `count` commands have their results. An attempt now sends only the rest."""
+        """The first `count` commands have results, so a retry sends only the rest."""
         self._answered += count
         if self._session is not None:
             self._session.is_open = True
 
     def renew(self) -> bool:
-        """Take new numbers, as the session has ended. False: they are not this client's."""
+        """Drop the numbers of an expired session. Returns False if they are not this client's."""
         if self._session is None:
             return False
         self._sessions.leave(self._session)
@@ -125,6 +125,5 @@ class NumberedBatch:
         return True
 
     def settle(self) -> None:
-        """Nobody waits for the batch any more."""
         if self._session is not None:
             self._session.settle(self._first)

@@ -1,6 +1,6 @@
-"""The services' protocol: `.proto` files, the generated messages, the names of the methods.
+"""The wire protocol: `.proto` files, generated messages and method names.
 
-`replog/rpc/generate.py` makes ``*_pb2.py`` and ``*_pb2.pyi`` anew; CI runs it with ``--check``.
-There are no generated stubs: the services take and give bytes (see `replog.rpc.methods`), because
-the gateways parse for themselves and answer rubbish with a named error.
+`replog/rpc/generate.py` regenerates `*_pb2.py` and `*_pb2.pyi`; CI runs it with `--check`. There
+are no generated stubs: services receive and return bytes, and parse them themselves, so that they
+can reject malformed input with a specific error.
 """

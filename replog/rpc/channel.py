@@ -1,9 +1,7 @@
-"""Settings of gRPC's client, which operators' calls use.
+"""grpcio channels, for the commands that talk to etcd's API.
 
-Keepalive finds out that the other end is gone (a cable, a paused machine), also when nothing is
-sent. It takes `KEEPALIVE_SECONDS` + `KEEPALIVE_TIMEOUT_SECONDS`. Newer versions of gRPC use
-`ping_timeout_ms`. Its default is a minute, and a client would stay with a frozen leader for so
-long.
+Keepalive detects a dead or frozen server within `KEEPALIVE_SECONDS` + `KEEPALIVE_TIMEOUT_SECONDS`.
+Newer versions of gRPC take the timeout from `ping_timeout_ms`, whose default is a minute.
 """
 
 from __future__ import annotations
@@ -18,27 +16,25 @@ from replog.net.certificates import read_pem
 from replog.security.identity import CERTIFIED_NAME
 
 _aio: Any = grpc.aio
-"""gRPC's asyncio API without its type stubs, which lag behind it; what is taken from it is typed
-here.
-"""
+"""grpcio's asyncio API, untyped because its stubs are out of date."""
 KEEPALIVE_SECONDS: Final = 2.0
 KEEPALIVE_TIMEOUT_SECONDS: Final = 2.0
 _WINDOW_BYTES: Final = 4 * 1024 * 1024
-"""Of HTTP/2's flow control. Large envelopes take nearly twice as long with gRPC's own choice."""
+"""The HTTP/2 flow control window. With gRPC's default, large messages take nearly twice as long."""
 
 Option = tuple[str, int | str]
 
 
 EOF: Final[object] = _aio.EOF
-"""What `read` of a stream returns at its end."""
+"""Returned by `read` at the end of a stream."""
 
 
 def open_channel(
     address: str, message_bytes_max: int, options: Sequence[Option] = (), *, tls: CertificateFiles | None = None
 ) -> Any:
-    """A channel of its own connection to `address`; its calls take and give bytes.
+    """Open a channel with its own connection to `address`.
 
-    Raises `ConfigError` when a certificate's file cannot be read.
+    Raises `ConfigError` if a certificate file cannot be read.
     """
     chosen = [*channel_options(message_bytes_max), *options]
     if tls is None:
@@ -50,10 +46,7 @@ def open_channel(
 
 
 def channel_options(message_bytes_max: int) -> list[Option]:
-    """For a client's channel.
-
-    Each channel has its own connection, name resolution and back-off (no shared subchannels).
-    """
+    """Channel options. Subchannels are not shared, so each channel has its own backoff."""
     return [
         ("grpc.use_local_subchannel_pool", 1),
         ("grpc.max_send_message_length", message_bytes_max),

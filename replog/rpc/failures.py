@@ -1,8 +1,8 @@
-"""Errors over the wire and back: one table for the services and the client.
+"""Converts exceptions to and from the `Failure` message.
 
-An error keeps its class and its values. So a remote caller gets the same errors as one in the
-process. Making a failure never raises, whatever the application's exception is. Otherwise its
-caller would get no answer.
+An error keeps its class and attributes, so remote and embedded callers see the same errors.
+`failure_of` never raises, whatever the application's exception does; otherwise the caller would get
+no response.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ _PLAIN: tuple[tuple[type[ReplogError], pb.Failure.Code], ...] = (
     (OutcomeUnknown, _Code.OUTCOME_UNKNOWN),
     (UnknownCall, _Code.UNKNOWN_CALL),
 )
-"""Errors that are their message and nothing else."""
+"""Errors that carry only a message."""
 
 
 def failure_of(error: BaseException) -> pb.Failure:
-    """`error` for a client. What is not replog's own is INTERNAL, with an unknown outcome."""
+    """Encode `error`. A foreign exception becomes `INTERNAL`, which means an unknown outcome."""
     text = readable(error)
     match error:
         case NotLeader():
@@ -85,7 +85,7 @@ def failure_of(error: BaseException) -> pb.Failure:
 
 
 def error_of(failure: pb.Failure) -> ReplogError:
-    """The error that `failure` stands for; `OutcomeUnknown` if its code is not known here."""
+    """Decode `failure`. An unknown code becomes `OutcomeUnknown`."""
     code = failure.code
     if code == _Code.NOT_LEADER:
         return NotLeader(failure.node or None, failure.address or None)

@@ -1,10 +1,9 @@
-"""Make ``*_pb2.py`` and ``*_pb2.pyi`` from the ``.proto`` files, or check them.
+"""Generate `*_pb2.py` and `*_pb2.pyi` from the `.proto` files, or check them.
 
-Run ``python replog/rpc/generate.py [--check]``.
+Run `python replog/rpc/generate.py [--check]`; it needs `grpcio-tools`.
 
-Needs ``grpcio-tools``. The generated code runs with the protobuf version of these tools, and with
-newer ones. So an old version is used for a release (`GENERATOR`). ``--check`` compares descriptors.
-They are the same in all versions, so any grpcio-tools will do.
+Generated code requires at least the protobuf version of its generator, so releases use an old one
+(`GENERATOR`). `--check` compares descriptors, which are the same for every version.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ def committed_descriptors() -> dict[str, bytes]:
 
 
 def fresh_descriptors() -> dict[str, bytes]:
-    """What the `.proto` files say now."""
+    """The descriptors of the current `.proto` files."""
     from google.protobuf import descriptor_pb2
 
     with tempfile.TemporaryDirectory() as directory:

@@ -1,7 +1,7 @@
-"""The gRPC methods by their full names, as bytes in and bytes out.
+"""Method names and protocol versions.
 
-gRPC gets no (de)serializer. So a message that does not parse is our error, with a name and a
-reason, and a batch can be serialized once for several receivers.
+Methods are registered without serializers. A message that does not parse therefore gets one of
+replog's own errors, and a batch can be serialized once for several receivers.
 """
 
 from __future__ import annotations
@@ -13,8 +13,7 @@ ADMIN_SERVICE: Final = "replog.admin.v1.Admin"
 
 PEER_PROTOCOL: Final = "replog-peer"
 CLIENT_PROTOCOL: Final = "replog-client"
-"""What the Python client and the peers ask for by an HTTP upgrade. The version is in their hello.
-"""
+"""The HTTP `Upgrade` tokens of peers and the Python client. The version is sent in the hello."""
 SESSION: Final = f"/{CLIENT_SERVICE}/Session"
 
 STATUS: Final = "Status"
@@ -31,28 +30,28 @@ def admin_method(name: str) -> str:
 
 
 PROTOCOL_VERSION: Final = 3
-"""What this replog speaks with its peers and clients. The older of two sides decides."""
+"""The newest protocol version for peers and clients. Two sides use the lower of theirs."""
 OLDEST_VERSION: Final = 1
-"""... and what it still understands, so that a cluster can be upgraded node by node."""
+"""The oldest supported version, which allows rolling upgrades."""
 
 
 STATUS_FORMAT: Final = 1
-"""Of a node's status. Fields may be added; it rises if one is removed or changes its meaning."""
+"""The version of the status JSON. It rises only if a field is removed or changes its meaning."""
 
 FOLLOW_VERSION: Final = 2
-"""From here on nodes answer `Follow`, and `Query.wants_index`."""
+"""The first version with `Follow` and `Query.wants_index`."""
 SHORT_VERSION: Final = 3
-"""From here on peers read the short form of messages (`replog.transport.compact`)."""
+"""The first version with the compact peer encoding (`replog.transport.compact`)."""
 
 
 def is_understood(version: int, oldest: int) -> bool:
-    """Whether there is a version in common with one who speaks `oldest` to `version`.
+    """Whether the other side's range, `oldest` to `version`, overlaps ours.
 
-    `oldest`: 0 for only `version`.
+    An `oldest` of 0 means that it supports only `version`.
     """
     return min(version, PROTOCOL_VERSION) >= max(oldest or version, OLDEST_VERSION)
 
 
 def describe_versions() -> str:
-    """For messages: what this replog speaks."""
+    """The supported versions, for error messages."""
     return str(PROTOCOL_VERSION) if OLDEST_VERSION == PROTOCOL_VERSION else f"{OLDEST_VERSION} to {PROTOCOL_VERSION}"

@@ -1,6 +1,7 @@
-"""Raft's messages between nodes. Begin with `transport`; what comes in is checked in `decode`.
+"""The peer transport, which carries Raft messages between nodes.
 
-Internal: not part of the public API.
+Start with `transport`. Incoming messages are validated in `decode`. Internal: not part of the
+public API.
 """
 
 from typing import TYPE_CHECKING

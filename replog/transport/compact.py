@@ -1,14 +1,12 @@
-"""The short form of the four messages that callers wait for. Each fills a frame by itself.
-
-::
+"""A fixed-layout encoding of the four latency-critical messages, one message per frame.
 
     append            | 1 | term | prev_index | prev_term | committed_index | the log's frames ...
     acknowledgement   | 2 | term | match_index | last_index | wants_commit u8
     heartbeat         | 3 | term | committed_index | round | confirmed_round | newest_index | echo
-    its reply         | 4 | term | round | clock
+    heartbeat reply   | 4 | term | round | clock
 
-The kind is one byte, and the numbers are u64, little-endian. No envelope begins with such a byte:
-for protobuf it would name field 0. Peers that are older than `SHORT_VERSION` get only envelopes.
+The kind is one byte; numbers are little-endian u64. No protobuf envelope starts with such a byte,
+as it would denote field 0. Peers older than `SHORT_VERSION` receive only envelopes.
 """
 
 from __future__ import annotations
@@ -29,10 +27,12 @@ from replog.transport.progress_bounds import ProgressBounds, anywhere, bad
 from replog.types import INDEX_MAX, EntryFrames, Index, NodeId, Term
 
 Pieces = Sequence[bytes]
-"""Whose concatenation is the payload of one frame."""
+"""Buffers whose concatenation is the payload of one frame."""
 
 PIECE_BYTES_MIN: Final = 16 * 1024
-"""Entries of so many bytes are a piece of their own. To copy fewer costs less than a piece."""
+"""Entries of at least this size are written as a separate buffer. Smaller ones are cheaper to
+copy.
+"""
 _APPEND, _ACKNOWLEDGEMENT, _HEARTBEAT, _HEARTBEAT_REPLY = SHORT_KINDS = (1, 2, 3, 4)
 _APPEND_HEAD: Final = struct.Struct("<BQQQQ")
 _ACKNOWLEDGEMENT_FORM: Final = struct.Struct("<BQQQ?")
@@ -41,7 +41,7 @@ _HEARTBEAT_REPLY_FORM: Final = struct.Struct("<BQQQ")
 
 
 def encode_one(message: Message) -> Pieces:
-    """The short form, or an envelope if the message has none."""
+    """The compact encoding of `message`, or an envelope if it has none."""
     term = message.term
     if type(message) is AppendEntries:
         head = _APPEND_HEAD.pack(_APPEND, term, message.prev_index, message.prev_term, message.committed_index)
@@ -72,7 +72,7 @@ def encode_one(message: Message) -> Pieces:
 
 
 def encode_many(messages: Sequence[Message]) -> Iterator[Pieces]:
-    """A frame for each large message, and one envelope for all that stand between them."""
+    """One frame per large message, and one envelope for each run of small ones."""
     for is_large, run in groupby(messages, key=lambda message: size_of(message) >= PIECE_BYTES_MIN):
         if is_large:
             yield from map(encode_one, run)
@@ -81,9 +81,9 @@ def encode_many(messages: Sequence[Message]) -> Iterator[Pieces]:
 
 
 class CompactGateway:
-    """The part of `replog.transport.decode.Gateway` that checks these four, in either form.
+    """The part of `replog.transport.decode.Gateway` that validates these four, in either encoding.
 
-    One comparison lets the usual message pass. The checks behind it find out what is wrong.
+    One comparison accepts a valid message. The detailed checks run only to find out what is wrong.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class CompactGateway:
         decode_frames: DecodeFrames,
         reach: Callable[[], tuple[Term, Index]] = anywhere,
     ) -> None:
-        """Decodes and validates compact messages from one peer."""
+        """`source` and `target` come from the handshake. `reach` supplies the `ProgressBounds`."""
         self.source = source
         self.target = target
         self._limits = limits

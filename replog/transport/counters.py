@@ -1,10 +1,10 @@
-"""What the transport counts, for the metrics."""
+"""Transport counters for the metrics."""
 
 from __future__ import annotations
 
 
 class Counters:
-    """What the transport counts, all peers together, since its start."""
+    """Totals over all peers since the start."""
 
     __slots__ = (
         "bytes_received",

@@ -1,12 +1,11 @@
-"""The gateway from the wire to the core: every field that comes in is checked here.
+"""Decodes and validates every field of incoming peer messages.
 
-A rule broken raises `MalformedMessage` with the message's type, the field, what was found and what
-is allowed; the connection it came on is dropped. The rules are those that no correct node can break
-whatever the network does: values in range, terms that fit each other, sizes within the limits. What
-depends on the receiver's state (stale terms, unknown senders, gaps to its log) is the core's
-business.
+A violation raises `MalformedMessage`, naming the message type, the field, and the found and allowed
+values; the connection is then dropped. Only rules that a correct node can never break are checked
+here: value ranges, consistent terms and size limits. Checks that depend on the receiver's state
+(stale terms, unknown senders, log gaps) belong to the Raft core.
 
-`source` and `target` are not on the wire: they are those of the stream's handshake.
+`source` and `target` are not on the wire. They come from the connection's handshake.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ STATE_DIGEST_BYTES: Final = 8
 
 
 def parse_envelope(data: bytes) -> pb.Envelope:
-    """Raises `MalformedMessage` for bytes that are no envelope."""
+    """Raises `MalformedMessage` if `data` is not an envelope."""
     try:
         return pb.Envelope.FromString(data)
     except DecodeError:
@@ -62,12 +61,12 @@ def parse_envelope(data: bytes) -> pb.Envelope:
 
 
 class Gateway(CompactGateway):
-    """Turns the messages of one stream into the core's, checking all of them."""
+    """Decodes and validates the messages of one peer connection."""
 
     def decode(self, data: bytes) -> list[Message]:
         """The messages of one frame, in order.
 
-        Raises `MalformedMessage` if any of them breaks a rule. Then none counts.
+        If any is invalid, this raises `MalformedMessage` and none is delivered.
         """
         if data and data[0] in SHORT_KINDS:
             return [self._decode_short(data)]
@@ -87,7 +86,7 @@ class Gateway(CompactGateway):
             decoded.append(decoder(self, message, term))
         return decoded
 
-    # -- one method a type, in the order of the proto file ----------------------------------------
+    # -- one method per type, in the order of the proto file --------------------------------------
 
     def _append_entries(self, message: pb.Message, term: Term) -> AppendEntries:
         append = message.append_entries

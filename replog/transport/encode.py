@@ -1,8 +1,7 @@
-"""From the core's messages to the bytes of an envelope; the way back is `replog.transport.decode`.
+"""Encodes Raft messages into protobuf envelopes. The inverse is `replog.transport.decode`.
 
-`source` and `target` are not on the wire: they are those of the stream's handshake. An
-`InstallSnapshot` never travels as one message: the replica streams it as chunks, and the receiver's
-replica makes it anew once the body has verified.
+`InstallSnapshot` is never sent as one message. The replica streams it in chunks, and the receiver
+reconstructs it once the body is verified.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ _REFUSED_CHARACTERS_MAX: Final = 256
 
 
 def size_of(message: Message) -> int:
-    """Bytes that `message` will roughly take on the wire and takes in an outbox."""
+    """The approximate wire size of `message`, which is also its size in an outbox."""
     if type(message) is AppendEntries:
         return _MESSAGE_OVERHEAD_BYTES + (message.entries.size_bytes if message.entries is not None else 0)
     if type(message) is SnapshotChunk:
@@ -50,7 +49,7 @@ def size_of(message: Message) -> int:
 
 
 def encode_envelope(messages: Iterable[Message]) -> bytes:
-    """The bytes of one envelope. Frames are copied as they are, never looked into."""
+    """Serialize one envelope. Log frames are copied without being parsed."""
     envelope = pb.Envelope()
     add = envelope.messages.add
     for message in messages:

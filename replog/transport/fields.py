@@ -1,6 +1,6 @@
-"""The rules for the fields of a message that came from a peer.
+"""Validation of the fields of peer messages.
 
-Each function raises `MalformedMessage`, with the message's kind and the field.
+Each function raises `MalformedMessage`, naming the message kind and the field.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MEMBERSHIP_KIND: Final = bytes((EntryKind.MEMBERSHIP,))
 
 
 def check_peer_name(field: str, value: str) -> NodeId:
-    """`value` if it may name a node; raises `MalformedMessage`."""
+    """Return `value` if it is a valid node id."""
     try:
         check_name(field, value)
     except ConfigError as error:
@@ -40,18 +40,15 @@ def checked_term(kind: str, field: str, value: int) -> Term:
 
 
 def check_term(kind: str, term: Term) -> None:
-    """What is sent in or after an election has a term.
-
-    Only what a node says before its first election may have 0.
-    """
+    """Reject term 0, which is valid only in messages sent before the first election."""
     if not term:
         raise bad(kind, "term", term, "at least 1")
 
 
 def check_position(kind: str, name: str, index: Index, position_term: Term, term: Term) -> None:
-    """Check a position of a log: index and term are both 0, or both not.
+    """Check a log position: index and term are both 0 or both positive.
 
-    No entry is newer than the message that names it.
+    Its term cannot exceed the term of the message.
     """
     if (index == 0) != (position_term == 0):
         raise bad(kind, f"{name}_term", position_term, f"0 just where {name}_index is 0; it is {index}")
@@ -60,9 +57,9 @@ def check_position(kind: str, name: str, index: Index, position_term: Term, term
 
 
 def check_entries(frames: EntryFrames, prev_index: Index, prev_term: Term, term: Term) -> EntryRange:
-    """Verified frames against the message around them.
+    """Check verified frames against their message.
 
-    Between the entries, `decode_frames` has checked index and term already.
+    `decode_frames` has already checked the order of indexes and terms among the entries.
     """
     kind, terms = "append_entries", frames.terms
     if not frames.kinds:
@@ -98,7 +95,7 @@ def _memberships(kinds: bytes, payloads: Sequence[bytes], first_index: Index) ->
 
 
 def checked_membership(kind: str, payload: bytes) -> Membership:
-    """A membership that holds together: every node has a name, an address and one role."""
+    """Decode a membership, and check that each node has a valid id, a record and one role."""
     membership = decode_membership(payload)
     for node, member in membership.members.items():
         check_peer_name(f"{kind}: membership.members", node)

@@ -1,20 +1,20 @@
-"""Who a node says it is, and whom it believes: the judgements of the handshake, without any I/O.
+"""The rules of the peer handshake, without I/O.
 
-A peer is refused when one of these differs: the protocol's version, the cluster's id, what all must
-agree on (`ClusterConfig.fingerprint`), the first membership (where both have one), the name it
-reaches us by, its own name. And for the sake of what it once promised:
+A peer is refused if the two sides disagree on the protocol version, the cluster id, the shared
+settings (`ClusterConfig.fingerprint`), the initial membership (if both have one), or either node
+id. It is also refused if it may have forgotten what it promised:
 
-- its incarnation: another number than the membership records means another data directory. That
-  node has forgotten its votes and its log;
-- its promises: it shows less than it has shown before (its runs), or than it has acknowledged to
-  us. Its directory was restored from an older copy;
-- its epoch: a cluster that lost its quorum was recovered under a higher one, and who still lives in
-  the older one is shut out. A node that has no log yet (`joining`) belongs to no epoch.
+- Incarnation: a number other than the one in the membership means a new data directory, which
+  has lost the node's votes and log.
+- Promises: it reports less than it has reported (its runs) or acknowledged before, so its
+  directory was restored from an older copy.
+- Epoch: the cluster was recovered from quorum loss under a higher epoch, which fences nodes of
+  the older one. A node without a log (`joining`) belongs to no epoch.
 
-The first membership only keeps strangers apart. It is not compared for a peer that has a log and
-shows its recorded incarnation, so operators may edit `initial_members` once the cluster runs.
+The initial membership only keeps unrelated clusters apart. It is not compared for a peer that has a
+log and its recorded incarnation, so operators may edit `initial_members` later.
 
-A peer is also refused if it does not support the cluster version that this node has logged.
+Finally, a peer must support the cluster version that this node has logged.
 """
 
 from __future__ import annotations
@@ -70,13 +70,13 @@ def _ignore_application(_node: NodeId, _state_machine: str, _commands: bytes) ->
 _KEYS_READ_MAX: Final = 64
 _NAME_CHARACTERS_MAX: Final = 4000
 _A_MEMBER: Final = "a member of the cluster"
-"""Expected of a stranger. The refused node compares this text, so it is part of the protocol."""
+"""Sent to non-members. The refused node compares this text, so it is part of the protocol."""
 _OF_PROMISES: Final = frozenset({"run", "acknowledged"})
 
 
 @dataclass(slots=True, kw_only=True)
 class Identity:
-    """What the node tells of itself and knows of the others; the node keeps it up to date."""
+    """This node's side of the handshake, with callbacks into the node's state."""
 
     node_id: NodeId
     cluster_id: str
@@ -85,55 +85,53 @@ class Identity:
     incarnation: int = 0
     epoch: int = 0
     address: str = ""
-    """Advertised ``host:port``; empty until the server is bound, when none is configured."""
+    """The advertised `host:port`. If none is configured, empty until the listener is bound."""
     state_machine: str = ""
-    """What this node applies commands with."""
+    """The name of this node's state machine."""
     commands: bytes = b""
-    """Which ones its version of the application knows, where there can be several."""
+    """The commands that this version of the application supports, if it is versioned."""
     on_application_seen: Callable[[NodeId, str, bytes], None] = _ignore_application
-    """Told these two of each node that is welcome."""
+    """Called with the `state_machine` and `commands` of each accepted peer."""
     required_version: Callable[[], int] = lambda: VERSION_2
     """The cluster version that peers must support."""
     supported_version: Callable[[], int] = lambda: NEWEST_VERSION
     on_version_seen: Callable[[NodeId, int], None] = _forget
-    """Told the newest cluster version of each node that is welcome."""
+    """Called with the newest cluster version that each accepted peer supports."""
     on_disconnected: Callable[[NodeId], None] = _forget_log
-    """Told when that node's connection is over."""
+    """Called when a peer's inbound connection ends."""
     joining: Callable[[], bool] = _has_log
     """Whether this node still has no log of its own."""
     expected_incarnation: Callable[[NodeId], int | None] = _accept_any
-    """The recorded incarnation of a node; 0: not recorded, any is accepted; None: the node must not
-    be talked to.
-    """
+    """A node's recorded incarnation. 0: none is recorded, so accept any. None: refuse the node."""
     on_incarnation_seen: Callable[[NodeId, int], None] = _forget
-    """Told the incarnation that a node of this cluster shows, before it is judged."""
+    """Called with the incarnation of a node of this cluster, before it is checked."""
     on_log_seen: Callable[[NodeId], None] = _forget_log
-    """Told that a node of this cluster has a log."""
+    """Called when a node of this cluster turns out to have a log."""
     on_epoch_seen: Callable[[NodeId, int], None] = _forget
-    """Told a higher epoch of a node whose incarnation is the recorded one, if one is."""
+    """Called with a higher epoch, unless its node contradicts its recorded incarnation."""
     promises: Callable[[], Promises] = _promised_nothing
-    """What this node's own directory knows of its past."""
+    """What this node's data directory records of its past runs and its log."""
     broken_promise: Callable[[NodeId, int, Promises], tuple[str, str, str] | None] = _believe
-    """Given a node, its incarnation and its promises: (field, found, expected) of one that it has
-    forgotten. Without one its run is remembered.
+    """Checks a node's promises. Returns (field, found, expected) for one that it has forgotten;
+    otherwise records its run.
     """
     on_restored: Callable[[NodeId, str], None] = _ignore
-    """Told the member that knows of promises which this node's directory lacks, and what it
-    said.
+    """Called with the member, and its message, that knows of promises this node's directory
+    lacks.
     """
 
     on_rejected: Callable[[NodeId, str], None] = _ignore
-    """Told the member in whose membership this node has no place, and what it said."""
+    """Called with the member, and its message, whose membership does not include this node."""
 
     _insisting: set[NodeId] = dataclasses.field(default_factory=set, init=False)
-    """Members that have just refused our first membership: an earlier release, or one whose log
-    lacks this node. The next hello leaves it out, as that of a node that joined later does.
+    """Members that just refused our initial membership: an earlier release, or one whose log lacks
+    this node. The next hello omits it, as that of a node that joined later does.
     """
     _not_shown: set[NodeId] = dataclasses.field(default_factory=set, init=False)
-    """Those whose last hello left it out."""
+    """Members to which the last hello omitted it."""
 
     def hello(self, target: NodeId) -> pb.Hello:
-        """What opens the next connection to `target`."""
+        """The hello for the next connection to `target`."""
         self._not_shown.discard(target)
         if target in self._insisting:
             self._insisting.remove(target)
@@ -168,7 +166,7 @@ class Identity:
         )
 
     def reach(self) -> tuple[Term, Index]:
-        """The highest term and index that another member can have now."""
+        """The highest term and index that a correct member can have reached."""
         if self.joining() and not self.members_fingerprint:
             return anywhere()
         promises = self.promises()
@@ -176,11 +174,10 @@ class Identity:
         return min(term, TERM_MAX), min(index, INDEX_MAX)
 
     def judge(self, hello: pb.Hello, certified: NodeId | None = None) -> pb.Refused | None:
-        """None when the sender of `hello` is welcome; otherwise the field that differs.
+        """Return None if the sender of `hello` is accepted, or else the mismatching field.
 
-        `certified`: the node whose certificate was shown; None: this node speaks plain text.
-
-        Raises `MalformedMessage` for what no node says.
+        `certified` is the node id in the peer's certificate; None without TLS. Raises
+        `MalformedMessage` for an invalid hello.
         """
         check_peer_name("hello.source", hello.source)
         if certified is not None and hello.source != certified:
@@ -213,7 +210,7 @@ class Identity:
         return refused
 
     def judge_accepted(self, accepted: pb.Accepted, target: NodeId) -> None:
-        """Raises `PeerRefused` when the node that accepted us is not the one we want to talk to."""
+        """Raise `PeerRefused` unless the node that accepted us is a valid `target`."""
         if target in self._not_shown and (accepted.joining or not self._is_recorded(target, accepted.incarnation)):
             raise PeerRefused(
                 f"refused {target}: its data directory is new, and its initial_members differ from this node's; "
@@ -225,11 +222,11 @@ class Identity:
             raise PeerRefused(f"refused {target}: {describe(refused)}")
 
     def refused_by(self, node: NodeId, refused: pb.Refused) -> None:
-        """What `node` tells of itself by refusing us."""
+        """Learn what we can from being refused by `node`."""
         if not refused.incarnation or refused.field in {"cluster_id", "target", "version"}:
             return
         if refused.field.startswith(("initial_members.", "members_fingerprint")):
-            # Do not note its incarnation: a leader would record it, and so vouch for a stranger.
+            # Do not note its incarnation: a leader would record it, and so admit a foreign node.
             if self._is_recorded(node, refused.incarnation):
                 self._insisting.add(node)
             return
@@ -240,7 +237,7 @@ class Identity:
         if (is_stranger or is_replaced) and self.expected_incarnation(node) in (0, refused.incarnation):
             self.on_rejected(node, describe(refused))
         if refused.field == "incarnation":
-            self.on_log_seen(node)  # else it would expect none
+            self.on_log_seen(node)  # otherwise it would expect no incarnation
         elif (
             refused.field == "epoch"
             and self.expected_incarnation(node) in (0, refused.incarnation)
@@ -253,14 +250,14 @@ class Identity:
             self.on_restored(node, describe(refused))
 
     def _is_recorded(self, node: NodeId, incarnation: int) -> bool:
-        """Whether this node's log knows that data directory as `node`."""
+        """Whether this node's log records `incarnation` as the data directory of `node`."""
         return incarnation != 0 and self.expected_incarnation(node) == incarnation
 
     def _judge_run(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> pb.Refused | None:
         expected = self.expected_incarnation(node)
         incarnation, epoch, joining = shown.incarnation, shown.epoch, shown.joining
         if expected is None:
-            # A member from before a recovery is a stranger by now. Only the epoch fences it.
+            # A member from before a recovery is unknown by now. Only the epoch fences it.
             if epoch < self.epoch and not joining:
                 return self._refused("epoch", epoch, self.epoch)
             return self._refused("source", node, _A_MEMBER)
@@ -298,7 +295,7 @@ def _decoded(shown: pb.Promises) -> Promises:
 
 
 def describe(refused: pb.Refused) -> str:
-    """One line for people, both values named."""
+    """A one-line description with both values and a remedy."""
     advice = {
         "version": "; one of the two speaks only newer versions of the protocol: upgrade replog on the other",
         "incarnation": "; the node's data directory was made anew or restored: it must rejoin as a learner",

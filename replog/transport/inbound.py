@@ -1,7 +1,6 @@
-"""The connections of peers to this node: hello and judgement, then envelopes until the end.
+"""Inbound peer connections: a handshake, then messages until the connection ends.
 
-A node has one connection to us at a time: a newer one takes an older one's place, which may be half
-dead and not know it.
+Each peer has one connection to this node. A newer one replaces the older, which may be half-open.
 """
 
 from __future__ import annotations
@@ -31,17 +30,15 @@ from replog.types import NodeId
 logger = named_logger("replog.transport")
 
 REFUSALS_REMEMBERED_MAX: Final = 256
-"""Strangers may come under any name; when so many are remembered, all are forgotten and told once
-more.
-"""
+"""Refused peers can claim any id. At this many, the set is cleared and each is logged again."""
 HELLO_SECONDS_MAX: Final = 5.0
-"""A connection that has not said hello by then is closed."""
 
 
 class InboundConnections:
-    """Answers the upgrade to the peers' protocol (`upgrade`), from `start` on until `stop`.
+    """Accepts upgrades to the peer protocol between `start` and `stop`.
 
-    `on_called` is told who calls and from where, `on_gone` whose connection is over.
+    `on_called` gets the id and address of a peer that has connected, `on_gone` the id of one that
+    has disconnected.
     """
 
     def __init__(
@@ -58,7 +55,7 @@ class InboundConnections:
     ) -> None:
         self.identity = identity
         self.members: Container[NodeId] = ()
-        """Who need not be judged again at each message."""
+        """Current members, whose membership need not be rechecked for each message."""
         self._audit = audit if audit is not None else AuditLog(identity.node_id)
         self.decode_frames = decode_frames
         self.limits = limits
@@ -68,9 +65,9 @@ class InboundConnections:
         self._on_called = on_called
         self._on_gone = on_gone
         self._newest: dict[NodeId, _Inbound] = {}
-        self._open: dict[_Inbound, None] = {}  # ordered, so that a simulated run is the same each time
+        self._open: dict[_Inbound, None] = {}  # ordered, to keep simulations deterministic
         self._refusals: dict[NodeId, str] = {}
-        """Why each node was refused last, as people were told."""
+        """The last logged reason for refusing each node."""
 
     def start(self, receive: Receive) -> None:
         self.receive = receive
@@ -82,7 +79,7 @@ class InboundConnections:
             inbound.close(streams.UNAVAILABLE, "this node is stopping")
 
     def upgrade(self, request: Request) -> asyncio.Protocol | Response:
-        """A peer, or somebody who says so, wants to send."""
+        """Take over a connection that requests the peer protocol."""
         if self.receive is None:
             return Response(503, b"this node is starting or stopping\n")
         if len(self._open) >= CONNECTIONS_INBOUND_MAX:
@@ -98,7 +95,7 @@ class InboundConnections:
     # -- for its connections ----------------------------------------------------------------------
 
     def accept(self, source: NodeId, address: str, inbound: _Inbound) -> None:
-        """`inbound` is the connection of `source` from now on."""
+        """Make `inbound` the current connection of `source`."""
         self._refusals.pop(source, None)
         older, self._newest[source] = self._newest.get(source), inbound
         if older is not None:
@@ -117,7 +114,7 @@ class InboundConnections:
         logger.warning("%s: dropped the connection of %s: %s", self.identity.node_id, where, error)
 
     def tell_refused(self, source: NodeId, where: str, caller: Caller, reason: str) -> None:
-        """A refused node calls again and again: people hear of it once for each reason."""
+        """Count a refusal. The node keeps reconnecting, so each reason is a warning only once."""
         self.counters.refused += 1
         self._audit.refused(where, caller, PEER_PROTOCOL, f"{source}: {reason}")
         is_news = self._refusals.get(source) != reason
@@ -129,8 +126,6 @@ class InboundConnections:
 
 
 class _Inbound:
-    """One connection to this node."""
-
     def __init__(self, all_of_them: InboundConnections, request: Request) -> None:
         self._all = all_of_them
         self._where = request.peer
@@ -138,19 +133,18 @@ class _Inbound:
         self._slot = request.slot
         self._source: NodeId | None = None
         self._gateway: Gateway | None = None
-        """Of a peer that was accepted."""
+        """Set once the peer is accepted."""
         self.frames = Frames(
             payload_bytes_max=all_of_them.limits.envelope_bytes_max,
             silence_seconds_max=all_of_them.silence_seconds_max,
             deliver=self._deliver,
             ended=self._ended,
-            is_waiting=lambda: True,  # for the next heartbeat: a peer that is gone holds no place here
+            is_waiting=lambda: True,  # always expect heartbeats, so that a dead peer frees its slot
             slot=request.slot,
         )
         self._deadline = asyncio.get_running_loop().call_later(HELLO_SECONDS_MAX, self._too_late)
 
     def close(self, status: int, text: str) -> None:
-        """Take nothing more."""
         self._gateway = None
         self.frames.close(status, text)
 
@@ -167,7 +161,7 @@ class _Inbound:
         self._all.ended(self._source, self)
 
     def _deliver(self, payloads: list[bytes]) -> None:
-        """Of payloads that came together, those in front of a bad one count."""
+        """Handle a batch of payloads. Those before a malformed one are delivered."""
         try:
             if self._source is None:
                 self._greet(payloads[0])
@@ -179,7 +173,7 @@ class _Inbound:
             self.close(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}")
 
     def _greet(self, first: bytes) -> None:
-        """Judge who calls, and answer."""
+        """Check the hello and reply to it."""
         envelope = parse_envelope(first)
         if not envelope.HasField("hello") or envelope.messages:
             raise MalformedMessage("the first envelope of a connection has a hello and nothing else")
@@ -214,7 +208,7 @@ class _Inbound:
             for data in envelopes:
                 messages += gateway.decode(data)
                 counters.bytes_received += len(data)
-        finally:  # those in front of a bad one count
+        finally:  # deliver the messages before a malformed one
             counters.messages_received += len(messages)
             if messages:
                 receive(messages)

@@ -1,4 +1,4 @@
-"""What the node asks of a transport: send without blocking, and deliver what comes in."""
+"""The transport interface: non-blocking sends, and callbacks for what arrives."""
 
 from __future__ import annotations
 
@@ -9,17 +9,15 @@ from replog.replica.messages import Message
 from replog.types import EntryFrames, Index, NodeId
 
 Receive = Callable[[Sequence[Message]], None]
-"""Called on the loop with the messages of one batch, in the order the peer sent them; must not
-block.
-"""
+"""Called on the loop with a batch of messages in the sender's order. Must not block."""
 PeerLost = Callable[[NodeId], None]
-"""Called when the stream to a peer broke or messages on it were dropped: its progress must be
-probed again. Not called again for what is dropped until there is another stream.
+"""Called when a peer's connection broke or messages to it were dropped, so that its progress must
+be probed again. Further drops are not reported until there is a new connection.
 """
 DecodeFrames = Callable[[bytes, Index], EntryFrames]
-"""Verify the frames of a batch that starts at an index; raises `MalformedMessage`.
+"""Verifies the frames of a batch that starts at an index. Raises `MalformedMessage`.
 
-Injected: the wire knows no log format.
+It is injected because the transport does not know the log format.
 """
 
 

@@ -1,9 +1,8 @@
-"""What is queued for one peer: bounded in bytes, oldest append dropped first.
+"""The bounded send queue of one peer.
 
-An append can be made again from the log, so it is what gives way; votes, acknowledgements and
-heartbeats are small and stay. Only where nothing but them is left does the oldest of all go.
-Whoever queues learns that something was dropped and reports the peer as lost: its progress is
-probed again.
+On overflow the oldest append is dropped, since it can be rebuilt from the log. Votes,
+acknowledgements and heartbeats are small, and are dropped only if no append is left. After a drop
+the caller reports the peer as lost, so that its progress is probed again.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ from replog.transport.encode import size_of
 class Outbox:
     """Messages for one peer, in order.
 
-    Invariant: `size_bytes` is the sum of their sizes and at most the limit, one message alone
-    apart.
+    Invariant: `size_bytes` is the sum of their sizes. After `bound` it is within the limit, unless
+    there is only one message.
     """
 
     __slots__ = ("_messages", "dropped", "size_bytes")
@@ -34,16 +33,13 @@ class Outbox:
         return len(self._messages)
 
     def put(self, message: Message) -> None:
-        """Queue `message`; `bound` holds the queue to its limits."""
+        """Queue `message`. The limits are enforced by `bound`."""
         size = size_of(message)
         self._messages.append((message, size))
         self.size_bytes += size
 
     def bound(self, bytes_max: int, messages_max: int | None = None) -> bool:
-        """Drop until both limits hold, the newest message always staying.
-
-        True when something was dropped.
-        """
+        """Drop messages until both limits hold, but never the newest. Returns whether any was."""
         messages = self._messages
         dropped = False
         while len(messages) > 1 and (
@@ -67,7 +63,7 @@ class Outbox:
         self.dropped += 1
 
     def take(self, bytes_target: int) -> list[Message]:
-        """The oldest messages, at least one if there is any, until they reach `bytes_target`."""
+        """Remove and return the oldest messages until they reach `bytes_target`."""
         messages = self._messages
         if self.size_bytes < bytes_target:
             taken = [message for message, _ in messages]
@@ -83,7 +79,7 @@ class Outbox:
         return taken
 
     def clear(self) -> int:
-        """Drop everything; returns how many messages that were."""
+        """Drop all messages, and return their number."""
         count = len(self._messages)
         self._messages.clear()
         self.size_bytes = 0

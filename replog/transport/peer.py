@@ -1,16 +1,14 @@
-"""One peer: a long-lived connection to it, an outbox before it, and the patience to open it again.
+"""The outbound connection to one peer, with its outbox and reconnection.
 
-`put` and `flush` never block. Where the connection is idle, the write begins within `flush`, so
-that the bytes are out before the owner syncs. While a write waits, what comes in meanwhile makes up
-the next envelope. So the number of envelopes follows the network's pace, and not the number of
-messages.
+`put` and `flush` never block. On an idle connection, `flush` writes immediately, so that the bytes
+leave before the owner syncs. While the socket is blocked, messages accumulate into the next
+envelope; the number of envelopes follows the network's pace.
 
-The peer's task opens connections and waits for their end; writing wakes no task. Between attempts
-the pause grows up to `BACKOFF_SECONDS_MAX`, short enough that a peer that comes back is found
-within an election timeout. A peer that connects to us is tried at once.
+The peer's task only opens connections and waits for them to end; writing wakes no task.
+Reconnection uses exponential backoff up to `BACKOFF_SECONDS_MAX`, so a returning peer is found
+within an election timeout. A peer that connects to us is redialled immediately.
 
-A connection that broke is reported to the owner (`on_lost`) once, and not with each message that is
-dropped until there is another one.
+A broken connection is reported to the owner (`on_lost`) once, not for each dropped message.
 """
 
 from __future__ import annotations
@@ -50,29 +48,29 @@ from replog.types import NodeId
 logger = named_logger("replog.transport")
 
 CONNECT_SECONDS_MAX: Final = 3.0
-"""Resolve, connect and handshake together."""
+"""Timeout for name resolution, connection and handshake together."""
 BACKOFF_SECONDS_MIN: Final = 0.02
 BACKOFF_SECONDS_MAX: Final = 1.0
 NUDGED_SECONDS_MAX: Final = 0.5
-"""An attempt that was begun before the peer called may last so much longer: it may have gone to
-nobody, and waits for an answer.
+"""Once the peer has connected to us, an earlier attempt gets only this much longer. It may have
+been sent while the peer was down.
 """
 _TRUST_SECONDS: Final = 1.0
-"""So often an open connection is looked at: does the peer's certificate still count?"""
+"""How often the certificate of a connected peer is rechecked."""
 _HELD_SECONDS: Final = 1.0
-"""A connection that held this long was a good one: the pauses start anew behind it."""
+"""A connection that lasted this long resets the backoff."""
 _AWAY_SECONDS: Final = 3.0
-"""People hear of a peer that does not answer for so long. Nodes that start or stop together are
-away for less.
+"""A peer that is unreachable for this long is logged as a warning. Nodes that start or stop
+together miss each other for less.
 """
 
 
 class ConnectionEnded(ReplogError):
-    """The connection to a peer could not be opened or broke. It is opened again; nothing to do."""
+    """The connection to a peer failed. It is reopened automatically."""
 
 
 class ConnectionBroke(ConnectionEnded):
-    """It was open, and ended without a word from the peer that it stops."""
+    """An open connection ended without the peer announcing that it stops."""
 
 
 class Peer:
@@ -98,29 +96,28 @@ class Peer:
         self.address = address
         self.connected = False
         self.last_error = ""
-        """Why the last attempt failed or the last connection broke; empty while all is well."""
+        """Why the last attempt or connection failed; empty while connected."""
         self._silent_since: float | None = None
-        """When the last connection broke, or the first attempt failed; None while all is well."""
+        """When the peer became unreachable; None while connected."""
         self._warned_of = ""
-        """Of what people were warned since the last connection."""
+        """The last warning logged since the last connection."""
         self._identity = identity
         self._limits = limits
         self._silence_seconds_max = silence_seconds_max
         self._outbox_bytes_max = outbox_bytes_max
         self._counters = counters
         self._reads_short = False
-        """The peer has said that it knows `replog.transport.compact`."""
+        """The peer supports `replog.transport.compact`."""
         self._certificates = certificates
         self._on_lost = on_lost
         self._outbox = Outbox()
         self._frames: Frames | None = None
-        """Of the open connection, from the end of its handshake on."""
+        """Set while connected, after the handshake."""
         self._nudge = asyncio.Event()
-        """The peer has called since the last attempt began."""
+        """The peer has connected to us since the last attempt began."""
         self._handshake_deadline: asyncio.Timeout | None = None
-        """Of the attempt that is under way."""
         self._lost_unconnected = False
-        """Messages were dropped while there was no connection, and nobody was told."""
+        """Messages were dropped while disconnected, and this has not been reported yet."""
         self._task: asyncio.Task[None] | None = None
         self._loss_scheduled = False
 
@@ -138,7 +135,7 @@ class Peer:
             await asyncio.wait([task])
 
     def write_at_once(self, message: Message) -> bool:
-        """Write a lone message. False: others wait before it, so queue it."""
+        """Fast path for a single message. Returns False if it must be queued behind others."""
         frames = self._frames
         if frames is None or frames.is_blocked or self._outbox.size_bytes:
             return False
@@ -154,23 +151,21 @@ class Peer:
         self._outbox.put(message)
 
     def flush(self) -> None:
-        """Hold the outbox to its limit and have it written."""
+        """Enforce the outbox's limit and start writing."""
         if self.connected:
             if self._outbox.bound(self._outbox_bytes_max):
                 self._report_lost()
         elif self._outbox.bound(
             min(self._outbox_bytes_max, OUTBOX_UNCONNECTED_BYTES_MAX), messages_max=OUTBOX_UNCONNECTED_MESSAGES_MAX
         ):
-            # Reported once, when there is a connection again: the owner can do nothing about it
-            # before, and each report costs it a turn.
+            # Report this once, after reconnecting: until then the owner can do nothing about it,
+            # and each report costs it a turn.
             self._lost_unconnected = True
             self._count_dropped()
         self._write_on()
 
     def try_now(self) -> None:
-        """The peer has called: do not wait for the end of the pause, nor long for an attempt that
-        began before.
-        """
+        """The peer is up: skip the backoff, and shorten the timeout of an earlier attempt."""
         self._nudge.set()
         deadline, soon = self._handshake_deadline, asyncio.get_running_loop().time() + NUDGED_SECONDS_MAX
         if deadline is not None and not deadline.expired() and (deadline.when() or 0.0) > soon:
@@ -178,13 +173,12 @@ class Peer:
 
     @property
     def silent_seconds(self) -> float:
-        """For how long there has been no connection; 0 while all is well."""
+        """How long the peer has been unreachable; 0 while connected."""
         return asyncio.get_running_loop().time() - self._silent_since if self._silent_since is not None else 0.0
 
     # -- the task ---------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        """Connection after connection, for ever."""
         while True:
             await AsyncRetrying(
                 sleep=self._pause,
@@ -202,9 +196,9 @@ class Peer:
             return
 
     async def _one_connection(self) -> None:
-        """Connect and write until the end.
+        """Connect, and wait until the connection ends.
 
-        Returns when a connection that held for a while broke, raises when it did not even hold.
+        Returns if the connection lasted a while. Otherwise raises, so that the backoff grows.
         """
         loop = asyncio.get_running_loop()
         self._nudge.clear()
@@ -229,13 +223,13 @@ class Peer:
             logger.exception("%s: a mistake of ours on the way to %s", self._identity.node_id, self._where)
             raise ConnectionEnded(
                 f"{self._where}: {error}"
-            ) from error  # tried again: it must not cost the peer for good
+            ) from error  # retry, so that a bug does not lose the peer permanently
         finally:
             frames.close()
             self._end()
 
     async def _handshake(self, frames: Frames, attempt: _Attempt) -> tuple[Credential, Trust] | None:
-        """Connect, say who we are, and judge who answers. Returns what it has shown."""
+        """Connect, send the hello and check the reply. Returns the peer's verified certificate."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX) as self._handshake_deadline:
                 credential = await dial(self.address, PEER_PROTOCOL, frames, self._certificates, node=self.node)
@@ -267,7 +261,7 @@ class Peer:
         return credential
 
     async def _until_ended(self, attempt: _Attempt, credential: tuple[Credential, Trust] | None) -> None:
-        """Raises `ConnectionEnded`, also when the peer's certificate counts no more."""
+        """Raise `ConnectionEnded` when the connection ends or its certificate becomes invalid."""
         certificates = self._certificates
         if credential is not None and certificates is not None:
             shown, before = credential
@@ -280,7 +274,7 @@ class Peer:
         raise ConnectionEnded(text) if attempt.peer_stops else ConnectionBroke(text)
 
     def _begin(self, frames: Frames) -> None:
-        """The connection is good: `flush` writes to it from now on."""
+        """The handshake has succeeded; `flush` writes to `frames` from now on."""
         self._frames = frames
         self.connected = True
         self._counters.connects += 1
@@ -300,7 +294,7 @@ class Peer:
             self._report_lost()
 
     def _write_on(self) -> None:
-        """Write what is queued, as far as the connection takes it."""
+        """Write queued messages until the socket blocks."""
         frames, outbox = self._frames, self._outbox
         while outbox and frames is not None and frames.is_open and not frames.is_blocked:
             messages = outbox.take(ENVELOPE_BYTES_TARGET)
@@ -309,12 +303,10 @@ class Peer:
                 self._counters.bytes_sent += sum(map(len, pieces))
                 frames.write(pieces)
 
-    # -- what is lost, and who is told ------------------------------------------------------------
+    # -- reporting losses -------------------------------------------------------------------------
 
     def _report_lost(self) -> None:
-        """In a later iteration, once for all that was lost in this one: the owner may be in the
-        middle of a turn.
-        """
+        """Report once, in a later loop iteration: the owner may be in the middle of a turn."""
         self._count_dropped()
         if not self._loss_scheduled:
             self._loss_scheduled = True
@@ -333,7 +325,7 @@ class Peer:
         return f"{self.node} at {self.address}"
 
     def _tell_failed(self, error: ReplogError) -> None:
-        """Warn people of each refusal, and once of a peer that is away."""
+        """Log a failure. Each new refusal is a warning, and so is the start of an outage."""
         text, now = str(error), asyncio.get_running_loop().time()
         if self._silent_since is None:
             self._silent_since = now
@@ -350,18 +342,18 @@ class Peer:
 
 
 class _Attempt:
-    """What comes back on one connection: an answer to the hello, and the end."""
+    """What one outbound connection receives: the reply to the hello, and its end."""
 
     def __init__(self, write_on: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()
         self.answer: asyncio.Future[bytes] = loop.create_future()
         self.ended: asyncio.Future[str] = loop.create_future()
         self.peer_stops = False
-        """It has said so."""
+        """The peer announced that it is stopping."""
         self.writable = write_on
 
     def deliver(self, payloads: list[bytes]) -> None:
-        """Behind its answer a peer says nothing; its messages come on its own connection."""
+        """After its reply the peer sends nothing here; it has its own connection to us."""
         if not self.answer.done():
             self.answer.set_result(payloads[0])
 

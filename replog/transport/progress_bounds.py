@@ -1,8 +1,8 @@
-"""How far a correct member can have come: its terms and indexes are held to it.
+"""Upper bounds on the terms and indexes that a correct member can have reached.
 
-One message of term 2^63 - 1 that was believed would leave no term for the next election. What a
-member can have reached follows from what this node has reached itself, and from how long elections
-and writes take at least. A node that joins has reached nothing, and believes the first it hears.
+Accepting one message with term 2^63 - 1 would leave no term for the next election. The bounds
+follow from this node's own term and index, and from the minimum duration of elections and writes. A
+joining node has no history, so it accepts any value.
 """
 
 from __future__ import annotations
@@ -14,25 +14,25 @@ from replog.errors import MalformedMessage
 from replog.types import INDEX_MAX, TERM_MAX, Index, Term
 
 TERMS_AHEAD_MAX: Final = 2**32
-"""Each term takes an election timeout of some node. With default settings, seven voters that do
-nothing else than elect need 19 years for so many.
+"""Each term costs some node an election timeout. With default settings, seven voters that do
+nothing but campaign need 19 years for this many.
 """
 ENTRIES_AHEAD_MAX: Final = 2**48
-"""Nine years of a million entries a second."""
+"""Nine years at a million entries per second."""
 
 
 def anywhere() -> tuple[Term, Index]:
-    """For who knows of no limit but those of the format."""
+    """No bounds but those of the format."""
     return TERM_MAX, INDEX_MAX
 
 
 class ProgressBounds:
-    """Compares with what was reached when it was asked last, and asks again where that is less."""
+    """Caches the bounds, and refreshes them before it rejects a value."""
 
     __slots__ = ("_ask", "index_max", "term_max")
 
     def __init__(self, ask: Callable[[], tuple[Term, Index]] = anywhere) -> None:
-        """`ask`: the highest term and index that a correct member can have now."""
+        """`ask` returns the current bounds on term and index."""
         self._ask = ask
         self.term_max, self.index_max = ask()
 
@@ -44,7 +44,7 @@ class ProgressBounds:
                 raise bad(kind, "term", term, f"at most {self.term_max}")
 
     def check_index(self, kind: str, field: str, index: Index) -> Index:
-        """`index` again. Raises `MalformedMessage`."""
+        """Return `index`, or raise `MalformedMessage`."""
         if index > self.index_max:
             self.term_max, self.index_max = self._ask()
             if index > self.index_max:

@@ -1,9 +1,8 @@
-"""Raft's messages between nodes: one `Peer` for each node that is sent to, one connection from each
-node that sends (`replog.transport.inbound`).
+"""`PeerTransport`: one outbound `Peer` per destination, and the inbound connections.
 
-The transport has no port of its own. The node's listener hands it the connections that ask for the
-peers' protocol (`upgrade`). A node that connects tells its advertised address, so that one which
-knows no membership yet can answer its leader.
+The transport has no port of its own. The node's listener hands it the connections that upgrade to
+the peer protocol. A connecting node sends its advertised address, so that a node that has no
+membership yet can reply to its leader.
 """
 
 from __future__ import annotations
@@ -25,10 +24,7 @@ from replog.types import NodeId
 
 
 class PeerTransport:
-    """See `replog.transport.interface.Transport`.
-
-    All methods are for the loop on which it was started.
-    """
+    """The `Transport` over TCP. Use it only on the loop on which it was started."""
 
     def __init__(
         self,
@@ -41,7 +37,7 @@ class PeerTransport:
         certificates: Certificates | None = None,
         audit: AuditLog | None = None,
     ) -> None:
-        """`silence_seconds_max`: a peer that owes a sign of life for so long is connected anew."""
+        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected."""
         self.identity = identity
         self.counters = Counters()
         self._limits = limits
@@ -51,9 +47,7 @@ class PeerTransport:
         self._peers: dict[NodeId, Peer] = {}
         self._members: dict[NodeId, str] = {}
         self._callers: dict[NodeId, str] = {}
-        """Advertised addresses of nodes whose connection to us is open; one is used when something
-        is sent to it that the membership has no address for.
-        """
+        """Advertised addresses of the nodes connected to us, for replies to non-members."""
         self._inbound = InboundConnections(
             identity,
             decode_frames=decode_frames,
@@ -77,9 +71,7 @@ class PeerTransport:
         self._reconcile(self._members)
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Queue each message for its `target`; one for a node whose address is not known is
-        dropped.
-        """
+        """Queue each message for its `target`, or drop it if the address is unknown."""
         by_node = self._peers
         if len(messages) == 1:
             peer = by_node.get(messages[0].target)
@@ -104,9 +96,10 @@ class PeerTransport:
             peer.flush()
 
     def set_peers(self, addresses: Mapping[NodeId, str]) -> None:
-        """The membership's nodes, without this one.
+        """Set the members other than this node.
 
-        Connections to others are closed (one is opened again to answer a node that calls).
+        Connections to non-members are closed, and reopened only to reply to one that connects to
+        us.
         """
         assert self.identity.node_id not in addresses
         self._members = self._inbound.members = dict(addresses)
@@ -123,15 +116,15 @@ class PeerTransport:
         while self._stopping:
             await asyncio.wait(self._stopping)
 
-    # -- for the listener, and for people ---------------------------------------------------------
+    # -- for the listener and the status ----------------------------------------------------------
 
     def upgrade(self, request: Request) -> asyncio.Protocol | Response:
-        """Take over the connection of somebody who asks for the peers' protocol."""
+        """Take over a connection that requests the peer protocol."""
         return self._inbound.upgrade(request)
 
     @property
     def connected(self) -> tuple[NodeId, ...]:
-        """Peers to whom there is a connection now."""
+        """The peers that are connected now."""
         return tuple(sorted(node for node, peer in self._peers.items() if peer.connected))
 
     def peer_error(self, node: NodeId) -> str:
@@ -140,14 +133,14 @@ class PeerTransport:
         return peer.last_error if peer is not None else "not a peer"
 
     def silent_seconds(self, node: NodeId) -> float:
-        """For how long there has been no connection to `node`; 0 while there is one."""
+        """How long `node` has been unreachable; 0 while connected."""
         peer = self._peers.get(node)
         return peer.silent_seconds if peer is not None else 0.0
 
     # -- outbound ---------------------------------------------------------------------------------
 
     def _reconcile(self, wanted: Mapping[NodeId, str]) -> None:
-        """Have a peer for each of `wanted` and for no other."""
+        """Keep exactly one `Peer` for each node in `wanted`."""
         for node in [node for node, peer in self._peers.items() if wanted.get(node) != peer.address]:
             self._end(self._peers.pop(node))
         for node, address in wanted.items():
@@ -155,9 +148,7 @@ class PeerTransport:
                 self._open(node, address)
 
     def _answer_to(self, node: NodeId) -> Peer | None:
-        """A peer for a node that the membership does not have (yet, or any more) and that calls us;
-        None for one that does not.
-        """
+        """Open a `Peer` for a non-member that is connected to us; None for any other node."""
         address = self._callers.get(node)
         return self._open(node, address) if address is not None and self._receive is not None else None
 
@@ -188,7 +179,7 @@ class PeerTransport:
     # -- inbound ----------------------------------------------------------------------------------
 
     def _called(self, source: NodeId, address: str) -> None:
-        """`source` is up and calls from `address`."""
+        """`source` has connected, advertising `address`."""
         if address and self._callers.get(source) != address:
             self._callers[source] = address
             self._end_answers_to(source)
@@ -197,7 +188,6 @@ class PeerTransport:
             peer.try_now()
 
     def _forget(self, source: NodeId) -> None:
-        """The connection of `source` to us is over."""
         self._callers.pop(source, None)
         self.identity.on_disconnected(source)
         self._end_answers_to(source)
