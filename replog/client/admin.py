@@ -102,7 +102,7 @@ class AdminClient:
         except ValueError:
             status = None
         if not isinstance(status, dict):
-            raise Unavailable(f"{self.address} answered {methods.STATUS} with what is no status of replog")
+            raise Unavailable(f"{self.address}: the response to {methods.STATUS} is not a replog status")
         found = status.get("status_format", methods.STATUS_FORMAT)
         if found != methods.STATUS_FORMAT:
             raise MalformedMessage(
@@ -214,7 +214,7 @@ class AdminClient:
         loop = asyncio.get_running_loop()
         if self._loop not in (None, loop):
             raise RuntimeError(
-                "this AdminClient belongs to another event loop (or to the process before a fork); create a new one"
+                "this AdminClient belongs to another event loop (or to the parent of a fork); create a new one"
             )
         if self._tls is not None and self._certificates is None:
             self._certificates = Certificates(self._tls, listens=False, asks_for=HTTP2)

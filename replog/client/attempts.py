@@ -110,7 +110,7 @@ class Attempts:
         if task.cancelled():
             call.client_closed()
         else:
-            call.give_up(f"this client failed: {task.exception()!r}", Unavailable)
+            call.give_up(f"internal client error: {task.exception()!r}", Unavailable)
 
     async def _retry(self, call: Call) -> None:
         """Retry until the call ends. Its deadline and `close` cancel this task."""

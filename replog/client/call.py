@@ -69,7 +69,7 @@ class Call:
     def is_known_to(self, welcome: pb.Welcome) -> bool:
         """Whether the node supports the change feed. If not, fail the call."""
         if welcome.version < FOLLOW_VERSION:
-            self.end(Unavailable(f"{welcome.node} runs a version of replog that has no changes yet; upgrade it"))
+            self.end(Unavailable(f"{welcome.node} runs a release of replog without the change feed; upgrade it"))
         return welcome.version >= FOLLOW_VERSION
 
     def take(self, request: pb.Request) -> None:
@@ -93,7 +93,7 @@ class Call:
         except ReplogError as error:
             self.end(error)
         except ValueError as error:
-            self.end(OutcomeUnknown(f"{self.what}: the answer is not one to this request: {error}"))
+            self.end(OutcomeUnknown(f"{self.what}: the reply does not match the request: {error}"))
         else:
             self._finish()
         self.in_flight = False
@@ -107,7 +107,7 @@ class Call:
             if self.is_read:
                 error = Unavailable(f"{self.what}: no answer: {error}")
             else:
-                error = OutcomeUnknown(f"{self.what}: {error}; it was sent, and may be done or not")
+                error = OutcomeUnknown(f"{self.what}: {error}; the request was sent, and its outcome is unknown")
         if not self.over:
             self._on_failure(self, error)
 
@@ -157,8 +157,8 @@ class Call:
         """
         self.open = False
         if self.in_flight and not self.is_read:
-            before = f" (the attempt before: {self.last_error})" if self.last_error is not None else ""
-            self.end(OutcomeUnknown(f"{self.what}: {reason}{before}; it was sent, and may be done or not"))
+            before = f" (previous attempt: {self.last_error})" if self.last_error is not None else ""
+            self.end(OutcomeUnknown(f"{self.what}: {reason}{before}; the request was sent, and its outcome is unknown"))
         else:
             self.end(self.last_error or error(f"{self.what}: {reason}"))
 

@@ -304,7 +304,7 @@ class ReplogClient(ObjectAccess):
         try:
             return await call.future
         finally:
-            call.give_up("the reader has left", Unavailable)
+            call.give_up("the caller stopped waiting", Unavailable)
 
     def _newest_index(self) -> asyncio.Future[Index]:
         future = self._begin_barrier(None)
@@ -383,7 +383,7 @@ class ReplogClient(ObjectAccess):
         if self._loop is not loop:
             if self._loop is not None:
                 raise RuntimeError(
-                    "this ReplogClient belongs to another event loop (or to the process before a fork); make one here"
+                    "this ReplogClient belongs to another event loop (or to the parent of a fork); create a new one"
                 )
             self._loop = loop
         return loop

@@ -236,26 +236,25 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
     witness = _witness(best, found)
     if witness is not None and witness["role"] != "leader":
         notes.append(
-            f"{witness['leader']} leads according to {witness['node_id']}, but does not answer at its member address: "
-            "name every node in --endpoints to see them all"
+            f"{witness['node_id']} reports {witness['leader']} as leader, which is unreachable at its member address: "
+            "list every node in --endpoints to see them all"
         )
     elif witness is None:
         notes.append(
-            "no node that answers leads, and none has heard from a leader for "
-            + duration(_leaderless_seconds(best, found) or 0.0)
+            "no leader: no reachable node has heard from one for " + duration(_leaderless_seconds(best, found) or 0.0)
         )
     if best["transfer_target"]:
-        notes.append(f"leadership is being handed to {best['transfer_target']}")
+        notes.append(f"leadership is being transferred to {best['transfer_target']}")
     for row in rows:
         if row.shut_out_by_epoch:
             notes.append(
-                f"{row.node}: shut out, as the cluster was recovered as epoch {row.shut_out_by_epoch} without it: "
+                f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.shut_out_by_epoch}): "
                 "wipe its data directory, start it without initial_members, add it as a learner"
             )
         elif row.removed:
-            notes.append(f"{row.node}: removed from the membership, serves no more: stop it, or add it again")
+            notes.append(f"{row.node}: removed from the membership and no longer serving: stop it, or add it again")
         elif row.member == "none":
-            notes.append(f"{row.node}: answers, but is no member: add it (member add-learner) or stop it")
+            notes.append(f"{row.node}: running, but not a member: add it (member add-learner) or stop it")
         if row.bootstrap_pending:
             notes.append(f"{row.node}: {row.bootstrap_pending}")
         notes += [f"{row.node}: {repair['text']}" for repair in row.repairs]
@@ -263,24 +262,24 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         notes += [f"{row.node}: {each['last']}" for each in row.application_failures if each["hook"] != "apply"]
         left = timedelta(seconds=row.certificate_seconds_left or 0)
         if row.certificate_seconds_left is not None and left < timedelta(days=WARNING_DAYS):
-            verb = "ends" if left > timedelta() else "ended"
+            verb = "expires" if left > timedelta() else "expired"
             notes.append(f"{row.node}: its certificate {verb} {remaining(left)}: renew it (`replog cert renew`)")
         if row.failure:
             notes.append(f"{row.node}: failed: {row.failure}")
         elif row.disk_stalls:
-            notes.append(f"{row.node}: its disk stalls: a write has taken longer than an election timeout")
+            notes.append(f"{row.node}: disk stalled: a write has taken longer than an election timeout")
         is_reported = any(repair["kind"] == "directory_restored" for repair in row.repairs)
         if row.incarnation and row.incarnation_shown and row.incarnation != row.incarnation_shown and not is_reported:
             notes.append(
                 f"{row.node}: its data directory ({row.incarnation_shown}) is not the recorded one "
-                f"({row.incarnation}), so it is refused: `replog member readmit {row.node}` takes it back as a learner"
+                f"({row.incarnation}), so it is refused: `replog member readmit {row.node}` readmits it as a learner"
             )
         if not row.answers:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
     notes += _different_machines(found) + _different_releases(found)
     notes += [
-        f"{node}: its revocation list cannot be read in full, so a revoked certificate may get in: {error}"
+        f"{node}: cannot read the whole revocation list, so a revoked certificate may be accepted: {error}"
         for node, status in sorted(found.by_node.items())
         if (error := status.get("revocation_error"))
     ]
@@ -292,7 +291,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
                 continue
             is_refusal = "refused this node" in error or error.startswith("refused ")
             if node == best["node_id"] and peer not in best["membership"]["members"] and not is_refusal:
-                notes.append(f"{node}: {peer} was removed, but cannot be reached to learn of it: {_cause(error)}")
+                notes.append(f"{node}: {peer} was removed, but is unreachable and cannot be notified: {_cause(error)}")
             else:
                 notes.append(f"{node}: not connected to {peer}: {_cause(error)}")
     return notes
@@ -308,8 +307,8 @@ def _different_machines(found: _Sorted) -> list[str]:
     if all(are_alike(first, each) for each in others):
         return []
     each = "; ".join(f"{name} on {', '.join(where)}" for name, where in sorted(nodes.items()))
-    advice = "unless an upgrade has renamed it, stop the nodes that are wrong, and start them with the right one"
-    return [f"the nodes have different state machines, so their answers differ: {each}: {advice}"]
+    advice = "unless an upgrade renamed the class, restart the misconfigured nodes with the right one"
+    return [f"the nodes have different state machines, so their results differ: {each}: {advice}"]
 
 
 def _different_releases(found: _Sorted) -> list[str]:

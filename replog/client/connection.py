@@ -132,7 +132,7 @@ class Connection:
         try:
             replies = pb.Replies.FromString(await self._greeted).replies
         except DecodeError:
-            raise PeerRefused(f"{self.address} answered with what is no reply of replog") from None
+            raise PeerRefused(f"{self.address}: the response is not a replog reply") from None
         if len(replies) != 1 or replies[0].WhichOneof("content") != "welcome":
             raise PeerRefused(f"{self.address} did not answer the hello with a welcome")
         self.welcome = replies[0].welcome
@@ -218,7 +218,7 @@ class Connection:
             try:
                 replies = pb.Replies.FromString(data).replies
             except DecodeError:
-                self._break(f"{len(data)} bytes that are no reply")
+                self._break(f"{len(data)} bytes do not parse as a reply")
                 self._frames.close()
                 return
             for reply in replies:

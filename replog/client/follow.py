@@ -50,11 +50,11 @@ class FollowCall(Call):
 
     def resolve(self, reply: pb.Reply) -> bool:
         if reply.WhichOneof("content") != "applied":
-            raise ValueError("no page of changes")
+            raise ValueError("expected a page of changes")
         page = reply.applied
         commands = list(map(Applied, page.indexes, page.times, page.commands))
         if page.upto < self._since or not len(commands) == len(page.indexes) == len(page.commands):
-            raise ValueError("a page of changes that is not whole")
+            raise ValueError("inconsistent page of changes")
         if not self.future.done():
             found = Page(commands, page.upto)
             self.future.set_result(PageOfEpoch.of(found, page.epoch) if page.HasField("epoch") else found)
@@ -125,4 +125,4 @@ async def _ask(
     try:
         return await future
     finally:
-        call.give_up("nobody waits any more", Unavailable)
+        call.give_up("the caller stopped waiting", Unavailable)

@@ -272,7 +272,8 @@ def in_parts(commands: list[bytes]) -> Iterator[list[bytes]]:
 
 def _query_too_large(size_bytes: int, limit_bytes: int) -> QueryFailed:
     return QueryFailed(
-        "RequestTooLarge", f"the request has {size_bytes} bytes, the limit is {limit_bytes} bytes; ask for less at once"
+        "RequestTooLarge",
+        f"the request has {size_bytes} bytes, the limit is {limit_bytes} bytes; split it into smaller requests",
     )
 
 

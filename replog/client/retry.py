@@ -71,12 +71,12 @@ def final_error(error: BaseException, *, maybe_appended: bool, what: str, reads:
     `maybe_appended`: some attempt has an unknown outcome. `reads`: the request is read-only.
     """
     if maybe_appended and not isinstance(error, (OutcomeUnknown, SessionExpired)):
-        unknown = OutcomeUnknown(f"{what}: an attempt was sent and never answered, then: {error}")
+        unknown = OutcomeUnknown(f"{what}: outcome unknown, because an attempt got no response; last error: {error}")
         unknown.__cause__ = error
         return unknown
     if isinstance(error, (NotLeader, NotSent, NodeStopped)):
         unreached = "no node could answer in time" if reads else "no leader was reached in time, nothing was appended"
-        unavailable = Unavailable(f"{what}: {unreached}; last: {error}")
+        unavailable = Unavailable(f"{what}: {unreached}; last error: {error}")
         unavailable.__cause__ = error
         return unavailable
     return error

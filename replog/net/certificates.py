@@ -82,7 +82,7 @@ class Certificates:
     def for_server(self) -> ssl.SSLContext:
         """Asks for a client's certificate and does without."""
         self.look()
-        assert self._server is not None, "made for clients alone"
+        assert self._server is not None, "these certificates are for a client only"
         return self._server
 
     def for_client(self) -> ssl.SSLContext:
@@ -114,9 +114,11 @@ class Certificates:
         self._warned_at = now
         path, when = self._files.certificate, remaining(left)
         if left > timedelta():
-            logger.warning("%s ends %s (%s): %s", path, when, shown(self.valid_until), _RENEW)
+            logger.warning("%s expires %s (%s): %s", path, when, shown(self.valid_until), _RENEW)
         else:
-            logger.error("%s ended %s (%s), nobody believes it: %s", path, when, shown(self.valid_until), _RENEW)
+            logger.error(
+                "%s expired %s (%s), so peers and clients reject it: %s", path, when, shown(self.valid_until), _RENEW
+            )
 
     def _read_changed(self) -> None:
         stamps = self._stamps()
@@ -129,7 +131,7 @@ class Certificates:
             self._read_revoked()
             if str(error) not in (self._complained, self.revocation_error):
                 self._complained = str(error)
-                logger.warning("the changed certificate files do not fit, the old ones stay in use: %s", error)
+                logger.warning("the changed certificate files are invalid, so the old ones stay in use: %s", error)
             return
         dropped = before - self.trust.revoked
         if dropped and stamps != self._shrunk:  # the list may be in the middle of being copied
@@ -155,7 +157,7 @@ class Certificates:
         is_due = self._looked_at >= self._revocation_error_at + _REVOCATION_ERROR_SECONDS
         if problem and (is_due or problem != self.revocation_error):
             self._revocation_error_at = self._looked_at
-            logger.error("the revocation list cannot be read in full, so a revoked certificate may get in: %s", problem)
+            logger.error("cannot read the whole revocation list, so a revoked certificate may be accepted: %s", problem)
         self.revocation_error = problem
 
     def _stamps(self) -> tuple[tuple[int, int, int] | None, ...]:
@@ -200,13 +202,13 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
         raise ConfigError(
             "certificates",
             files.certificate,
-            f"the certificate of node {node}; this one is for {found} (`replog cert node {node}` makes one)",
+            f"the certificate of node {node}; this one is for {found} (`replog cert node {node}` creates one)",
         )
     if not is_signed(files):
         raise ConfigError(
             "certificates",
             files.authority,
-            f"the authority that has signed {files.certificate} ({certificate.issuer.rfc4514_string()}); "
+            f"the CA that signed {files.certificate} ({certificate.issuer.rfc4514_string()}); "
             "copy both again, or add the intermediate CA to one of them",
         )
     if problem := server_problem(certificate):
@@ -214,7 +216,7 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
     if problem := client_problem(certificate):  # a cluster of one node works without
         logger.error("%s: %s", files.certificate, problem)
     if os.path.exists(files.key) and is_public(files.key):
-        logger.warning("%s: every user of this machine can read this key: chmod 600", files.key)
+        logger.warning("%s: private key is world-readable: chmod 600", files.key)
 
 
 def _check_writers(path: str) -> None:
@@ -225,10 +227,10 @@ def _check_writers(path: str) -> None:
             # Kubernetes mounts a secret with mode 1777, and read-only.
             if reason and not os.statvfs(directory).f_flag & os.ST_RDONLY:
                 raise ConfigError(
-                    "certificates", directory, f"a directory of the node's own user alone; {reason}: chmod go-w"
+                    "certificates", directory, f"a directory that only the node's user can write; {reason}: chmod go-w"
                 )
         if reason := writers_by_mode(os.stat(path)):
-            raise ConfigError("certificates", path, f"a file of the node's own user alone; {reason}: chmod go-w")
+            raise ConfigError("certificates", path, f"a file that only the node's user can write; {reason}: chmod go-w")
 
 
 def _misfit(files: CertificateFiles, error: Exception) -> ConfigError:
@@ -239,7 +241,9 @@ def _misfit(files: CertificateFiles, error: Exception) -> ConfigError:
         return unreadable
     if not fits(key, read_certificates(files.certificate)[0]):
         return ConfigError("key", files.key, f"the key of {files.certificate}; this one is for another certificate")
-    return ConfigError("certificate, key", f"{files.certificate}, {files.key}", f"PEM files that fit ({error})")
+    return ConfigError(
+        "certificate, key", f"{files.certificate}, {files.key}", f"a valid PEM certificate and key ({error})"
+    )
 
 
 def read_pem(path: str) -> bytes:

@@ -57,7 +57,9 @@ class ClientAuthenticator:
             return
         slot.set_caller(Caller(identity))
         if identity is None:
-            self._audit.refused(slot.peer, slot.caller, "connect", "the certificate names no node and no client")
+            self._audit.refused(
+                slot.peer, slot.caller, "connect", "the certificate identifies neither a node nor a client"
+            )
             return
         slot.credential = credential, trust
         self._next_end = min(self._next_end, trust.ends(credential))
@@ -78,7 +80,7 @@ class ClientAuthenticator:
             credential, before = slot.credential
             flaw = trust.flaw(credential, before, now)
             if not flaw and _is_client_among(slot, removed):
-                flaw = "no member of the cluster any more"
+                flaw = "no longer a member of the cluster"
             if flaw:
                 self._audit.refused(slot.peer, slot.caller, "stay connected", flaw)
                 slot.credential = None

@@ -124,7 +124,7 @@ async def _connected(address: str) -> asyncio.Transport:
     """The addresses of a name are tried in turn, each for a short time."""
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
-    failure = "the name has no address"
+    failure = "the host name has no address"
     try:
         found = await _look_up(loop, host.strip("[]"), int(port))
     except (OSError, UnicodeError) as error:
@@ -160,7 +160,7 @@ async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> lis
     if key not in _look_ups:
         thread = ThreadPoolExecutor(1, "replog-look-up")
         _look_ups[key] = loop.run_in_executor(thread, ask)
-        _look_ups[key].add_done_callback(lambda _: _look_ups.pop(key).exception())  # maybe nobody waits any more
+        _look_ups[key].add_done_callback(lambda _: _look_ups.pop(key).exception())  # maybe the caller stopped waiting
         thread.shutdown(wait=False)
     found = _look_ups[key]
     await asyncio.wait([found])  # a caller that gives up does not cancel it
@@ -199,22 +199,24 @@ def _checked(transport: TlsTransport, trust: Trust, before: Trust, address: str,
     try:
         identity, credential = read_shown(transport.get_extra_info("ssl_object").getpeercert(binary_form=True))
     except ValueError as error:
-        raise CertificateRejected(f"{address}: its certificate cannot be read: {error}") from None
+        raise CertificateRejected(f"{address}: peer certificate cannot be read: {error}") from None
     if trust.revokes(credential):
-        raise CertificateRejected(f"{address}: its certificate was revoked")
+        raise CertificateRejected(f"{address}: peer certificate was revoked")
     if flaw := trust.flaw(credential, before, time.time()):
         raise CertificateRejected(f"{address}: {flaw}")
     if identity is None or identity.kind != "node" or node not in (None, identity.name):
         expected = "a node" if node is None else f"node {node}"
         found = f"that of the {identity.kind} {identity.name}" if identity is not None else "another one"
-        raise CertificateRejected(f"{address}: the certificate of {expected} is expected, and it shows {found}")
+        raise CertificateRejected(f"{address}: expected the certificate of {expected}, but the peer presented {found}")
     return credential
 
 
 def _no_tls(address: str, error: Exception) -> ConnectFailed:
     if reason := explain_tls_error(error):
         return CertificateRejected(f"{address}: {reason}")
-    return ConnectFailed(f"{address}: no TLS: {(error.reason if isinstance(error, ssl.SSLError) else None) or error}")
+    return ConnectFailed(
+        f"{address}: TLS handshake failed: {(error.reason if isinstance(error, ssl.SSLError) else None) or error}"
+    )
 
 
 async def _upgraded(transport: asyncio.Transport, address: str, protocol_name: str, frames: Frames | None) -> None:
@@ -263,16 +265,16 @@ class _Asking(asyncio.Protocol):
                 elif isinstance(event, (h11.EndOfMessage, h11.ConnectionClosed)):
                     self._refused()
         except h11.RemoteProtocolError as error:
-            self._fail(f"it speaks no HTTP: {error}")
+            self._fail(f"invalid HTTP response: {error}")
 
     def eof_received(self) -> bool:
-        self._fail("it closed the connection")
+        self._fail("the server closed the connection")
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
         if isinstance(error, ssl.SSLError) and not self.done.done():  # who accepts us says so only behind the handshake
             self.done.set_exception(_no_tls(self._address, error))
-        self._fail(str(error or "it closed the connection"))
+        self._fail(str(error or "the server closed the connection"))
 
     def _hand_over(self) -> None:
         assert self._frames is not None

@@ -72,7 +72,7 @@ class _Connection(asyncio.Protocol):
         return await self._answer
 
     def close(self) -> None:
-        self._lose("closed here")
+        self._lose("closed by this client")
 
     # -- asyncio.Protocol -------------------------------------------------------------------------
 
@@ -80,15 +80,15 @@ class _Connection(asyncio.Protocol):
         self._transport = transport
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._lose(str(error or "it closed the connection"))
+        self._lose(str(error or "the server closed the connection"))
 
     def eof_received(self) -> bool:
-        self._lose("it closed the connection")
+        self._lose("the server closed the connection")
         return False
 
     def data_received(self, data: bytes) -> None:
         if self._answer is None:
-            self._lose("it sends what nobody has asked for")
+            self._lose("unsolicited data from the server")
             return
         self._http.receive_data(data)
         try:
@@ -101,11 +101,11 @@ class _Connection(asyncio.Protocol):
                 elif isinstance(event, h11.Data):
                     self._body += event.data
                     if len(self._body) > PAGE_BYTES_MAX:
-                        self._lose(f"its answer has more than {PAGE_BYTES_MAX} bytes")
+                        self._lose(f"the response exceeds {PAGE_BYTES_MAX} bytes")
                 elif isinstance(event, h11.EndOfMessage):
                     self._end()
         except h11.RemoteProtocolError as error:
-            self._lose(f"it speaks no HTTP: {error}")
+            self._lose(f"invalid HTTP response: {error}")
 
     def _end(self) -> None:
         answer, self._answer = self._answer, None
@@ -119,7 +119,7 @@ class _Connection(asyncio.Protocol):
         if self._http.states == {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
             self._http.start_next_cycle()
         else:
-            self._lose("it closed the connection")
+            self._lose("the server closed the connection")
 
     def _lose(self, reason: str) -> None:
         """Nothing more comes. Who waits for an answer is told why."""

@@ -213,7 +213,9 @@ class Frames(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         if self._partial and self._error is None:
-            self._error = ConnectionResetError(f"the connection ended within a frame, after {len(self._partial)} bytes")
+            self._error = ConnectionResetError(
+                f"the connection ended in the middle of a frame, after {len(self._partial)} bytes"
+            )
         return False  # close
 
     def pause_writing(self) -> None:
@@ -257,7 +259,7 @@ class Frames(asyncio.Protocol):
             try:
                 self._deliver(payloads)
             except Exception as error:
-                logger.exception("a mistake of ours ended a connection")
+                logger.exception("internal error; closed a connection")
                 self._error = error
         if isinstance(self._error, MalformedMessage):
             self.close(INVALID_ARGUMENT, f"MalformedMessage: {self._error}")
@@ -312,14 +314,14 @@ class Frames(asyncio.Protocol):
             if length >= CONTROL_MIN:
                 controls += 1
                 if controls > _CONTROLS_AT_ONCE_MAX + self._piled_up_max:
-                    raise MalformedMessage(f"more than {_CONTROLS_AT_ONCE_MAX} pings at once")
+                    raise MalformedMessage(f"more than {_CONTROLS_AT_ONCE_MAX} pings in one read")
                 at = self._control(length, data, begin)
                 if at < 0:
                     at = begin - _LENGTH_BYTES
                     break
                 continue
             if not 0 < length <= self._payload_bytes_max:
-                raise MalformedMessage(f"a frame of {length} bytes; allowed are 1 to {self._payload_bytes_max}")
+                raise MalformedMessage(f"invalid frame length {length}; allowed: 1 to {self._payload_bytes_max}")
             if begin + length > end:
                 self._needed = _LENGTH_BYTES + length
                 break
@@ -348,7 +350,7 @@ class Frames(asyncio.Protocol):
         _, status, length = _GOODBYE.unpack_from(data, head)
         end = head + _GOODBYE.size + length
         if length > _TEXT_BYTES_MAX:
-            raise MalformedMessage(f"a last word of {length} bytes; allowed are {_TEXT_BYTES_MAX}")
+            raise MalformedMessage(f"close frame too large: {length} bytes; the limit is {_TEXT_BYTES_MAX}")
         if len(data) < end:
             self._needed = end - head
             return -1
@@ -379,10 +381,10 @@ class Frames(asyncio.Protocol):
         else:
             self._silent_looks += 1
             if self._silent_looks >= _LOOKS - 1 and self._gives_up():
-                unread = f"; {waiting} bytes wait for it" if waiting else ""
+                unread = f"; {waiting} bytes unsent" if waiting else ""
                 if self._slot is not None:
                     self._slot.count_timeout()
-                self.abort(TimeoutError(f"no sign of life for {self.silence_seconds_max:g} s{unread}"))
+                self.abort(TimeoutError(f"keepalive timeout after {self.silence_seconds_max:g} s{unread}"))
                 return
         if is_owed and not self.is_blocked:
             transport.write(_PING)

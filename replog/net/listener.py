@@ -188,9 +188,9 @@ class Listener:
             _hand_over(transport, _Greeter(self, slot), b"")
 
     def _not_secured(self, slot: ConnectionSlot, error: Exception) -> None:
-        logger.debug("%s: no TLS: %s", slot.peer, error)
+        logger.debug("%s: TLS handshake failed: %s", slot.peer, error)
         if isinstance(error, ssl.SSLError):
-            self._audit.refused(slot.peer, slot.caller, "connect", f"no TLS: {error}")
+            self._audit.refused(slot.peer, slot.caller, "connect", f"TLS handshake failed: {error}")
         elif isinstance(error, TimeoutError):
             slot.count_timeout()
 

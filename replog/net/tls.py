@@ -193,7 +193,7 @@ class TlsProtocol(asyncio.Protocol):
         if self.above is not None:
             self.above.connection_lost(self._error or error)
         else:
-            self._fail(error or ConnectionResetError("the connection ended within the TLS handshake"))
+            self._fail(error or ConnectionResetError("the connection ended during the TLS handshake"))
 
     def pause_writing(self) -> None:
         if self.above is not None:
@@ -249,7 +249,7 @@ class TlsProtocol(asyncio.Protocol):
             failed(error)
 
     def _too_late(self) -> None:
-        self._fail(TimeoutError(f"no TLS handshake within {HANDSHAKE_SECONDS_MAX:g} s"))
+        self._fail(TimeoutError(f"TLS handshake timed out after {HANDSHAKE_SECONDS_MAX:g} s"))
         if self._below is not None:
             self._below.abort()
 

@@ -12,27 +12,25 @@ from replog.security.finding import nearby
 from replog.text.escaping import quote
 
 _THEIRS: Final = {
-    9: "its certificate does not count yet: compare the clocks of both machines",
-    10: "its certificate has ended: renew it there (`replog cert renew`)",
-    26: "it shows the certificate of a client, and not that of a node",
-    62: "its certificate is not that of a node of replog",
+    9: "peer certificate is not yet valid: compare the clocks of both machines",
+    10: "peer certificate has expired: renew it there (`replog cert renew`)",
+    26: "peer presented a client certificate instead of a node certificate",
+    62: "peer certificate is not a replog node certificate",
 }
 """By OpenSSL's code for what is wrong with the other end's certificate."""
 _THEIRS_UNKNOWN: Final = (
-    "its certificate is from another authority than this end believes (ca.crt): it is a node of another cluster, "
-    "or its authority was replaced. Use a certificate that was made for its cluster, or the new ca.crt"
+    "peer certificate is not signed by a trusted CA (ca.crt): the node belongs to another cluster, "
+    "or its CA was replaced. Use a certificate issued for its cluster, or the new ca.crt"
 )
 _OURS: Final = {
-    "TLSV1_ALERT_UNKNOWN_CA": "it does not know the authority of the certificate that was shown to it: "
-    "use one that was made for this cluster",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the certificate that was shown to it has ended: renew it (`replog cert renew`)",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "it refuses the certificate that was shown to it; `replog cert show` may say why",
-    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "the certificate that was shown to it is for another purpose",
-    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it refuses the certificate that was shown to it; "
-    "`replog cert show` may say why",
+    "TLSV1_ALERT_UNKNOWN_CA": "server does not trust the CA of our certificate: use one issued for this cluster",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "server rejected our certificate as expired: renew it (`replog cert renew`)",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "server rejected our certificate; `replog cert show` may say why",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "server rejected our certificate: it is for another purpose",
+    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "server rejected our certificate; `replog cert show` may say why",
 }
 """By the alert with which the other end refuses."""
-SPEAKS_PLAIN_TEXT: Final = "it speaks plain text, and no TLS: ask it without a certificate (--certificates '')"
+SPEAKS_PLAIN_TEXT: Final = "server uses plain text, not TLS: connect without a certificate (--certificates '')"
 
 
 def needs_certificate() -> str:
@@ -43,11 +41,11 @@ def needs_certificate() -> str:
     found = nearby()
     if not found:
         return (
-            "it answers only who shows a certificate: name yours with --certificates DIR or REPLOG_CERTIFICATES, "
-            "in a program with tls="
+            "server requires a client certificate: pass one with --certificates DIR or REPLOG_CERTIFICATES, "
+            "or with tls= in Python"
         )
     return (
-        f"it answers only who shows a certificate: there is one in {found}, to use with "
+        f"server requires a client certificate: there is one in {found}; pass it with "
         f"--certificates {quote(found)} or REPLOG_CERTIFICATES={quote(found)}"
     )
 

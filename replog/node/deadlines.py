@@ -37,4 +37,4 @@ def too_late(timeout: float, *, reads: bool) -> ReplogError:
     """The error of a caller whose `timeout` is over."""
     if reads:
         return DeadlineExceeded(f"no answer within {timeout:.3f} s")
-    return OutcomeUnknown(f"no answer within {timeout:.3f} s; the command may yet be committed")
+    return OutcomeUnknown(f"no answer within {timeout:.3f} s; the command may still be committed")

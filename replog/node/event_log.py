@@ -96,9 +96,9 @@ class Observations:
 def log_failure(node: NodeId, error: Exception) -> None:
     """The program around the node goes on, and may never ask for `Node.failure`."""
     if isinstance(error, ReplogError):
-        logger.error("%s: this node has failed, and takes no part any more: %s", node, error)
+        logger.error("%s: this node has failed, and has stopped participating: %s", node, error)
     else:
-        logger.error("%s: this node has failed by a mistake of ours: %r", node, error, exc_info=error)
+        logger.error("%s: this node has failed with an internal error: %r", node, error, exc_info=error)
 
 
 def log_events(node: NodeId) -> Callable[[Observe], None]:
@@ -112,7 +112,9 @@ def log_events(node: NodeId) -> Callable[[Observe], None]:
                 case LeaderChanged(leader=leader, term=term) if leader is not None:
                     logger.info("%s: follows %s in term %d", node, leader, term)
                 case ConflictTruncated(first_index=first, last_index=last):
-                    logger.warning("%s: dropped entries %d to %d that the leader does not have", node, first, last)
+                    logger.warning(
+                        "%s: truncated entries %d to %d, which conflict with the leader's log", node, first, last
+                    )
                 case MembershipCommitted(index=index, membership=membership):
                     logger.info(
                         "%s: membership at %d: voters %s; learners %s",
@@ -131,21 +133,21 @@ def log_events(node: NodeId) -> Callable[[Observe], None]:
                     logger.error("%s: at index %d the state of %s differs from that of %s", node, index, wrong, right)
                 case StateDiverged(index=index, wrong=wrong):
                     logger.error(
-                        "%s: at index %d the states of %s differ, and none has a majority; compare them by hand",
+                        "%s: at index %d the states of %s differ, and none has a majority; compare them manually",
                         node,
                         index,
                         wrong,
                     )
                 case StateRepaired(index=index):
-                    logger.warning("%s: replaced its diverged state by a snapshot at %d", node, index)
+                    logger.warning("%s: replaced its diverged state with a snapshot at %d", node, index)
                 case RemovedFromMembership(index=index):
                     logger.warning(
-                        "%s: removed from the membership at index %d: it serves no more; stop it, or add it again",
+                        "%s: removed from the membership at index %d and no longer serving; stop it, or add it again",
                         node,
                         index,
                     )
                 case MessageRejected(source=source, reason=reason):
-                    logger.warning("%s: dropped a message of %s that breaks a rule: %s", node, source, reason)
+                    logger.warning("%s: dropped an invalid message from %s: %s", node, source, reason)
                 case ShutOut(reason=reason):
                     logger.error("%s: %s", node, reason)
                 case _:

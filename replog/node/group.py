@@ -144,9 +144,9 @@ class Group:
         """What to do when the state machine cannot read its snapshot."""
         directory, node = self.config.directory, self.config.node_id
         return (
-            f"the snapshot in {directory} may be of another state machine than {machine_name(self.state_machine)}. If"
-            f" the node has the right one now, and other members hold the data: put {directory} aside, start {node}"
-            f" without it, and take it back with `replog member readmit {node}`"
+            f"the snapshot in {directory} may be from another state machine than {machine_name(self.state_machine)}. If"
+            f" the node has the right one now, and other members hold the data: move {directory} aside, start {node}"
+            f" without it, and readmit it with `replog member readmit {node}`"
         )
 
     def connect(self, replica: Replica, host: Host, observers: Sequence[Observer]) -> Owner:
@@ -289,7 +289,7 @@ class Group:
             raise NodeStopped(f"{self.config.node_id}: {owner.replica.epoch_guard.reason()}; use another node")
         if owner.replica.members.removed:
             raise NodeStopped(
-                f"{self.config.node_id} was removed from the membership, so it serves no more; use another node"
+                f"{self.config.node_id} was removed from the membership and is no longer serving; use another node"
             )
         return owner
 

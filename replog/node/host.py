@@ -279,8 +279,8 @@ class Host:
         ours = self.identity.state_machine
         if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
             logger.warning(
-                "%s: different state machines: this node has %s, but %s has %s, so their answers differ; unless an"
-                " upgrade has renamed it, stop the node that is wrong, and start it with the right one",
+                "%s: different state machines: this node has %s, but %s has %s, so their results differ; unless an"
+                " upgrade renamed the class, restart the misconfigured node with the right one",
                 self._node.config.node_id,
                 ours,
                 node,

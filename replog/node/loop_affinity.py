@@ -38,7 +38,7 @@ class LoopAffinity:
         """
         if self._loop is not None and (get_ident() != self.thread or not self.is_running()):
             raise RuntimeError(
-                f"{self._node_id} was called on another event loop than its own, or after a fork. Use"
+                f"{self._node_id} was called from another event loop, or after a fork. Use"
                 " replog.ThreadedNode, which every loop may use, or replog.blocking.Node for threads; and start a node"
                 " in the process that uses it"
             )

@@ -141,9 +141,9 @@ class Node(ObjectAccess):
         was opened is closed again.
         """
         if self._start_is_over is not None:
-            raise RuntimeError(f"{self.config.node_id}: a node is started once; make a new one")
+            raise RuntimeError(f"{self.config.node_id}: a node can be started only once; create a new Node")
         if self._stop is not None:
-            raise NodeStopped(f"{self.config.node_id} was stopped before it was started; make a new Node")
+            raise NodeStopped(f"{self.config.node_id} was stopped before it was started; create a new Node")
         self._start_is_over = asyncio.Event()
         self._group.loop_affinity.begin()
         try:
@@ -159,7 +159,7 @@ class Node(ObjectAccess):
     async def _unless_stopped(self) -> None:
         if self._stop is not None:
             await asyncio.shield(self._stop)
-            raise NodeStopped(f"{self.config.node_id} was stopped while it started")
+            raise NodeStopped(f"{self.config.node_id} was stopped during startup")
 
     async def _start(self) -> None:
         replica, repair_log = await self._group.open(self._open_storage, self._draw_timeout)
@@ -403,7 +403,7 @@ class Node(ObjectAccess):
         """See `ObjectAccess`."""
         self._group.running()
         if self._objects is None:
-            raise TypeError("this node has no replicated objects, but a StateMachine; use propose and query")
+            raise TypeError("this node runs a StateMachine and has no replicated objects; use propose and query")
         if not (reads or self._objects.announced.is_set()):
             waiting = self._objects.announced.wait()
             await (waiting if timeout is None else within(timeout, waiting, reads=True))

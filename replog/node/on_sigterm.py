@@ -90,10 +90,10 @@ def _begin(loop: asyncio.AbstractEventLoop) -> None:
 
 async def _stop_all(loop: asyncio.AbstractEventLoop) -> None:
     stops = [stop for stop, its_loop in _running.items() if its_loop is loop]
-    logger.info("SIGTERM: stopping %d node(s), then the process ends", len(stops))
+    logger.info("SIGTERM: stopping %d node(s) before the process exits", len(stops))
     for failure in await asyncio.gather(*(stop() for stop in stops), return_exceptions=True):
         if isinstance(failure, Exception):
-            logger.warning("SIGTERM: a node did not stop in order: %s", failure)
+            logger.warning("SIGTERM: a node did not stop cleanly: %s", failure)
 
 
 def _after_fork() -> None:

@@ -33,14 +33,14 @@ async def transfer_leadership(group: Group, target: NodeId | None, timeout: floa
         left = await asyncio.wait_for(group.observations.leadership_left(core, own_name), patience)
     except TimeoutError:
         raise Unavailable(
-            f"leadership was not taken over within {patience:.3f} s; it stays with this node, try again"
+            f"leadership transfer timed out after {patience:.3f} s; this node is still the leader, try again"
         ) from None
     if not left:
         raise Unavailable(
-            f"leadership stays with {own_name}: {target or 'nobody'} did not take it over within an election timeout"
+            f"leadership stays with {own_name}: {target or 'a follower'} did not take over within an election timeout"
         )
     if target is not None and core.leader != target:
-        raise Unavailable(f"{core.leader} leads now, and not {target}; ask it for the transfer")
+        raise Unavailable(f"{core.leader} became leader instead of {target}; request the transfer there")
 
 
 async def hand_over(group: Group) -> None:

@@ -51,7 +51,7 @@ class Pages:
         if answer is not None:
             return answer
         if request.method not in ("GET", "HEAD"):
-            return Response(405, b"GET or HEAD\n", headers=(("allow", "GET, HEAD"),))
+            return Response(405, b"method not allowed: use GET or HEAD\n", headers=(("allow", "GET, HEAD"),))
         match request.path:
             case "/metrics":
                 return self._metrics()

@@ -46,5 +46,5 @@ async def bound_age(node: Aged, seconds_max: float, pass_gate: Callable[[], Awai
     if age > seconds_max:
         raise Unavailable(
             f"the state of {node.config.node_id} is {age:.3f} s old, the read allows {seconds_max:.3f} s; "
-            "ask another node or allow more"
+            "use another node, or raise max_age"
         )

@@ -107,7 +107,7 @@ class NodeStatus:
     application_failures: tuple[HookFailures, ...] = ()
     """What the application's own code did wrong since this node's start, by method."""
     certificate_seconds_left: int | None = None
-    """Until this node's certificate ends, or its authority; less than 0: it has. None: the node
+    """Seconds until this node's certificate or its CA expires; less than 0: it has. None: the node
     speaks plain text.
     """
     revocation_error: str = ""
@@ -206,7 +206,7 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
     if owner.failure is not None:
         return f"failed: {owner.failure}"
     if owner.disk.stalls:
-        return "the disk stalls: a write has taken longer than an election timeout"
+        return "disk stalled: a write has taken longer than an election timeout"
     if replica.epoch_guard.epoch:
         return replica.epoch_guard.reason()
     if replica.members.removed:

@@ -110,4 +110,4 @@ def error_of(failure: pb.Failure) -> ReplogError:
     for kind, known in _PLAIN:
         if code == known:
             return kind(failure.message)
-    return OutcomeUnknown(f"the node failed while it worked on the request: {failure.kind}: {failure.message}")
+    return OutcomeUnknown(f"the node failed while handling the request: {failure.kind}: {failure.message}")

@@ -115,7 +115,7 @@ class CompactGateway:
                 return self._checked_heartbeat(term, committed_index, number, confirmed, newest_index, echo)
             _, term, number, clock = _HEARTBEAT_REPLY_FORM.unpack(data)
         except struct.error as error:
-            raise MalformedMessage(f"short message of kind {kind} with {len(data)} bytes: {error}") from None
+            raise MalformedMessage(f"compact message of kind {kind} with {len(data)} bytes: {error}") from None
         return self._checked_heartbeat_reply(term, number, clock)
 
     def _check_reach(self, kind: str, term: Term, **indexes: Index) -> None:

@@ -79,7 +79,7 @@ class Gateway(CompactGateway):
             kind = message.WhichOneof("content")
             decoder = _DECODERS.get(kind)
             if decoder is None:
-                raise MalformedMessage(f"message from {self.source} without a content that is known here")
+                raise MalformedMessage(f"message from {self.source} has an unknown type")
             term = message.term
             if term > reach.term_max:
                 reach.check_term(kind, term)

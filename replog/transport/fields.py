@@ -51,7 +51,7 @@ def check_position(kind: str, name: str, index: Index, position_term: Term, term
     Its term cannot exceed the term of the message.
     """
     if (index == 0) != (position_term == 0):
-        raise bad(kind, f"{name}_term", position_term, f"0 just where {name}_index is 0; it is {index}")
+        raise bad(kind, f"{name}_term", position_term, f"0 if and only if {name}_index is 0; it is {index}")
     if position_term > term:
         raise bad(kind, f"{name}_term", position_term, f"at most the message's term, {term}")
 

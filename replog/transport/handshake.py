@@ -202,7 +202,7 @@ class Identity:
         if theirs and ours and theirs != ours and not is_proven:
             return self._refused(*first_difference("members_fingerprint", theirs, ours))
         if hello.source == self.node_id:
-            return self._refused("source", hello.source, "another node than myself")
+            return self._refused("source", hello.source, "an id other than this node's")
         refused = self._judge_run(hello.source, hello)
         if refused is None:
             self.on_version_seen(hello.source, hello.cluster_version_max or VERSION_2)
@@ -297,12 +297,12 @@ def _decoded(shown: pb.Promises) -> Promises:
 def describe(refused: pb.Refused) -> str:
     """A one-line description with both values and a remedy."""
     advice = {
-        "version": "; one of the two speaks only newer versions of the protocol: upgrade replog on the other",
-        "incarnation": "; the node's data directory was made anew or restored: it must rejoin as a learner",
+        "version": "; the nodes share no protocol version: upgrade replog on the older one",
+        "incarnation": "; the node's data directory was recreated or restored: it must rejoin as a learner",
         **dict.fromkeys(
-            _OF_PROMISES, "; the node's data directory is an older copy of its own: it must rejoin as a learner"
+            _OF_PROMISES, "; the node's data directory was restored from an older copy: it must rejoin as a learner"
         ),
-        "epoch": "; one of the two was shut out when the cluster was recovered: "
+        "epoch": "; one of the two nodes was fenced when the cluster was recovered: "
         "wipe the one with the lower epoch and let it rejoin",
     }.get(refused.field, "")
     return f"{refused.field}: found {refused.found!r}, expected {refused.expected!r}{advice}"

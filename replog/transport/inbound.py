@@ -99,7 +99,7 @@ class InboundConnections:
         self._refusals.pop(source, None)
         older, self._newest[source] = self._newest.get(source), inbound
         if older is not None:
-            older.close(streams.ABORTED, "this node has a newer connection of yours")
+            older.close(streams.ABORTED, "replaced by a newer connection from the same peer")
         self._on_called(source, address)
 
     def ended(self, source: NodeId | None, inbound: _Inbound) -> None:
@@ -176,7 +176,7 @@ class _Inbound:
         """Check the hello and reply to it."""
         envelope = parse_envelope(first)
         if not envelope.HasField("hello") or envelope.messages:
-            raise MalformedMessage("the first envelope of a connection has a hello and nothing else")
+            raise MalformedMessage("the first envelope of a connection must contain only a hello")
         hello, everybody = envelope.hello, self._all
         shown = self._caller.identity
         refused = everybody.identity.judge(hello, shown.name if shown is not None else None)
@@ -199,7 +199,7 @@ class _Inbound:
         if receive is None:
             return
         if gateway.source not in self._all.members and self._all.identity.expected_incarnation(gateway.source) is None:
-            reason = "no member of the cluster any more"
+            reason = "no longer a member of the cluster"
             self._all.tell_refused(gateway.source, self._where, self._caller, reason)
             self.close(streams.PERMISSION_DENIED, reason)
             return

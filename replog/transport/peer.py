@@ -220,7 +220,7 @@ class Peer:
             if loop.time() - opened_at < _HELD_SECONDS:
                 raise
         except Exception as error:
-            logger.exception("%s: a mistake of ours on the way to %s", self._identity.node_id, self._where)
+            logger.exception("%s: internal error in the connection to %s", self._identity.node_id, self._where)
             raise ConnectionEnded(
                 f"{self._where}: {error}"
             ) from error  # retry, so that a bug does not lose the peer permanently

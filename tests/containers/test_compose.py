@@ -105,7 +105,7 @@ def test_a_neighbour_without_a_certificate_changes_nothing_and_learns_nothing(co
 
     assert (len(answers), nothing) == (len(attacks), "")
     for said in answers:
-        assert "it answers only who shows a certificate" in said
+        assert "server requires a client certificate" in said
         assert "leads" not in said
     told = json.loads(neighbour("python3", "-c", KNOCK))
     assert all("another cluster" in said for said in told.pop("own certificates")), told

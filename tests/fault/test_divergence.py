@@ -59,5 +59,5 @@ async def test_a_process_that_dropped_a_command_is_found_out_and_heals_itself_un
             assert (
                 f"ERROR {node_id}: at index 128 the state of ('n2',) differs from that of ('n1', 'n3')" in logs[node_id]
             )
-        assert "n2: replaced its diverged state by a snapshot at" in logs["n2"]
+        assert "n2: replaced its diverged state with a snapshot at" in logs["n2"]
         assert "replaced its diverged state" not in logs["n1"] + logs["n3"]

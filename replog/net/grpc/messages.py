@@ -70,7 +70,7 @@ class Messages:
             is_compressed, length = PREFIX.unpack_from(data, at)
             if length > self._bytes_max:
                 self._count()  # those in front of it are kept
-                text = f"a message of {length} bytes; the limit is {self._bytes_max} bytes"
+                text = f"message too large: {length} bytes; the limit is {self._bytes_max} bytes"
                 self._slot.refused("gRPC", text)
                 raise Refused(streams.RESOURCE_EXHAUSTED, text)
             begin = at + PREFIX_BYTES
@@ -110,20 +110,20 @@ class Messages:
 
     def _unpacked(self, message: bytes) -> bytes:
         if self._encoding in ("", "identity"):
-            raise Refused(streams.INTERNAL, "a message that is marked as compressed, in a call without grpc-encoding")
+            raise Refused(streams.INTERNAL, "compressed message in a call without grpc-encoding")
         if self._encoding not in ("gzip", "deflate"):
-            text = f"grpc-encoding {self._encoding[:50]!r}; this server reads gzip and deflate"
+            text = f"unsupported grpc-encoding {self._encoding[:50]!r}; this server accepts gzip and deflate"
             raise Refused(streams.UNIMPLEMENTED, text)
         inflater = zlib.decompressobj(wbits=zlib.MAX_WBITS | 32)
         bytes_max = min(UNPACKED_BYTES_MAX, self._bytes_max)
         try:
             data = inflater.decompress(message, bytes_max + 1)
         except zlib.error as error:
-            raise Refused(streams.INTERNAL, f"a message that is no {self._encoding}: {error}") from None
+            raise Refused(streams.INTERNAL, f"invalid {self._encoding} data: {error}") from None
         if len(data) > bytes_max:
-            text = f"a message of more than {bytes_max} bytes when it is unpacked"
+            text = f"message too large: more than {bytes_max} bytes when decompressed"
             self._slot.refused("gRPC", text)
             raise Refused(streams.RESOURCE_EXHAUSTED, text)
         if not inflater.eof:
-            raise Refused(streams.INTERNAL, f"a message whose {self._encoding} ends too early")
+            raise Refused(streams.INTERNAL, f"truncated {self._encoding} data")
         return data

@@ -55,7 +55,7 @@ class GrpcMethods:
         if not _is_grpc(head.fields.get("content-type", "")):
             return PageRequest(stream, self._otherwise)
         if head.method != "POST":
-            stream.slot.refused("gRPC", f"a call with the HTTP method {head.method[:20]!r}")
+            stream.slot.refused("gRPC", f"invalid HTTP method for a gRPC call: {head.method[:20]!r}")
             return _Refused(stream, POST_ONLY)
         if "origin" in head.fields:
             stream.slot.refused(head.path, FROM_WEB_PAGE)

@@ -59,10 +59,10 @@ class StreamingCall:
             return
         except Exception:
             if deadline.expired():
-                status, text = streams.DEADLINE_EXCEEDED, "the call's own deadline has passed"
+                status, text = streams.DEADLINE_EXCEEDED, "deadline exceeded"
             else:
-                logger.exception("a mistake of ours: %s", self._stream.head.path[:100])
-                status, text = streams.INTERNAL, "a mistake of this node's; its log has more"
+                logger.exception("internal error: %s", self._stream.head.path[:100])
+                status, text = streams.INTERNAL, "internal error; see the node's log"
         finally:
             del deadline  # it has the task, which keeps this frame if it is cancelled
         self._task = None
@@ -86,10 +86,10 @@ class StreamingCall:
             if self._refused is not None:
                 raise self._refused
             if self._is_gone:
-                raise StreamBroken("the client has given the call up")
+                raise StreamBroken("the client cancelled the call")
             if self._is_received:
                 if messages.is_partial:
-                    raise Refused(streams.INTERNAL, "the last message is not whole")
+                    raise Refused(streams.INTERNAL, "the last message is incomplete")
                 return None
             self._reader = asyncio.get_running_loop().create_future()
             await self._reader
@@ -107,7 +107,7 @@ class StreamingCall:
 
     async def _write(self, parts: list[bytes]) -> None:
         if self._is_gone:
-            raise StreamBroken("the client has given the call up")
+            raise StreamBroken("the client cancelled the call")
         if not self._is_begun:
             self._is_begun = True
             self._stream.begin(HEAD)

@@ -121,8 +121,8 @@ def status_for(caller: Caller) -> int:
 
 
 def _fail_by_mistake(call: UnaryCall, error: Exception) -> None:
-    logger.error("a mistake of ours: %s", call.head.path[:100], exc_info=error)
-    call.fail(streams.INTERNAL, "a mistake of this node's; its log has more")
+    logger.error("internal error: %s", call.head.path[:100], exc_info=error)
+    call.fail(streams.INTERNAL, "internal error; see the node's log")
 
 
 class PartialCall:
@@ -191,7 +191,7 @@ class PartialCall:
             self.fail(refused.status, refused.text)
             return
         if len(messages) > 1:
-            self.fail(streams.UNIMPLEMENTED, "more than one request in a call that has one")
+            self.fail(streams.UNIMPLEMENTED, "more than one request in a unary call")
 
     def end(self) -> None:
         if self.is_over:
@@ -199,7 +199,7 @@ class PartialCall:
         request, messages = self._request, self._messages
         if messages is not None:
             if messages.is_partial:
-                self.fail(streams.INTERNAL, "the request is not whole")
+                self.fail(streams.INTERNAL, "the request is incomplete")
                 return
             try:
                 request = messages.take() if len(messages) else None
@@ -207,7 +207,7 @@ class PartialCall:
                 self.fail(refused.status, refused.text)
                 return
         if request is None:
-            self.fail(streams.UNIMPLEMENTED, "no request in a call that has one")
+            self.fail(streams.UNIMPLEMENTED, "no request in a unary call")
             return
         self._request = None
         try:
@@ -216,7 +216,7 @@ class PartialCall:
             _fail_by_mistake(self, error)
 
     def late(self) -> None:
-        self.fail(streams.DEADLINE_EXCEEDED, "the request did not come whole in time")
+        self.fail(streams.DEADLINE_EXCEEDED, "request timeout: the request is incomplete")
 
     def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
         if not self.is_over:

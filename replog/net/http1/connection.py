@@ -39,9 +39,9 @@ _CLOSE_SECONDS_MAX: Final = 1.0
 """For our last word to get through."""
 _FED_BYTES_MAX: Final = 4 * 1024
 """`h11` gets so many at a time. It parses a head of any size in one step, if it has all of it."""
-_TOO_LARGE: Final = f"a body has at most {BODY_BYTES_MAX} bytes"
-_MISTAKE: Final = "a mistake of ours: %s %s"
-_FAILED: Final = Response(500, b"a mistake of this node's; its log has more\n")
+_TOO_LARGE: Final = f"request body too large: at most {BODY_BYTES_MAX} bytes"
+_MISTAKE: Final = "internal error: %s %s"
+_FAILED: Final = Response(500, b"internal error; see the node's log\n")
 
 
 class Http1(asyncio.Protocol):
@@ -177,11 +177,11 @@ class Http1(asyncio.Protocol):
     def _take_head(self, head: h11.Request) -> None:
         self._head = head
         if sum(len(name) + len(value) for name, value in head.headers) > HEAD_BYTES_MAX:
-            self._refuse(431, f"a request's head has at most {HEAD_BYTES_MAX} bytes")
+            self._refuse(431, f"request headers too large: at most {HEAD_BYTES_MAX} bytes")
         elif any(name == b"content-length" and int(value) > BODY_BYTES_MAX for name, value in head.headers):
             self._refuse(413, _TOO_LARGE)  # before it is sent, if the client asks first
         elif head.method == b"CONNECT":
-            self._refuse(501, "this is no proxy")  # a success would begin a tunnel
+            self._refuse(501, "this server is not a proxy")  # a success would begin a tunnel
 
     def _take_body(self, data: bytes) -> None:
         if len(self._body) + len(data) > BODY_BYTES_MAX:
@@ -269,7 +269,7 @@ class Http1(asyncio.Protocol):
                     if self._is_blocked:
                         await self._until_unblocked()
         except Exception:
-            logger.exception("a mistake of ours in a stream to %s", self._slot.peer)
+            logger.exception("internal error while streaming to %s", self._slot.peer)
             transport.abort()  # so that nobody takes what has come for the whole
             self._transport = None
         self._is_streaming = False

@@ -10,7 +10,7 @@ from typing import Final
 from replog.net.slots import ConnectionSlot
 from replog.security.callers import STRANGER, Caller
 
-FROM_WEB_PAGE: Final = "web pages may not send this: the request has the header Origin"
+FROM_WEB_PAGE: Final = "requests from web pages are not allowed: the request has an Origin header"
 _PROBES: Final = ("/livez", "/readyz")
 
 

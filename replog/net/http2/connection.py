@@ -223,8 +223,8 @@ class Http2(asyncio.Protocol):
             self.end(fault.code, str(fault))
             return
         except Exception:
-            logger.exception("%s: a mistake of ours ended an HTTP/2 connection", self.slot.peer)
-            self.end(Code.INTERNAL_ERROR, "a mistake of this node's")
+            logger.exception("%s: internal error; closed an HTTP/2 connection", self.slot.peer)
+            self.end(Code.INTERNAL_ERROR, "internal error")
             return
         if self.transport is None:
             return
@@ -239,7 +239,7 @@ class Http2(asyncio.Protocol):
         at, size = 0, len(data)
         if not self._has_preface:
             if data[: len(PREFACE)] != PREFACE:
-                raise ConnectionFault(Code.PROTOCOL_ERROR, "no preface of HTTP/2")
+                raise ConnectionFault(Code.PROTOCOL_ERROR, "invalid HTTP/2 connection preface")
             self._has_preface = True
             at = len(PREFACE)
         clock, unpack = self._loop.time, wire.HEAD.unpack_from
@@ -265,7 +265,9 @@ class Http2(asyncio.Protocol):
             high, low, kind, flags, stream = unpack(data, at)
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
-                raise ConnectionFault(Code.FRAME_SIZE_ERROR, f"a frame of {length} bytes, at most {FRAME_BYTES_MAX}")
+                raise ConnectionFault(
+                    Code.FRAME_SIZE_ERROR, f"frame too large: {length} bytes, at most {FRAME_BYTES_MAX}"
+                )
             begin = at + wire.HEAD_BYTES
             if begin + length > size:
                 self._needed = wire.HEAD_BYTES + length
@@ -334,9 +336,9 @@ class Http2(asyncio.Protocol):
     def _on_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         block = self._block
         if block is not None and (kind != wire.CONTINUATION or stream != block[0]):
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "a header block goes on without a break")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "expected a CONTINUATION frame")
         if not self._has_settings and (kind != wire.SETTINGS or flags & wire.ACK):
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "the first frame has the settings")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "the first frame must be SETTINGS")
         match kind:
             case wire.DATA:
                 self._on_data(flags, stream, payload)
@@ -349,12 +351,12 @@ class Http2(asyncio.Protocol):
             case wire.SETTINGS:
                 self._on_settings(flags, stream, payload)
             case wire.PUSH_PROMISE:
-                raise ConnectionFault(Code.PROTOCOL_ERROR, "clients promise nothing")
+                raise ConnectionFault(Code.PROTOCOL_ERROR, "PUSH_PROMISE from a client")
             case wire.PING:
                 self._on_ping(flags, stream, payload)
             case wire.GOAWAY:
                 if stream:
-                    raise ConnectionFault(Code.PROTOCOL_ERROR, "GOAWAY belongs to stream 0")
+                    raise ConnectionFault(Code.PROTOCOL_ERROR, "GOAWAY must be on stream 0")
                 self.drain()
             case wire.WINDOW_UPDATE:
                 self._on_window_update(stream, payload)
@@ -365,7 +367,7 @@ class Http2(asyncio.Protocol):
 
     def _on_headers(self, flags: int, stream: int, payload: bytes) -> None:
         if not stream:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "headers on stream 0")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "HEADERS on stream 0")
         if flags & (wire.PADDED | wire.HAS_PRIORITY):
             payload = wire.without_padding(flags, payload)
             if flags & wire.HAS_PRIORITY:
@@ -377,12 +379,12 @@ class Http2(asyncio.Protocol):
 
     def _on_continuation(self, flags: int, stream: int, payload: bytes) -> None:
         if self._block is None:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "a continuation of nothing")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "CONTINUATION without a header block")
         _, first_flags, block = self._block
         block += payload
         self.floods.charge()
         if len(block) > _BLOCK_BYTES_MAX:
-            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"a header block of more than {_BLOCK_BYTES_MAX} bytes")
+            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"header block exceeds {_BLOCK_BYTES_MAX} bytes")
         if flags & wire.END_HEADERS:
             self._block = None
             self._on_block(first_flags, stream, bytes(block))
@@ -390,7 +392,7 @@ class Http2(asyncio.Protocol):
     def _on_block(self, flags: int, number: int, block: bytes) -> None:
         """Handle a complete header block: a new request, or the trailers of an open one."""
         if len(block) > _BLOCK_BYTES_MAX:
-            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"a header block of more than {_BLOCK_BYTES_MAX} bytes")
+            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"header block exceeds {_BLOCK_BYTES_MAX} bytes")
         try:
             if number >= self._ids.next and number & 1:
                 self._begin(flags, number, block)
@@ -401,7 +403,7 @@ class Http2(asyncio.Protocol):
             if isinstance(stream, Stream) and not stream.is_received:
                 self._reader.trailers(block)
                 if not flags & wire.END_STREAM:
-                    raise StreamFault(number, Code.PROTOCOL_ERROR, "trailers end a stream")
+                    raise StreamFault(number, Code.PROTOCOL_ERROR, "trailers without END_STREAM")
                 stream.receive_end()
                 return
             self._reader.skip(block)
@@ -487,13 +489,13 @@ class Http2(asyncio.Protocol):
 
     def _on_data(self, flags: int, number: int, payload: bytes) -> None:
         if not number:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "data on stream 0")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "DATA on stream 0")
         size = len(payload)
         if flags & wire.PADDED:
             payload = wire.without_padding(flags, payload)
         self._receive_window -= size
         if self._receive_window < 0:
-            raise ConnectionFault(Code.FLOW_CONTROL_ERROR, "more data than the connection's window")
+            raise ConnectionFault(Code.FLOW_CONTROL_ERROR, "DATA exceeds the connection's flow control window")
         stream = self.streams.get(number)
         if isinstance(stream, SmallRequest) and not stream.is_received:
             stream = self.as_stream(stream)
@@ -513,19 +515,19 @@ class Http2(asyncio.Protocol):
     def _check_late_frame(self, number: int, what: str) -> None:
         """Raise unless `what` arrived on a closed stream through no fault of the client."""
         if number in self.streams:
-            raise StreamFault(number, Code.STREAM_CLOSED, f"{what} behind the end of the request")
+            raise StreamFault(number, Code.STREAM_CLOSED, f"{what} after the end of the request")
         self._ids.check_late_frame(number, what)
         self.floods.charge()
 
     def _on_priority(self, stream: int, payload: bytes) -> None:
         """Validate and ignore a PRIORITY frame."""
         if not stream:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "a priority for stream 0")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "PRIORITY on stream 0")
         self.floods.charge()
         if len(payload) != 5:
-            code, text = Code.FRAME_SIZE_ERROR, "a priority has 5 bytes"
+            code, text = Code.FRAME_SIZE_ERROR, "PRIORITY must have 5 bytes"
         elif wire.U32.unpack_from(payload)[0] & wire.STREAM_MASK == stream:
-            code, text = Code.PROTOCOL_ERROR, "a stream that depends on itself"
+            code, text = Code.PROTOCOL_ERROR, "stream depends on itself"
         else:
             return
         if self._ids.is_idle(stream):
@@ -534,9 +536,9 @@ class Http2(asyncio.Protocol):
 
     def _on_reset(self, number: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a reset has 4 bytes")
+            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "RST_STREAM must have 4 bytes")
         if self._ids.is_idle(number):
-            raise ConnectionFault(Code.PROTOCOL_ERROR, f"a reset of stream {number}, which is idle")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, f"RST_STREAM on idle stream {number}")
         stream = self.streams.get(number)
         if stream is None or self.read_at - stream.opened_at < _RAPID_RESET_SECONDS:
             self.floods.charge()
@@ -547,12 +549,12 @@ class Http2(asyncio.Protocol):
 
     def _on_settings(self, flags: int, stream: int, payload: bytes) -> None:
         if stream:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "settings belong to stream 0")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "SETTINGS must be on stream 0")
         if self._has_settings:
             self.floods.charge(_SETTINGS_COST)
         if flags & wire.ACK:
             if payload:
-                raise ConnectionFault(Code.FRAME_SIZE_ERROR, "an acknowledgement has no settings")
+                raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a SETTINGS acknowledgement must be empty")
             self._reader.settings_acknowledged()
             return
         wanted = settings.read(payload)
@@ -572,9 +574,9 @@ class Http2(asyncio.Protocol):
 
     def _on_ping(self, flags: int, stream: int, payload: bytes) -> None:
         if stream:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "a ping belongs to stream 0")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "PING must be on stream 0")
         if len(payload) != 8:
-            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a ping has 8 bytes")
+            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "PING must have 8 bytes")
         self.floods.charge_ping()
         if not flags & wire.ACK:
             self.send(frame(wire.PING, wire.ACK, 0, payload))
@@ -583,9 +585,9 @@ class Http2(asyncio.Protocol):
 
     def _on_window_update(self, number: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a window update has 4 bytes")
+            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "WINDOW_UPDATE must have 4 bytes")
         if number and self._ids.is_idle(number):
-            raise ConnectionFault(Code.PROTOCOL_ERROR, f"a window update of stream {number}, which is idle")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, f"WINDOW_UPDATE on idle stream {number}")
         more = wire.U32.unpack(payload)[0] & wire.STREAM_MASK
         stream = self.streams.get(number)
         before = stream.window if stream is not None else 0 if number else self.send_window
@@ -605,7 +607,7 @@ class Http2(asyncio.Protocol):
         for stream in self.streams.values():
             stream.window += more
             if stream.window > wire.WINDOW_MAX:
-                raise ConnectionFault(Code.FLOW_CONTROL_ERROR, "a stream's window is too large")
+                raise ConnectionFault(Code.FLOW_CONTROL_ERROR, "stream window overflow")
             self._mark_sendable(stream)
         self._send_queued()
 
@@ -793,7 +795,7 @@ class Http2(asyncio.Protocol):
         if transport is None:
             return
         if code:
-            logger.debug("%s: ended its HTTP/2 connection: %s: %s", self.slot.peer, code.name, text)
+            logger.debug("%s: HTTP/2 connection error: %s: %s", self.slot.peer, code.name, text)
             self.slot.refused("HTTP/2", f"{code.name}: {text}")
             self._out.append(self._goaway(code, text))
         self.flush()

@@ -143,17 +143,17 @@ class HeaderReader:
         """Read and drop the headers behind a request's body. Raises `BadHeaders`."""
         for name, _ in self._decode(block):
             if name.startswith(":") or not _NAME_LETTERS.issuperset(name):
-                raise BadHeaders(f"{name[:50]!r} among the trailers")
+                raise BadHeaders(f"invalid trailer name {name[:50]!r}")
 
     def _decode(self, block: bytes) -> list[tuple[str, str]]:
         self._notice_size_update(block)
         decoder = self._decoder
         if _MANY_TABLE_SIZES.match(block):
-            raise HPACKError("more than 8 new sizes for the table")
+            raise HPACKError("more than 8 dynamic table size updates")
         if len(block) > HEADERS_BYTES_MAX:
             if decoder.header_table_size:  # what is not read may belong into the table
-                raise OversizedHeaderListError(f"a header block of {len(block)} bytes")
-            raise BadHeaders(f"a header block of {len(block)} bytes", Code.ENHANCE_YOUR_CALM)
+                raise OversizedHeaderListError(f"header block too large: {len(block)} bytes")
+            raise BadHeaders(f"header block too large: {len(block)} bytes", Code.ENHANCE_YOUR_CALM)
         try:
             return [(name.decode("latin-1"), value.decode("latin-1")) for name, value in decoder.decode(block, True)]
         except OversizedHeaderListError as error:
@@ -161,7 +161,7 @@ class HeaderReader:
                 raise  # what was not read may belong into the table
             raise BadHeaders(str(error), Code.ENHANCE_YOUR_CALM) from None
         except (IndexError, ValueError, KeyError) as error:  # of a block that is cut off
-            raise HPACKError(f"the header block ends too early: {error}") from None
+            raise HPACKError(f"truncated header block: {error}") from None
 
 
 def _is_size_update(block: bytes) -> bool:
@@ -190,18 +190,18 @@ def judge(pairs: Iterable[tuple[str, str]]) -> Head:
     for name, value in pairs:
         if name[:1] == ":":
             if fields or name in pseudo or name not in (":method", ":path", ":scheme", ":authority"):
-                raise BadHeaders(f"{name[:50]!r} is unknown, repeated or too late")
+                raise BadHeaders(f"pseudo-header {name[:50]!r} is unknown, repeated or out of order")
             pseudo[name] = value
             continue
         if not name or not _NAME_LETTERS.issuperset(name):
-            raise BadHeaders(f"{name[:50]!r} is no header's name")
+            raise BadHeaders(f"invalid header name {name[:50]!r}")
         if name in _OF_THE_CONNECTION or (name == "te" and value != "trailers"):
-            raise BadHeaders(f"{name!r} has no place in HTTP/2")
+            raise BadHeaders(f"header {name!r} is not allowed in HTTP/2")
         if "\0" in value or "\r" in value or "\n" in value:
             raise BadHeaders(f"the value of {name!r} has a control character")
         fields[name] = f"{fields[name]}, {value}" if name in fields else value
     if pseudo.get(":method") == "CONNECT" or not all(pseudo.get(name) for name in (":method", ":path", ":scheme")):
-        raise BadHeaders("a request has :method, :path and :scheme, each with a value, and is no CONNECT")
+        raise BadHeaders("a request needs :method, :path and :scheme, and CONNECT is not supported")
     return Head(
         method=pseudo[":method"],
         path=pseudo[":path"],
@@ -216,7 +216,7 @@ def _length(announced: str | None) -> int | None:
     if announced is None:
         return None
     if not (announced.isascii() and announced.isdecimal() and len(announced) < 20):
-        raise BadHeaders("content-length is no number")
+        raise BadHeaders("content-length is not a number")
     return int(announced)
 
 

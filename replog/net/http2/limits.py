@@ -81,7 +81,7 @@ class StreamLimit:
         if not 0 < allowed < STREAMS_MAX:
             if allowed and number:  # neither the connection's end, nor `can_grow`
                 self._slot.count_busy()
-            raise StreamFault(number, Code.REFUSED_STREAM, "no more streams may be open")
+            raise StreamFault(number, Code.REFUSED_STREAM, "too many concurrent streams")
         try:
             self._slot.grow(allowed * STREAM_BYTES)
         except Busy as busy:

@@ -40,8 +40,8 @@ class PageRequest:
         if self._refusal is not None:
             return
         if len(self._body) + len(data) > BODY_BYTES_MAX:
-            self._stream.slot.refused("HTTP/2", f"a body of more than {BODY_BYTES_MAX} bytes")
-            self._refuse(413, f"a body has at most {BODY_BYTES_MAX} bytes\n")
+            self._stream.slot.refused("HTTP/2", f"request body too large: at most {BODY_BYTES_MAX} bytes")
+            self._refuse(413, f"request body too large: at most {BODY_BYTES_MAX} bytes\n")
             return
         try:
             self._stream.slot.grow(len(data))
@@ -78,8 +78,8 @@ class PageRequest:
             async with asyncio.timeout(ANSWER_SECONDS_MAX):
                 response = await self._handle(request)
         except Exception:
-            logger.exception("a mistake of ours: %s %s", request.method, path[:100])
-            response = Response(500, b"a mistake of this node's; its log has more\n")
+            logger.exception("internal error: %s %s", request.method, path[:100])
+            response = Response(500, b"internal error; see the node's log\n")
         if response.parts is not None and stream.head.method != "HEAD":
             await self._send_parts(response, response.parts)
         else:
@@ -96,7 +96,7 @@ class PageRequest:
                         self._writable = asyncio.get_running_loop().create_future()
                         await self._writable
         except Exception:
-            logger.exception("a mistake of ours in a stream to %s", stream.peer)
+            logger.exception("internal error while streaming to %s", stream.peer)
             self._task = None
             stream.reset(Code.INTERNAL_ERROR)
             return
@@ -115,7 +115,7 @@ class PageRequest:
         self._body = bytearray()
 
     def late(self) -> None:
-        self._send(Response(408, b"the request did not come whole in time\n"))
+        self._send(Response(408, b"request timeout: the request is incomplete\n"))
 
     def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
         self._forget_body()

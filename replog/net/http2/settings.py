@@ -19,9 +19,9 @@ def write(values: Mapping[int, int]) -> bytes:
 def read(payload: bytes) -> dict[int, int]:
     """The last value of each setting, known or not. Raises `ConnectionFault`."""
     if len(payload) % wire.SETTING.size:
-        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a setting has 6 bytes")
+        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")
     if len(payload) > _SETTINGS_MAX * wire.SETTING.size:
-        raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"more than {_SETTINGS_MAX} settings at once")
+        raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"more than {_SETTINGS_MAX} settings in one frame")
     values: dict[int, int] = {}
     for number, value in wire.SETTING.iter_unpack(payload):
         _check(number, value)

@@ -52,9 +52,9 @@ class StreamIds:
     def check_late_frame(self, number: int, what: str) -> None:
         """`what` came on a stream that is over. Returns where that is no fault of the client's."""
         if self.is_idle(number) or number in self._skipped:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on stream {number}, which nobody has opened")
+            raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on stream {number}, which was never opened")
         by_us = self._resets.get(number)
         if by_us is False:
-            raise StreamFault(number, Code.STREAM_CLOSED, f"{what} behind a reset")
+            raise StreamFault(number, Code.STREAM_CLOSED, f"{what} after RST_STREAM")
         if by_us is None and number > self._forgotten:
             raise ConnectionFault(Code.STREAM_CLOSED, f"{what} on stream {number}, which is closed")

@@ -168,7 +168,7 @@ class Stream:
         self._room -= size
         self._received_bytes += len(data)
         if self._room < 0:
-            raise StreamFault(self.number, Code.FLOW_CONTROL_ERROR, "more data than the stream's window")
+            raise StreamFault(self.number, Code.FLOW_CONTROL_ERROR, "DATA exceeds the stream's flow control window")
         if self.head.length is not None and self._received_bytes > self.head.length:
             raise StreamFault(self.number, Code.PROTOCOL_ERROR, "more data than content-length")
         if size > len(data):

@@ -89,14 +89,14 @@ def without_padding(flags: int, payload: bytes) -> bytes:
     if not flags & PADDED:
         return payload
     if not payload or payload[0] >= len(payload):
-        raise ConnectionFault(Code.PROTOCOL_ERROR, "more padding than frame")
+        raise ConnectionFault(Code.PROTOCOL_ERROR, "padding exceeds the frame")
     return payload[1 : len(payload) - payload[0]]
 
 
 def without_priority(stream: int, payload: bytes) -> bytes:
     """The header block behind a priority, which is advice, and not taken."""
     if len(payload) < 5:
-        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "headers without their priority")
+        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "HEADERS is too short for its priority fields")
     if U32.unpack_from(payload)[0] & STREAM_MASK == stream:
-        raise ConnectionFault(Code.PROTOCOL_ERROR, "a stream that depends on itself")
+        raise ConnectionFault(Code.PROTOCOL_ERROR, "stream depends on itself")
     return payload[5:]

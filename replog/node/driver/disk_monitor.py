@@ -77,7 +77,7 @@ class DiskMonitor:
         if elapsed >= self._next_warning_ticks:
             self._next_warning_ticks *= 2
             logger.warning(
-                "%s: a sync has taken %.1f s so far; look at the disk", self._name, elapsed * cluster.tick_ms / 1000
+                "%s: a sync has taken %.1f s so far; check the disk", self._name, elapsed * cluster.tick_ms / 1000
             )
         if elapsed < cluster.election_timeout_ticks_min:
             if elapsed >= self._next_keepalive_ticks:
@@ -90,7 +90,7 @@ class DiskMonitor:
             messages = self._replica.slow_disk.hand_over()
             if messages:
                 self._successor = messages[0].target
-                logger.warning("%s: the disk stalls; %s is asked to lead", self._name, messages[0].target)
+                logger.warning("%s: disk stalled; transferring leadership to %s", self._name, messages[0].target)
                 self._transport.send(messages)
             self._send_away()
 
@@ -115,4 +115,4 @@ class DiskMonitor:
         return NotLeader(self._successor, member.address) if member is not None else NotLeader()
 
     def error(self) -> Unavailable:
-        return Unavailable(f"the disk of {self._name} stalls; nothing was done, ask another node")
+        return Unavailable(f"the disk of {self._name} has stalled; nothing was done, use another node")

@@ -64,7 +64,7 @@ class Inbox:
         """Raise `Busy` when the inbox is full. For callers that cannot wait."""
         if self.is_full:
             self.refused += 1
-            raise Busy("proposals pending at the owner", len(self.inputs.payloads) + self._grouped, self._proposals_max)
+            raise Busy("pending proposals", len(self.inputs.payloads) + self._grouped, self._proposals_max)
 
     async def room(self) -> None:
         """Wait until the owner has taken some proposals."""

@@ -177,8 +177,8 @@ class Owner:
         cluster = self.replica.config.cluster
         if due >= cluster.election_timeout_ticks_min:
             logger.warning(
-                "%s: the event loop stood still for %.1f s, so other nodes may elect another leader; "
-                "look for a call that blocks it, or a machine that is too busy",
+                "%s: the event loop was blocked for %.1f s, which may trigger an election; "
+                "look for a blocking call or an overloaded machine",
                 self._name,
                 due * cluster.tick_ms / 1000,
             )
@@ -377,7 +377,7 @@ class Owner:
             if isinstance(effect, Fail):
                 fail(effect.waiters, effect.error)
         if isinstance(self._effect, (Reply, ReplyGroup, Answer)):
-            unknown = OutcomeUnknown("the node ended before it could give the result; the command may be committed")
+            unknown = OutcomeUnknown("the node stopped before the result was known; the command may be committed")
             unknown.__cause__ = error
             fail([self._effect.waiter] if isinstance(self._effect, ReplyGroup) else self._effect.waiters, unknown)
         fail_inputs(self._taken, error)

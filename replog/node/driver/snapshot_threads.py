@@ -55,7 +55,7 @@ class SnapshotThreads:
             is_logged = isinstance(error, StateMachineFailed)
             if self._replica.snapshots.last_error is None and not is_logged:  # once for each streak of failures
                 logger.warning(
-                    "%s: the snapshot at %d could not be written and is tried again: %s", self._name, meta.index, error
+                    "%s: the snapshot at %d could not be written and will be retried: %s", self._name, meta.index, error
                 )
         self._inbox.inputs.snapshots_done.append((meta, failure))
         self._inbox.wake()

@@ -41,7 +41,7 @@ class NodeCollector(Collector):
         upto = [*map(str, _SYNC_BUCKETS), "+Inf"]
         return HistogramMetricFamily(
             "replog_persist_duration_seconds",
-            "Time of one persist (write and data sync of a batch)",
+            "Time to write and fsync one batch",
             buckets=[*zip(upto, accumulate(self._persists), strict=True)],
             sum_value=self._persist_seconds,
         )
@@ -52,7 +52,11 @@ class NodeCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         status, counts = self._read()
-        info = GaugeMetricFamily("replog_node_info", "Who this is; always 1", labels=["node_id", "cluster_id", "role"])
+        info = GaugeMetricFamily(
+            "replog_node_info",
+            "The node's id, cluster id and role as labels; always 1",
+            labels=["node_id", "cluster_id", "role"],
+        )
         info.add_metric([status.node_id, status.cluster_id, status.role], 1)
         yield info
         yield self._persist_durations()
@@ -62,12 +66,12 @@ class NodeCollector(Collector):
         if status.certificate_seconds_left is not None:
             yield GaugeMetricFamily(
                 "replog_certificate_seconds_left",
-                "Until this node's certificate ends, or its authority",
+                "Seconds until this node's certificate or its CA expires",
                 value=float(status.certificate_seconds_left),
             )
         repairs = CounterMetricFamily(
             "replog_repairs",
-            "What storage cut off, put aside or passed over since the start; see the log",
+            "Storage repairs (data truncated, quarantined or skipped), by kind; see the log",
             labels=["kind"],
         )
         found = Counter(repair.kind for repair in status.repairs)
@@ -76,7 +80,7 @@ class NodeCollector(Collector):
         yield repairs
         failures = CounterMetricFamily(
             "replog_application_failures",
-            "What the application's own code did wrong, by method; see the log",
+            "Failures of the application's state machine, by method; see the log",
             labels=["hook"],
         )
         for each in status.application_failures:
@@ -84,7 +88,7 @@ class NodeCollector(Collector):
         yield failures
         lag = GaugeMetricFamily(
             "replog_peer_lag_entries",
-            "Entries that a follower is behind the leader's last index",
+            "Replication lag of a follower, in entries",
             labels=["peer", "state"],
         )
         for peer in status.peers:
@@ -100,7 +104,7 @@ class NodeCollector(Collector):
         yield acknowledgement
         window = GaugeMetricFamily(
             "replog_peer_window_bytes",
-            "Bytes of entries that may be on their way to a follower, as measured",
+            "Adaptive flow control window: bytes of entries allowed in flight to a follower",
             labels=["peer"],
         )
         for peer in status.peers:

@@ -61,60 +61,70 @@ class Metric:
 
 
 METRICS: tuple[Metric, ...] = (
-    Metric("replog_term", "gauge", "Raft term", lambda s, _: s.term),
+    Metric("replog_term", "gauge", "Current Raft term", lambda s, _: s.term),
     Metric("replog_is_leader", "gauge", "1 on the leader, 0 elsewhere", lambda s, _: s.role == Role.LEADER.value),
     Metric("replog_has_leader", "gauge", "1 while a leader is known", lambda s, _: s.leader is not None),
     Metric("replog_committed_index", "gauge", "Last index known to be committed", lambda s, _: s.committed_index),
     Metric("replog_applied_index", "gauge", "Last index applied to the state machine", lambda s, _: s.applied_index),
-    Metric("replog_persisted_index", "gauge", "Last index on this node's synced disk", lambda s, _: s.persisted_index),
+    Metric("replog_persisted_index", "gauge", "Last index synced to this node's disk", lambda s, _: s.persisted_index),
     Metric("replog_first_index", "gauge", "First index still in the log", lambda s, _: s.first_index),
     Metric("replog_last_index", "gauge", "Last index in the log", lambda s, _: s.last_index),
     Metric("replog_snapshot_index", "gauge", "Index of the newest snapshot", lambda s, _: s.snapshot_index),
-    Metric("replog_log_bytes", "gauge", "Bytes of the log's segments on disk", lambda s, _: s.log_bytes),
-    Metric("replog_voters", "gauge", "Voters in the membership in force", lambda s, _: len(s.membership.all_voters)),
-    Metric("replog_learners", "gauge", "Learners in the membership in force", lambda s, _: len(s.membership.learners)),
-    Metric("replog_cluster_version", "gauge", "Cluster version in force", lambda s, _: s.cluster_version),
+    Metric("replog_log_bytes", "gauge", "Size of the log segments on disk", lambda s, _: s.log_bytes),
+    Metric("replog_voters", "gauge", "Voters in the current membership", lambda s, _: len(s.membership.all_voters)),
+    Metric("replog_learners", "gauge", "Learners in the current membership", lambda s, _: len(s.membership.learners)),
+    Metric("replog_cluster_version", "gauge", "Current cluster version", lambda s, _: s.cluster_version),
     Metric(
-        "replog_cluster_version_max", "gauge", "Newest cluster version supported", lambda s, _: s.cluster_version_max
+        "replog_cluster_version_max",
+        "gauge",
+        "Newest cluster version that this node supports",
+        lambda s, _: s.cluster_version_max,
     ),
-    Metric("replog_pending_proposals", "gauge", "Proposals without a result yet", lambda _, c: c.pending_proposals),
+    Metric("replog_pending_proposals", "gauge", "Proposals in flight", lambda _, c: c.pending_proposals),
     Metric(
         "replog_turn_bytes_max",
         "gauge",
-        "Most bytes of proposals in one turn, as measured",
+        "Adaptive limit on the bytes of proposals in one batch",
         lambda s, _: s.turn_bytes_max,
     ),
-    Metric("replog_turns", "counter", "Turns of the owner", lambda _, c: c.turns),
-    Metric("replog_persists", "counter", "Batches made durable", lambda _, c: c.persists),
+    Metric(
+        "replog_turns",
+        "counter",
+        "Iterations of the Raft loop, each handling one batch of inputs",
+        lambda _, c: c.turns,
+    ),
+    Metric("replog_persists", "counter", "Batches written and synced", lambda _, c: c.persists),
     Metric(
         "replog_persists_inline",
         "counter",
-        "Batches made durable on the event loop, without a thread",
+        "Batches synced on the event loop instead of in a thread",
         lambda _, c: c.inline_persists,
     ),
     Metric(
         "replog_refusals",
         "counter",
-        "Calls and connections that were refused",
+        "Requests and connections refused as unauthorized, malformed or oversized",
         lambda _, c: c.refusals,
     ),
     Metric(
         "replog_persisted_bytes",
         "counter",
-        "Bytes of entries made durable on this node",
+        "Bytes of entries written and synced on this node",
         lambda _, c: c.persisted_bytes,
     ),
     Metric(
-        "replog_messages_rejected", "counter", "Messages of peers that broke a rule", lambda _, c: c.rejected_messages
+        "replog_messages_rejected", "counter", "Peer messages rejected as invalid", lambda _, c: c.rejected_messages
     ),
     Metric(
         "replog_elections_started",
         "counter",
-        "Campaigns of this node, pre-votes included",
+        "Elections started by this node, including pre-votes",
         lambda _, c: c.elections_started,
     ),
-    Metric("replog_leader_changes", "counter", "Changes of the leader this node knows", lambda _, c: c.leader_changes),
-    Metric("replog_conflicts", "counter", "Truncations because of a conflict", lambda _, c: c.conflicts),
+    Metric("replog_leader_changes", "counter", "Leader changes seen by this node", lambda _, c: c.leader_changes),
+    Metric(
+        "replog_conflicts", "counter", "Log truncations caused by a conflict with the leader", lambda _, c: c.conflicts
+    ),
     Metric("replog_snapshots_taken", "counter", "Snapshots written by this node", lambda _, c: c.snapshots_taken),
     Metric(
         "replog_snapshots_installed", "counter", "Snapshots received and installed", lambda _, c: c.snapshots_installed
@@ -131,7 +141,7 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "replog_messages_dropped",
         "counter",
-        "Messages dropped because an outbox was full or a stream broke",
+        "Messages dropped because a peer's send queue was full or its connection broke",
         lambda _, c: c.messages_dropped,
     ),
     Metric("replog_transport_sent_bytes", "counter", "Bytes sent to peers", lambda _, c: c.bytes_sent),
@@ -139,48 +149,55 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "replog_state_divergences",
         "counter",
-        "Comparisons that found nodes with different states",
+        "State digest comparisons that found a divergence",
         lambda _, c: c.divergences,
     ),
     Metric(
         "replog_state_repairs",
         "counter",
-        "Times that this node replaced its diverged state",
+        "Times this node replaced its diverged state with a snapshot",
         lambda _, c: c.state_repairs,
     ),
     Metric("replog_transport_connects", "counter", "Connections opened to peers", lambda _, c: c.connects),
-    Metric("replog_connections", "gauge", "Connections of clients, peers and probes", lambda _, c: c.connections),
+    Metric(
+        "replog_connections",
+        "gauge",
+        "Open inbound connections of clients, peers and probes",
+        lambda _, c: c.connections,
+    ),
     Metric(
         "replog_connections_closed_for_room",
         "counter",
-        "Idle connections closed, or new ones refused, because there were too many",
+        "Idle connections evicted, or new ones rejected, at the connection limit",
         lambda _, c: c.connections_closed_for_room,
     ),
     Metric(
         "replog_unfinished_bytes",
         "gauge",
-        "Bytes of messages that have not come whole yet",
+        "Bytes buffered for partially received or unsent messages",
         lambda _, c: c.unfinished_bytes,
     ),
     Metric(
         "replog_requests_refused_for_room",
         "counter",
-        "Requests refused as Busy, because clients have too many of them, or too many bytes, under way",
+        "Requests rejected as Busy by a quota on the number or bytes of requests in flight",
         lambda _, c: c.requests_refused_for_room,
     ),
     Metric(
         "replog_requests_refused_for_backlog",
         "counter",
-        "Requests refused as Busy by the log itself, also those of this process; a batch counts once",
+        "Requests rejected as Busy by the log's backpressure, including embedded ones; a batch counts once",
         lambda _, c: c.requests_refused_for_backlog,
     ),
     Metric(
         "replog_deadlines_missed",
         "counter",
-        "Connections to this node, and requests on them, that were ended as too slow or silent",
+        "Inbound connections and requests ended by a timeout",
         lambda _, c: c.deadlines_missed,
     ),
-    Metric("replog_status_pages", "gauge", "Browsers that have this node's page open", lambda _, c: c.status_pages),
+    Metric(
+        "replog_status_pages", "gauge", "Browsers that have this node's status page open", lambda _, c: c.status_pages
+    ),
 )
 METRICS += tuple(
     replace(row, name=OLD_METRICS[row.name], help=f"Deprecated: use {row.name}_total")

@@ -84,8 +84,8 @@ class AdminService:
             except ReplogError as error:
                 reply = reply_type(failure=failure_of(error))
             except TimeoutError:
-                tell(call, "the call's own deadline has passed")
-                call.fail(streams.DEADLINE_EXCEEDED, "the call's own deadline has passed")
+                tell(call, "deadline exceeded")
+                call.fail(streams.DEADLINE_EXCEEDED, "deadline exceeded")
                 return
             except BaseException:
                 tell(call, GIVEN_UP)
@@ -106,7 +106,7 @@ class AdminService:
                 return
             if len(self._tasks) >= CALLS_MAX:
                 self.refused_for_room += 1
-                call.fail(streams.RESOURCE_EXHAUSTED, f"{CALLS_MAX} admin calls are under way")
+                call.fail(streams.RESOURCE_EXHAUSTED, f"too many admin calls: {CALLS_MAX} are in flight")
                 return
             task = asyncio.get_running_loop().create_task(work(call, request), name=f"replog-admin-{name}")
             self._tasks.add(task)
@@ -118,8 +118,8 @@ class AdminService:
     def _worked(self, call: UnaryCall, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("%s: a mistake of ours in an admin call", self._node.config.node_id, exc_info=error)
-            call.fail(streams.INTERNAL, "a mistake of this node's; its log has more")
+            logger.error("%s: internal error in an admin call", self._node.config.node_id, exc_info=error)
+            call.fail(streams.INTERNAL, "internal error; see the node's log")
 
     async def close(self) -> None:
         """Calls under way are given up."""
@@ -166,7 +166,7 @@ class AdminService:
             _checked_name("target", request.target)
         await self._node.transfer_leadership(request.target or None, timeout=timeout)
         leader = self._node.status().leader
-        return pb.AdminReply(message=f"leadership was handed over{f'; the leader is {leader}' if leader else ''}")
+        return pb.AdminReply(message=f"leadership was transferred{f'; the leader is {leader}' if leader else ''}")
 
     async def _snapshot_take(self, _request: pb.SnapshotTakeRequest, timeout: float | None) -> Message:
         meta = await self._node.take_snapshot(timeout=timeout)

@@ -45,7 +45,7 @@ class Followers:
     def begin(self) -> None:
         """Count a request, before anything is done for it. Raises `Busy`. `end` follows."""
         if self.count >= FOLLOWERS_MAX:
-            raise Busy("requests in a session that wait for changes", self.count, FOLLOWERS_MAX)
+            raise Busy("long polls in one session", self.count, FOLLOWERS_MAX)
         self.count += 1
 
     def end(self) -> None:
@@ -62,7 +62,7 @@ class Followers:
             del page  # it is read again later, and takes no memory until then
             await self._until_room()
         if not page.commands and self._node.staleness_seconds() > self._age_seconds_max:
-            raise Unavailable(f"{self._node.config.node_id} hears of no leader, so it has no news; ask another node")
+            raise Unavailable(f"{self._node.config.node_id} has no leader, so it receives no changes; use another node")
         return page
 
     async def until_true(self, query: pb.Query) -> None:

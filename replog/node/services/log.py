@@ -35,7 +35,7 @@ logger = named_logger("replog.client_service")
 SESSIONS_MAX: Final = 10_000
 """With one more, the oldest idle one ends."""
 SILENCE_SECONDS_MAX: Final = 60.0
-"""A client that shows no sign of life for so long is gone."""
+"""A client that shows keepalive timeout after so long is gone."""
 
 
 class ClientService:
@@ -48,7 +48,7 @@ class ClientService:
         self.node_id = node.config.node_id
         bytes_max = node.config.caller_bytes_max
         self.proposals = Quota("bytes of proposals", bytes_for("proposals", bytes_max))
-        self.answers = Quota("bytes of answers that were not taken", bytes_for("answers", bytes_max))
+        self.answers = Quota("bytes of unread responses", bytes_for("answers", bytes_max))
         self.malformed = 0
         self.deadlines_missed = 0
         self._sessions_refused = 0
@@ -140,4 +140,4 @@ class ClientService:
                 session.stop_reading()
                 return
         self._sessions_refused += 1
-        raise Refused(streams.RESOURCE_EXHAUSTED, f"{SESSIONS_MAX} sessions are at work; use another node")
+        raise Refused(streams.RESOURCE_EXHAUSTED, f"too many sessions: {SESSIONS_MAX} are active; use another node")

@@ -86,7 +86,7 @@ class MembershipPlan:
             settled = not status.membership.is_joint and status.membership_index <= status.committed_index
             if settled or status.role != "leader":
                 return max(entry.index, int(status.membership_index))
-            await self._pause("the change is made, but its joint membership is not left yet")
+            await self._pause("the change is made, but the cluster is still in joint consensus")
 
     async def first_errors(self, added: Sequence[NodeId]) -> list[str]:
         """Wait for the first answers of nodes that were just added. Returns what went wrong."""
@@ -96,7 +96,7 @@ class MembershipPlan:
             silent = [peer.node for peer in status.peers if peer.node in added and not peer.match_index]
             errors = {node: status.peer_errors[node] for node in silent if node in status.peer_errors}
             if not silent or self._clock() >= ends or any("refused this node" in error for error in errors.values()):
-                return [f"but {node} does not take part yet: {error}" for node, error in errors.items()]
+                return [f"but {node} is not participating yet: {error}" for node, error in errors.items()]
             await asyncio.sleep(_POLL_SECONDS)
 
     async def replace(self, outgoing: NodeId, incoming: NodeId, address: str, *, force: bool = False) -> Done:
@@ -110,7 +110,7 @@ class MembershipPlan:
             status = self._leading()
             membership = status.membership
             if membership.is_joint or status.membership_index > status.committed_index:
-                await self._pause("a change of the membership is not committed")
+                await self._pause("a membership change is not committed yet")
                 continue
             if outgoing not in membership.nodes:
                 if incoming not in membership.nodes:
@@ -153,10 +153,10 @@ class MembershipPlan:
                 raise UnknownNode(node_id, membership.nodes)
             if node_id == self._node.config.node_id:
                 raise MembershipRefused(
-                    f"{node_id} leads, so its data directory is the one that the membership records"
+                    f"{node_id} is the leader, so its data directory is the one that the membership records"
                 )
             if membership.is_joint or status.membership_index > status.committed_index:
-                await self._pause("a change of the membership is not committed")
+                await self._pause("a membership change is not committed yet")
                 continue
             member = membership.members[node_id]
             if address and member.address != address and not membership.is_voter(node_id):
@@ -178,12 +178,12 @@ class MembershipPlan:
                 await self._pause(f"{node_id} has not answered since this call began{f': {error}' if error else ''}")
             elif membership.is_voter(node_id):
                 return Done(
-                    message=f"{node_id} is a voter, with the data directory it has now", index=status.membership_index
+                    message=f"{node_id} is a voter, with its current data directory", index=status.membership_index
                 )
             elif member.stays_learner or not self._node.config.auto_promote:
                 await self._caught_up(node_id)
                 return Done(
-                    message=f"{node_id} is a learner, with the data directory it has now", index=status.membership_index
+                    message=f"{node_id} is a learner, with its current data directory", index=status.membership_index
                 )
             else:
                 await self._pause(f"{node_id} is a learner and has not been promoted")
@@ -195,7 +195,7 @@ class MembershipPlan:
         try:
             await self.change(changes, force=force)
         except MembershipChangePending:
-            await self._pause("another change of the membership is under way")
+            await self._pause("another membership change is in progress")
 
     async def _caught_up(self, node_id: NodeId) -> None:
         """Wait until `node_id` holds nearly all of the log."""
@@ -230,7 +230,7 @@ class MembershipPlan:
     async def _pause(self, why: str) -> None:
         """Wait a moment. After the deadline raise `Unavailable` with `why`."""
         if self._remaining() <= _POLL_SECONDS:
-            raise Unavailable(f"{why}; what was done stays, the same call goes on from there")
+            raise Unavailable(f"{why}; completed steps are kept; repeat the call to resume")
         await asyncio.sleep(_POLL_SECONDS)
 
     def _remaining(self) -> float:
@@ -252,7 +252,7 @@ class MembershipPlan:
     @staticmethod
     def _check_address(node_id: NodeId, address: str) -> None:
         if not address:
-            raise MalformedMessage(f"address: found '', allowed: host:port, because {node_id} is no member yet")
+            raise MalformedMessage(f"address: found '', allowed: host:port, because {node_id} is not a member yet")
         check_address("address", address)
 
 
@@ -274,4 +274,4 @@ def check_change(change: MembershipChange, members: Collection[NodeId]) -> None:
         check_type("changes: address", change.address, str)
         check_address("changes: address", change.address)
     elif change.node not in members and not isinstance(change, UpdateMember):
-        raise MembershipRefused(f"{change.node} is no member yet, so its address is needed")
+        raise MembershipRefused(f"{change.node} is not a member yet, so its address is needed")

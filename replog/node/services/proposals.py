@@ -77,7 +77,9 @@ class Proposals:
         if self._is_early:
             self._is_early = not has_caught_up(self._node)
             if self._is_early:
-                self._replies.fail(request_id, Unavailable("this node catches up, and knows no rights yet"), size)
+                self._replies.fail(
+                    request_id, Unavailable("this node is catching up, and cannot check permissions yet"), size
+                )
                 return
         try:
             self._budget.check(self._client, size)
@@ -194,14 +196,14 @@ class _Waiter:
             proposals.settle(self, None)
             proposals.answer(self, results)
         except Exception:
-            logger.exception("a mistake of ours: request %d gets no answer", self.request_id)
+            logger.exception("internal error: request %d gets no reply", self.request_id)
 
     def set_exception(self, error: BaseException) -> None:
         self._is_done = True
         try:
             self._proposals.settle(self, error)
         except Exception:
-            logger.exception("a mistake of ours: request %d gets no answer", self.request_id)
+            logger.exception("internal error: request %d gets no reply", self.request_id)
 
 
 class _AuditedWaiter(_Waiter):
@@ -227,9 +229,11 @@ def _numbers_of(propose: pb.Propose) -> Numbers:
     first, last = propose.first_number, propose.first_number + len(propose.commands) - 1
     if not 1 <= first <= last + 1 <= INDEX_MAX // 2 or propose.settled >= first:
         raise MalformedMessage(
-            f"propose.first_number: found {first}, with settled = {propose.settled}; numbers begin with 1, and those"
-            " that are settled are not sent again"
+            f"propose.first_number: found {first}, with settled = {propose.settled}; numbers start at 1, and those"
+            " that are settled must not be resent"
         )
     if propose.opens and propose.session < CLIENT_SESSION_MIN:
-        raise MalformedMessage(f"propose.session: found {propose.session}, clients choose from {CLIENT_SESSION_MIN} on")
+        raise MalformedMessage(
+            f"propose.session: found {propose.session}, client sessions start at {CLIENT_SESSION_MIN}"
+        )
     return Numbers(propose.session, first, propose.opens, propose.settled, propose.drawn)

@@ -56,7 +56,7 @@ class Queries:
         while True:
             await self._time.wait()
             if clock() >= deadline:
-                raise DeadlineExceeded(f"{position} of {len(requests)} queries were answered while the client waited")
+                raise DeadlineExceeded(f"the client's deadline passed after {position} of {len(requests)} queries")
             if query.consistency == pb.STALE and query.staleness_max_ms:
                 await bound_age(self._node, query.staleness_max_ms / 1000, self._pass_gate)
             else:

@@ -84,10 +84,10 @@ def _item_failure(result: object, limit: int, error: ErrorClass) -> pb.Failure:
     if isinstance(result, Exception):
         return failure_of(QueryFailed(type(result).__name__, readable(result)))
     if isinstance(result, bytes):
-        detail = f"done, but the result of {len(result)} bytes does not fit an answer of {limit} bytes"
+        detail = f"executed, but the result of {len(result)} bytes exceeds the reply limit of {limit} bytes"
         return failure_of(error("ResultTooLarge", detail))
     return failure_of(
-        error("TypeError", f"done, but the state machine's result is a {type(result).__name__}, not bytes")
+        error("TypeError", f"executed, but the state machine's result is a {type(result).__name__}, not bytes")
     )
 
 

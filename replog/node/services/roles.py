@@ -14,6 +14,7 @@ from typing import Final, Literal
 
 from replog.config import is_loopback
 from replog.net.http1 import Request, Response, Upgrade
+from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.node.services.health import CHECK, WATCH
 from replog.rpc import methods
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION, admin_method
@@ -30,17 +31,17 @@ def in_session(request: str) -> str:
     return f"{SESSION}: {request}"
 
 
-Need = Role | Literal["nothing", "to be here", "to be a node"]
-"""What a caller must have. "to be here": to be on this machine, or else to be a reader."""
+Need = Role | Literal["nothing", "local or reader", "node"]
+"""What a caller must have. "local or reader": to be on this machine, or else to be a reader."""
 
 NEEDS: Final[Mapping[str, Need]] = {
     # Pages. All of them only read. One that is not named here needs what the status page needs.
     "/livez": "nothing",
     "/readyz": "nothing",
     "/metrics": Role.READER,
-    STATUS_PAGE: "to be here",
+    STATUS_PAGE: "local or reader",
     # What a connection may become
-    PEER_PROTOCOL: "to be a node",
+    PEER_PROTOCOL: "node",
     CLIENT_PROTOCOL: Role.READER,
     # Calls
     SESSION: Role.READER,
@@ -60,8 +61,7 @@ NEEDS: Final[Mapping[str, Need]] = {
 }
 """A call or request that is not named here needs an admin."""
 _READS: Final = ("query", "barrier", "follow")
-NO_CERTIFICATE: Final = "this needs a certificate; without one only /livez and /readyz answer"
-_FROM_WEB_PAGE: Final = "web pages may not send this: the request has the header Origin"
+NO_CERTIFICATE: Final = "a client certificate is required; only /livez and /readyz work without one"
 
 
 def _nobody(_node: NodeId) -> bool:
@@ -140,8 +140,8 @@ class Roles:
         # Any web page can have a browser send a POST, with its certificate and from its machine.
         # The browser then names an origin. No page of ours sends a POST, so no origin is allowed.
         if "origin" in request.headers and request.method not in ("GET", "HEAD"):
-            self.audit.refused(request.peer, request.caller, request.path, _FROM_WEB_PAGE)
-            return _FROM_WEB_PAGE
+            self.audit.refused(request.peer, request.caller, request.path, FROM_WEB_PAGE)
+            return FROM_WEB_PAGE
         page = request.path if request.path in self._needs else STATUS_PAGE
         return self.refusal(request.caller, request.peer, page, is_here=is_here(request))
 
@@ -157,16 +157,16 @@ class Roles:
         return judged
 
     def _reason(self, caller: Caller, need: Need, *, is_here: bool) -> str:
-        if need == "nothing" or (need == "to be here" and is_here):
+        if need == "nothing" or (need == "local or reader" and is_here):
             return ""
         identity = caller.identity
         if identity is None:
             return caller.flaw or NO_CERTIFICATE
-        if need == "to be a node":
-            return "" if identity.kind == "node" else "this needs the certificate of a node"
+        if need == "node":
+            return "" if identity.kind == "node" else "a node certificate is required"
         if identity.role is None:
             if not self._is_member(identity.name):
-                return "this needs the certificate of a member, or of a client"
+                return "the certificate of a member or of a client is required"
             self._served.add(identity.name)
             return ""
         return missing_role(identity.role, need if isinstance(need, Role) else Role.READER)

@@ -60,7 +60,7 @@ _ALONE_BYTES_MAX: Final = 4 * KIB
 """A message of more bytes is not looked at for a lone command."""
 _UPGRADE_THE_CLIENT: Final = (
     "this request is in the key-value encoding of data format 1, and nothing was done: upgrade replog on the client. "
-    f"A client that uses today's encoding sends hello.version = {PROTOCOL_VERSION}"
+    f"A client that uses the current encoding sends hello.version = {PROTOCOL_VERSION}"
 )
 HELLO_SECONDS_MAX: Final = 5.0
 READ_SECONDS_MAX: Final = 30.0
@@ -79,8 +79,8 @@ class Shared:
         self.query_time = TaskBudget()
         self.reading_time = TaskBudget()
         bytes_max = node.config.caller_bytes_max
-        self.messages = Quota("bytes of requests that have not begun", bytes_for("messages", bytes_max))
-        self.reads = Quota("bytes of reads that wait", bytes_for("reads", bytes_max))
+        self.messages = Quota("bytes of queued requests", bytes_for("messages", bytes_max))
+        self.reads = Quota("bytes of pending reads", bytes_for("reads", bytes_max))
         self.node_id = node.config.node_id
         self.cluster_id = cluster.cluster_id
         self.entry_bytes_max = cluster.entry_bytes_max
@@ -234,7 +234,7 @@ class Session:
     def _greet(self, first: pb.Request) -> None:
         """Answer the hello."""
         if first.WhichOneof("content") != "hello":
-            raise MalformedMessage("the first request of a session is a hello")
+            raise MalformedMessage("the first request of a session must be a hello")
         shared, hello = self._shared, first.hello
         if not is_understood(hello.version, hello.oldest_version):
             raise MalformedMessage(
@@ -243,7 +243,7 @@ class Session:
             )
         if hello.cluster_id and hello.cluster_id != shared.cluster_id:
             raise MalformedMessage(
-                f"hello.cluster_id: found {hello.cluster_id[:64]!r}, this node is of cluster {shared.cluster_id!r}"
+                f"hello.cluster_id: found {hello.cluster_id[:64]!r}, this node belongs to cluster {shared.cluster_id!r}"
             )
         leader, address = self._node.leader_hint()
         welcome = pb.Welcome(
@@ -291,7 +291,7 @@ class Session:
             case "propose":
                 count = len(request.propose.commands)
                 if count > REQUEST_ITEMS_MAX:
-                    raise MalformedMessage(f"propose.commands: found {count}, allowed are {REQUEST_ITEMS_MAX}")
+                    raise MalformedMessage(f"propose.commands: found {count}, allowed: at most {REQUEST_ITEMS_MAX}")
                 self._proposals.begin(request.id, request.propose)
             case "query":
                 count = _count(request.query.requests, "query.requests")
@@ -318,7 +318,7 @@ class Session:
             case "hello":
                 raise MalformedMessage("a second hello in a session")
             case _:
-                raise MalformedMessage(f"request {request.id} has no content that is known here")
+                raise MalformedMessage(f"request {request.id} has an unknown type")
 
     def _admits(self, request_id: int, kept_bytes: int, *, waits: bool) -> bool:
         """Whether there is room for a read. If not, it is refused here.
@@ -409,7 +409,7 @@ class Session:
 
 def _count(items: Sized, name: str) -> int:
     if len(items) > REQUEST_ITEMS_MAX:
-        raise MalformedMessage(f"{name}: found {len(items)}, allowed are {REQUEST_ITEMS_MAX}")
+        raise MalformedMessage(f"{name}: found {len(items)}, allowed: at most {REQUEST_ITEMS_MAX}")
     return len(items)
 
 

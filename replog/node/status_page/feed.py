@@ -81,7 +81,7 @@ class Feed:
             try:
                 self._renew(f"data: {await self._sample()}\n\n".encode())
             except Exception:
-                logger.exception("a mistake of ours: no sample for the status page")
+                logger.exception("internal error while sampling for the status page")
             await asyncio.sleep(due - loop.time())
 
     def _renew(self, event: bytes) -> None:

@@ -93,7 +93,7 @@ class ClusterView:
             try:
                 _json(report_of({**own, address: other.answer}).as_json())
             except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
-                found[address] = "its status cannot be read here; is it of another version?"
+                found[address] = "its status cannot be parsed; it may run another release"
         return found
 
     def _rates(self, status: NodeStatus, counts: Counts) -> tuple[float | None, float | None]:
@@ -119,7 +119,7 @@ class _Other:
     def __init__(self, pages: PageReader) -> None:
         self._pages = pages
         self._question: asyncio.Task[None] | None = None
-        self.answer: Status | str = "it was asked a moment ago"
+        self.answer: Status | str = "a request is still in flight"
         """Its newest status, or why there is none."""
 
     def ask(self) -> asyncio.Task[None]:
@@ -140,8 +140,8 @@ class _Other:
         except ReplogError as error:
             self.answer = str(error).removeprefix(f"{self._pages.address}: ")
         except TimeoutError:
-            self.answer = f"nothing came within {ANSWER_SECONDS_MAX:g} s"
+            self.answer = f"no response within {ANSWER_SECONDS_MAX:g} s"
         except (ValueError, RecursionError):
-            self.answer = "its answer is no JSON"
+            self.answer = "the response is not JSON"
         else:
-            self.answer = found if isinstance(found, dict) else "its answer is no status"
+            self.answer = found if isinstance(found, dict) else "the response is not a status"

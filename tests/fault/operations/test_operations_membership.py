@@ -49,7 +49,7 @@ async def test_leadership_is_handed_over_by_command_under_load_and_nothing_is_lo
                 assert leader == target
                 await writers.wait_acknowledged(200)
             done = await replog("transfer-leader", "-e", endpoints(cluster), "--json")
-            assert done.json["done"].startswith("leadership was handed over")
+            assert done.json["done"].startswith("leadership was transferred")
             assert await cluster.wait_leader() != leader
             await writers.wait_acknowledged(200)
 
@@ -160,7 +160,7 @@ async def test_a_wiped_disk_is_recognised_and_the_node_comes_back_by_one_command
             assert "incarnation" in why
 
             done = await replog("member", "readmit", lost, "-e", endpoints(cluster))
-            assert done.out == f"{lost} is a voter, with the data directory it has now\n"
+            assert done.out == f"{lost} is a voter, with its current data directory\n"
             await writers.wait_acknowledged(200)
         await until_status(cluster, voters_are("n1", "n2", "n3"))
         await assert_nothing_is_lost(cluster, writers.record)
@@ -180,7 +180,7 @@ async def test_a_removed_node_says_so_and_clients_go_elsewhere(make_cluster: Mak
         assert "removed from the membership" in ready(cluster, leader)[1]
         lines = [line for line in log_of(cluster, leader).splitlines() if "removed from the membership" in line]
         assert len(lines) == 1
-        assert "it serves no more; stop it, or add it again" in lines[0]
+        assert "no longer serving; stop it, or add it again" in lines[0]
         told = await replog("status", "-e", endpoints(cluster))
         assert f"! {leader}: removed from the membership" in told.out
         assert cluster.stop(leader) == {leader: 0}
@@ -229,7 +229,7 @@ async def test_a_leader_whose_disk_stalls_hands_over_and_follows_when_it_is_well
             await writers.wait_acknowledged(300)
 
         assert successor != leader
-        assert "the disk stalls" in log_of(cluster, leader)
+        assert "disk stalled" in log_of(cluster, leader)
         await assert_nothing_is_lost(cluster, writers.record)
 
 

@@ -68,7 +68,7 @@ async def test_one_survivor_becomes_the_cluster_and_the_old_members_are_shut_out
         found = await report(cluster)
         assert (found["leader"], found["voters"], found["epoch"]) == ("n3", ["n3"], 1)
         assert any(
-            note.startswith("n1: shut out, as the cluster was recovered as epoch 1 without it")
+            note.startswith("n1: fenced, because the cluster was recovered without it (epoch 1)")
             for note in found["notes"]
         )
         assert "recovered as epoch 1" in ready(cluster, "n1")[1]

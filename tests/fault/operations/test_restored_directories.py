@@ -51,7 +51,7 @@ async def nobody_leads(cluster: LocalCluster, *among: NodeId) -> None:
 async def take_back(cluster: LocalCluster, node_id: NodeId) -> None:
     """What the page for operators says, typed."""
     done = await replog("member", "readmit", node_id, "-e", endpoints(cluster))
-    assert f"{node_id} is a voter, with the data directory it has now" in done.out
+    assert f"{node_id} is a voter, with its current data directory" in done.out
     await until_status(cluster, voters_are(*cluster.nodes))
 
 

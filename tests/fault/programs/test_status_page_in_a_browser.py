@@ -64,21 +64,21 @@ async def test_the_page_names_the_new_leader_when_the_old_one_is_killed(
     await cluster.disconnect()
     watched = next(name for name in cluster.nodes if name != old)
     tab.open(f"http://{cluster.node(watched).address}/")
-    await shown(tab, rf"as {watched} sees it\s+{old} leads\s+Term \d+\. All 3 voters answer\.")
+    await shown(tab, rf"as seen from {watched}\s+{old} is the leader\s+Term \d+\. All 3 voters are reachable\.")
 
     cluster.kill(old)
 
-    new = (await shown(tab, rf"(?!{old})(n\d) leads\s+Term \d+\. 2 of 3 voters answer\."))[1]
+    new = (await shown(tab, rf"(?!{old})(n\d) is the leader\s+Term \d+\. 2 of 3 voters are reachable;"))[1]
     await shown(tab, rf"{old} at [\d.:]+: no answer for \d+ s: Connection refused")
-    await shown(tab, rf"{new} leads in term \d+(?s:.*){old} leads in term \d+")
+    await shown(tab, rf"{new} is the leader in term \d+(?s:.*){old} is the leader in term \d+")
     assert not too_wide_for_a_telephone(tab)
 
     # Now the node whose page this is.
     cluster.kill(watched)
-    await shown(tab, rf"{watched} has not answered for \d+ s(?s:.*)Ask another member:")
+    await shown(tab, rf"{watched} has been unreachable for \d+ s(?s:.*)Try another member:")
     assert not too_wide_for_a_telephone(tab)
     cluster.start(watched)
-    await shown(tab, rf"n\d leads(?s:.*){watched} answers this page again")
+    await shown(tab, rf"n\d is the leader(?s:.*)reconnected to {watched}")
 
 
 async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser) -> None:
@@ -102,7 +102,7 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
         text = (await shown(tab, r"Needs attention(?s:.*)"))[0]
         assert text.count(evil) >= 3
         assert await asyncio.to_thread(tab.evaluate, "document.querySelectorAll('img, b, main script').length") == 0
-        assert await asyncio.to_thread(tab.evaluate, "document.title") == f"(!) {evil} leads - {evil}"
+        assert await asyncio.to_thread(tab.evaluate, "document.title") == f"(!) leader {evil} - {evil}"
         assert not await asyncio.to_thread(too_wide_for_a_telephone, tab)
     finally:
         await door.stop(0.0)

@@ -79,7 +79,7 @@ async def test_a_query_follows_the_leader_and_survives_its_death() -> None:
 
 async def test_a_result_too_large_for_an_answer_is_named_and_the_session_goes_on() -> None:
     async with served(ServedNode("a")) as client:
-        with pytest.raises(QueryFailed, match="does not fit"):
+        with pytest.raises(QueryFailed, match="exceeds the reply limit"):
             await client.query(b"size 30000000")
 
         assert len(await client.query(b"size 3000000")) == 3_000_000

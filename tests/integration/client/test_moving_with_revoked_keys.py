@@ -32,4 +32,4 @@ async def test_a_thief_is_named_and_passed_over(
         found = await client.call("KV/Range", pb.RangeRequest(key=b"k"), pb.RangeResponse)
 
         assert found.kvs[0].value == value
-        assert f"{thief.address}: its certificate was revoked" in capsys.readouterr().err
+        assert f"{thief.address}: peer certificate was revoked" in capsys.readouterr().err

@@ -106,7 +106,7 @@ async def test_a_node_that_starts_learns_the_rights_first(tmp_path: Path, monkey
         async with KeyValueClient(ReplogClient([node.bound_address], tls=files)) as eve:
             with monkeypatch.context() as patch:
                 patch.setattr("replog.client.retry._RULES", ())  # no second attempt
-                with pytest.raises(Unavailable, match="catches up"):
+                with pytest.raises(Unavailable, match="catching up"):
                     await eve.put(b"k", b"v")
 
         monkeypatch.setattr(node, "read_barrier", lambda **_: give(node, *ON))

@@ -340,7 +340,7 @@ async def test_its_pages_tell_a_stranger_nothing(page: str, tmp_path: Path) -> N
 
         writer.close()
     assert answer.startswith(b"HTTP/1.1 403 ")
-    assert b"needs a certificate" in answer
+    assert b"certificate is required" in answer
 
 
 async def test_rubbish_on_any_method_is_refused_and_the_node_goes_on(etcd: EtcdCaller) -> None:

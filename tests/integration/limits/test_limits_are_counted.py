@@ -44,7 +44,7 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
     "admin calls": (
         {"node.services.admin.CALLS_MAX": 0},
         HELLO + grpc(f"/{ADMIN_SERVICE}/Status", message(b"")),
-        b"admin calls are under way",
+        b"too many admin calls",
         NO_ROOM,
     ),
     "calls of etcd's": (
@@ -59,7 +59,7 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
         b"too many requests",
         NO_ROOM,
     ),
-    "sessions": ({"node.services.log.SESSIONS_MAX": 0}, upgrade(CLIENT_PROTOCOL), b"sessions are at work", NO_ROOM),
+    "sessions": ({"node.services.log.SESSIONS_MAX": 0}, upgrade(CLIENT_PROTOCOL), b"too many sessions", NO_ROOM),
     "status pages": (
         {"node.status_page.feed.WATCHERS_MAX": 0},
         b"GET /events HTTP/1.0\r\n\r\n",
@@ -84,7 +84,7 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
         b"the limit is",
         REFUSED,
     ),
-    "a frame": ({}, upgrade(CLIENT_PROTOCOL) + struct.pack("<I", 0x10000010), b"allowed are 1 to", REFUSED),
+    "a frame": ({}, upgrade(CLIENT_PROTOCOL) + struct.pack("<I", 0x10000010), b"allowed: 1 to", REFUSED),
     "rubbish in a session": ({}, upgrade(CLIENT_PROTOCOL) + struct.pack("<IB", 1, 255), b"MalformedMessage", REFUSED),
     "a body of HTTP/1.1": ({}, b"POST / HTTP/1.0\r\nContent-Length: 99999999\r\n\r\n", b"at most", REFUSED),
     "a body of HTTP/2": (

@@ -204,7 +204,7 @@ async def test_a_loop_that_is_blocked_is_named_as_the_reason_for_an_election(cap
 
         time.sleep(0.4)
         await node.propose(b"after", timeout=5)
-        await until(lambda: "n1: the event loop stood still for 0." in caplog.text)
+        await until(lambda: "n1: the event loop was blocked for 0." in caplog.text)
 
 
 async def test_an_odd_kind_of_bytes_is_taken_for_what_it_holds() -> None:

@@ -223,7 +223,7 @@ async def test_on_another_event_loop_every_call_of_a_node_is_refused() -> None:
                 await call(node)
 
         for call in calls:
-            with pytest.raises(RuntimeError, match=r"n1 was called on another event loop .* replog\.ThreadedNode"):
+            with pytest.raises(RuntimeError, match=r"n1 was called from another event loop.* replog\.ThreadedNode"):
                 await asyncio.to_thread(asyncio.run, elsewhere(call))
         assert await node.query(b"last") == before != b""
 
@@ -256,7 +256,7 @@ async def test_a_node_that_is_stopped_while_it_starts_is_stopped() -> None:
 
     await asyncio.wait_for(node.stop(), 10)
 
-    with pytest.raises(NodeStopped, match="stopped while it started"):
+    with pytest.raises(NodeStopped, match="stopped during startup"):
         await starting
     await cluster.start("n1")  # the directory and the port are free
     await cluster.stop()

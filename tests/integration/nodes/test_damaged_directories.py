@@ -149,7 +149,7 @@ async def test_a_node_that_refuses_its_directory_says_the_way_back_and_that_way_
         Path(source).rename(target)
         await cluster.start("n3")
         done = await replog(*command.split(), "-e", cluster.endpoints)
-        assert done.out == "n3 is a voter, with the data directory it has now\n"
+        assert done.out == "n3 is a voter, with its current data directory\n"
         await cluster.write(10)
 
 

@@ -120,7 +120,7 @@ async def test_a_node_with_another_state_than_the_others_stops_serving_and_takes
         assert all(f"{node.config.node_id}: at index" in caplog.text for node in cluster.nodes.values())
         alarms = [record for record in caplog.records if record.levelno >= logging.ERROR]
         assert all(f"the state of ('{name}',) differs from that of" in record.getMessage() for record in alarms)
-        assert f"{name}: replaced its diverged state by a snapshot at" in caplog.text
+        assert f"{name}: replaced its diverged state with a snapshot at" in caplog.text
         assert not victim_leads or not victim.is_leader
 
 
@@ -147,7 +147,7 @@ async def test_memory_that_went_bad_is_found_when_a_snapshot_is_taken_and_never_
         with pytest.raises(SnapshotDamaged, match=r"the item of key b'a3' at revision \d+ has changed in memory"):
             await victim.take_snapshot()
         assert victim.status().snapshot_index == 0
-        assert "could not be written and is tried again: the item of key b'a3'" in caplog.text
+        assert "could not be written and will be retried: the item of key b'a3'" in caplog.text
         await put(cluster, 2 * WINDOW, "b")
         await until(lambda: metric(victim, "replog_state_repairs_total") == 1)
 

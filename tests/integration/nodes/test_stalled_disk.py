@@ -127,11 +127,11 @@ async def test_who_waits_for_a_stalled_disk_is_told_and_who_asks_is_sent_to_the_
             assert [str(outcome)[-2:] for outcome in outcomes[:3]] == ["0'", "1'", "2'"], outcomes
             assert isinstance(outcomes[3], Unavailable | int), outcomes
             successor = await cluster.leader(other_than=leader.config.node_id)
-            assert leader.not_ready_reason().startswith("the disk stalls")
+            assert leader.not_ready_reason().startswith("disk stalled")
             assert leader.leader_hint() == (successor.config.node_id, successor.bound_address)
             with pytest.raises(NotLeader):
                 await leader._propose_local([b"x"])
-            with pytest.raises(Unavailable, match="stalls; nothing was done, ask another node"):
+            with pytest.raises(Unavailable, match="stalled; nothing was done, use another node"):
                 await leader.read_barrier(timeout=5)
             # Through the stalled node itself, and through a client that was connected to it: both
             # find the new leader.
@@ -151,7 +151,7 @@ async def test_a_lone_node_whose_disk_stalls_refuses_new_commands_by_name() -> N
         await asyncio.wait([waiting], timeout=5)
 
         for call in (node.propose(b"x"), node.propose_many([b"x"])):
-            with pytest.raises(Unavailable, match="stalls; nothing was done"):
+            with pytest.raises(Unavailable, match="stalled; nothing was done"):
                 await asyncio.wait_for(call, 5)
 
 

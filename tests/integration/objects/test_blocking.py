@@ -108,7 +108,7 @@ def test_before_its_start_and_after_its_end_a_node_says_so() -> None:
     # A new thread gets the number of one that has ended, as the node's own.
     with ThreadPoolExecutor(1) as threads, pytest.raises(replog.NodeStopped, match="n1 has stopped"):
         threads.submit(node.call, Counter().inc).result()
-    with pytest.raises(RuntimeError, match="started once"):
+    with pytest.raises(RuntimeError, match="started only once"):
         node.start()
 
 

@@ -337,7 +337,7 @@ async def test_readers_that_wait_hold_up_no_commands_and_are_counted(monkeypatch
 
         assert await client.propose(b"a") == b"did a"
         client.timeout = 0.05
-        with pytest.raises(replog.Busy, match="that wait for changes"):
+        with pytest.raises(replog.Busy, match="long polls"):
             await take(client.changes(since=1), 1)
         for reader in readers:
             reader.cancel()
@@ -348,7 +348,7 @@ async def test_a_page_of_the_wrong_shape_ends_the_reader_and_not_the_client() ->
     node = Follower("n1")
     node.page = Page([], 3)
     async with served(node) as client:
-        with pytest.raises(Unavailable, match="not whole"):
+        with pytest.raises(Unavailable, match="inconsistent page"):
             await take(client.changes(since=7), 1)
         assert await client.propose(b"a") == b"did a"
 

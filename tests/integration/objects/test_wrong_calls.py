@@ -93,7 +93,7 @@ async def test_a_call_that_could_never_be_answered_is_refused() -> None:
             await anext(node.changes(foreign))
         with pytest.raises(RuntimeError, match="nobody has entered"):
             await node.lock("a").__aexit__(None, None, None)
-        with pytest.raises(RuntimeError, match="n1: a node is started once"):
+        with pytest.raises(RuntimeError, match="n1: a node can be started only once"):
             await node.start()
 
 

@@ -78,13 +78,13 @@ async def test_nobody_but_members_sends_messages_of_raft(authority: Authority, t
     n9 = authority.node("n9")
     async with unharmed(authority) as node:
         for who, files, source, answer in (
-            ("no certificate", None, "n2", "it answers only who shows a certificate"),
-            ("another authority's", strangers.node("n2"), "n2", "it is a node of another cluster"),
-            ("an expired one", authority.node("n2", days=EXPIRED), "n2", "has ended"),
-            ("a client's", authority.client("eve"), "n2", "needs the certificate of a node"),
+            ("no certificate", None, "n2", "server requires a client certificate"),
+            ("another authority's", strangers.node("n2"), "n2", "belongs to another cluster"),
+            ("an expired one", authority.node("n2", days=EXPIRED), "n2", "expired"),
+            ("a client's", authority.client("eve"), "n2", "a node certificate is required"),
             ("another node's", n9, "n2", "source: n9, as in the certificate"),
             ("its own, but it is no member", n9, "n9", "source: a member of the cluster"),
-            ("this node's own", authority.node("n1"), "n1", "source: another node than myself"),
+            ("this node's own", authority.node("n1"), "n1", "source: an id other than this node's"),
         ):
             assert answer in await sent_as_peer(node, files, source), who
 
@@ -121,7 +121,10 @@ async def test_who_answers_in_the_place_of_another_node_gets_no_messages(authori
         a.transport.set_peers({"b": eve.address})
         await until(lambda: a.transport.peer_error("b"))
 
-        assert "the certificate of node b is expected, and it shows that of the node eve" in a.transport.peer_error("b")
+        assert (
+            "expected the certificate of node b, but the peer presented that of the node eve"
+            in a.transport.peer_error("b")
+        )
 
 
 async def test_a_node_that_was_removed_is_not_listened_to_any_more(authority: Authority) -> None:

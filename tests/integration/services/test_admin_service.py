@@ -267,7 +267,7 @@ async def test_a_replacement_waits_for_the_new_node_to_catch_up() -> None:
         await admin.change_membership([add_learner("d", "d:1")])
         node.now = replace(node.now, peers=(peer("b", 10), peer("c", 10), peer("d", 100)))
         with pytest.raises(
-            Unavailable, match=r"d has not caught up: it has 100 of 5,000 entries; .* the same call goes on from there"
+            Unavailable, match=r"d has not caught up: it has 100 of 5,000 entries; .* repeat the call to resume"
         ):
             await admin.replace("c", "d", "d:1")
 
@@ -314,8 +314,8 @@ async def test_a_wiped_member_comes_back_as_a_learner_with_the_directory_it_show
     node.now = replace(node.now, membership=replace(node.now.membership, members=members), incarnations_seen={"c": 9})
     node.config = replace(node.config, auto_promote=False)
     async with operated(node) as admin:
-        assert await admin.readmit("c") == "c is a learner, with the data directory it has now"
-        assert await admin.readmit("c") == "c is a learner, with the data directory it has now"
+        assert await admin.readmit("c") == "c is a learner, with its current data directory"
+        assert await admin.readmit("c") == "c is a learner, with its current data directory"
 
     assert node.changes == [([AddLearner(node="c", incarnation=9)], False)]
 
@@ -325,7 +325,7 @@ async def test_a_member_that_has_its_directory_is_not_made_a_learner() -> None:
     members = {**node.now.membership.members, "c": Member(address="c:1", incarnation=5)}
     node.now = replace(node.now, membership=replace(node.now.membership, members=members), incarnations_seen={"c": 5})
     async with operated(node) as admin:
-        assert await admin.readmit("c") == "c is a voter, with the data directory it has now"
+        assert await admin.readmit("c") == "c is a voter, with its current data directory"
         with pytest.raises(MembershipRefused, match="a leads"):
             await admin.readmit("a")
 
@@ -399,5 +399,5 @@ async def test_grpc_health_follows_the_node() -> None:
 async def test_admin_calls_beyond_the_limit_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replog.node.services.admin.CALLS_MAX", 0)
     async with operated(OperatedNode()) as admin:
-        with pytest.raises(Unavailable, match="admin calls are under way"):
+        with pytest.raises(Unavailable, match="too many admin calls"):
             await admin.status()

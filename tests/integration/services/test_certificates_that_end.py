@@ -128,4 +128,4 @@ async def test_a_revocation_list_that_cannot_be_read_is_in_the_status(authority:
         await until(lambda: "line 1" in node.status().revocation_error)
 
         (note,) = report_of({"n1:1": json.loads(node.status().to_json())}).notes
-        assert note.startswith("n1: its revocation list cannot be read in full")
+        assert note.startswith("n1: cannot read the whole revocation list")

@@ -98,7 +98,7 @@ async def test_an_envelope_over_the_limit_ends_the_stream() -> None:
         code, details = await end_of(call)
 
     assert code == "INVALID_ARGUMENT"
-    assert "a frame of 31457280 bytes" in details
+    assert "invalid frame length 31457280" in details
 
 
 async def test_connections_beyond_the_limit_are_refused_and_peers_still_get_through(

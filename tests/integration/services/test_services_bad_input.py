@@ -81,15 +81,15 @@ HELLO = cpb.Request(id=0, hello=cpb.Hello(version=1))
     ("first", "words"),
     [
         (b"\xff" * 50, "do not parse"),
-        (b"", "first request of a session is a hello"),
-        (requests(cpb.Request(id=1, barrier=cpb.Barrier())), "first request of a session is a hello"),
+        (b"", "first request of a session must be a hello"),
+        (requests(cpb.Request(id=1, barrier=cpb.Barrier())), "first request of a session must be a hello"),
         (requests(cpb.Request(id=1, hello=cpb.Hello(version=7))), "found 7"),
         (
             requests(cpb.Request(id=1, hello=cpb.Hello(version=1, cluster_id="other"))),
             "found 'other', this node is of cluster 'test'",
         ),
         (requests(HELLO, HELLO), "second hello"),
-        (requests(HELLO, cpb.Request(id=1)), "no content"),
+        (requests(HELLO, cpb.Request(id=1)), "unknown type"),
     ],
 )
 async def test_a_session_that_begins_wrongly_is_ended_with_the_reason(first: bytes, words: str) -> None:
@@ -108,8 +108,8 @@ async def test_a_session_that_begins_wrongly_is_ended_with_the_reason(first: byt
 @pytest.mark.parametrize(
     ("propose", "words"),
     [
-        (cpb.Propose(commands=[b"x"], session=5, first_number=1, opens=True), "clients choose from"),
-        (cpb.Propose(commands=[b"x"], session=2**63, first_number=0), "numbers begin with 1"),
+        (cpb.Propose(commands=[b"x"], session=5, first_number=1, opens=True), "client sessions start at"),
+        (cpb.Propose(commands=[b"x"], session=2**63, first_number=0), "numbers start at 1"),
         (cpb.Propose(commands=[b"x"], session=2**63, first_number=3, settled=3), "settled = 3"),
     ],
 )
@@ -221,7 +221,7 @@ async def test_where_every_session_is_at_work_one_more_is_refused(monkeypatch: p
         busy = asyncio.create_task(client.propose(b"held"))
         await until(lambda: node.appended)
         async with stream(node.address, methods.SESSION) as call:
-            assert await end_of(call) == ("RESOURCE_EXHAUSTED", "1 sessions are at work; use another node")
+            assert await end_of(call) == ("RESOURCE_EXHAUSTED", "too many sessions: 1 are active; use another node")
         node.hold.set()
         await busy
 
@@ -282,7 +282,7 @@ async def test_a_request_of_too_many_items_ends_its_session_alone(
             await call.write(requests(HELLO, cpb.Request(id=1, **content)))
             code, details = await end_of(call)
 
-        assert (code, "found 3, allowed are 2" in details) == ("INVALID_ARGUMENT", True)
+        assert (code, "found 3, allowed: at most 2" in details) == ("INVALID_ARGUMENT", True)
         assert await client.propose(b"x") == b"did x"
 
 
@@ -295,7 +295,7 @@ async def test_answers_that_nobody_takes_are_bounded_for_all_sessions_of_a_clien
     async with served(node) as client:
         node.service.answers.add("127.0.0.1", 501)  # another connection of this client does not read
 
-        with pytest.raises(Busy, match="answers that were not taken of one client is 501, the limit is 500"):
+        with pytest.raises(Busy, match="unread responses of one client is 501, the limit is 500"):
             await client.query(b"x", timeout=0.3)
 
         node.service.answers.add("127.0.0.1", -501)

@@ -44,7 +44,7 @@ async def test_who_shows_no_certificate_is_told_where_one_is(tmp_path: Path, mon
         nodes(1, authority=Authority(tmp_path)) as cluster,
         AdminClient(cluster.nodes["n1"].bound_address, tls="") as admin,
     ):
-        with pytest.raises(ReplogError, match="name yours with --certificates DIR"):
+        with pytest.raises(ReplogError, match="pass one with --certificates DIR"):
             await admin.status()
         made.mkdir(parents=True)
         (made / "tls.crt").touch()

@@ -240,7 +240,7 @@ async def test_a_mistake_of_ours_is_told_and_does_not_cost_the_peer(caplog: pyte
         a.transport.send([reply("a", "b", 1)])
         await until(lambda: b.received)
 
-    assert "a mistake of ours on the way to b" in caplog.text
+    assert "internal error in the connection to b" in caplog.text
 
 
 async def test_a_peer_that_is_no_longer_one_is_let_go() -> None:
@@ -314,7 +314,7 @@ async def test_a_peer_that_falls_silent_is_noticed_and_connected_anew() -> None:
             swallow.set()
             a.transport.send([reply("a", "b", 1)])
             await until(lambda: a.lost, seconds=2.0)
-            assert "no sign of life for 0.4 s" in a.transport.peer_error("b")
+            assert "keepalive timeout after 0.4 s" in a.transport.peer_error("b")
             swallow.clear()
             await until(lambda: a.transport.connected)
 

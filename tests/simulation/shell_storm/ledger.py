@@ -77,7 +77,7 @@ class Witness(logging.Handler):
             return
         error = record.exc_info[1] if record.exc_info else None
         is_strange = error is not None and not isinstance(error, (Mischief, SystemExit))
-        has_failed_in_order = error is None and "this node has failed, and takes no part" in record.getMessage()
+        has_failed_in_order = error is None and "this node has failed, and has stopped" in record.getMessage()
         if is_strange or (record.levelno >= logging.ERROR and not has_failed_in_order):
             self.broken.append(f"logged by {record.name}: {record.getMessage()} {error!r}")
 

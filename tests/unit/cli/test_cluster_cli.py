@@ -90,7 +90,7 @@ def test_leadership_goes_where_it_is_told_to_go(live: Live, replog: Replog) -> N
 
     done = replog("transfer-leader", target, "-e", live.endpoints)
 
-    assert (done.code, done.out) == (0, f"leadership was handed over; the leader is {target}\n")
+    assert (done.code, done.out) == (0, f"leadership was transferred; the leader is {target}\n")
     assert live.leader == target
     assert replog("transfer-leader", target, "-e", live.endpoints).code == 0, "it leads already: nothing to do"
 

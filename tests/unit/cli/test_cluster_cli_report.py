@@ -139,7 +139,9 @@ def test_a_removed_node_that_cannot_be_told_is_no_broken_connection() -> None:
     notes = report_of(answers(leader, status("n2"), status("n3"))).notes
 
     (note,) = notes
-    assert note.startswith("n1: n9 was removed, but cannot be reached to learn of it: n9 at 10.0.0.9:7000: UNAVAILABLE")
+    assert note.startswith(
+        "n1: n9 was removed, but is unreachable and cannot be notified: n9 at 10.0.0.9:7000: UNAVAILABLE"
+    )
 
 
 def test_what_another_than_the_leader_does_not_reach_is_a_broken_connection() -> None:
@@ -161,7 +163,7 @@ def test_a_leader_that_cannot_be_reached_from_here_is_known_from_its_follower() 
     report = report_of({**answers(status("n2")), "10.0.0.1:7000": "no route"})
 
     assert (report.leader, report.leaderless_seconds) == ("n1", None)
-    assert report.notes[0].startswith("n1 leads according to n2, but does not answer")
+    assert report.notes[0].startswith("n2 reports n1 as leader, which is unreachable")
     deposed = report_of(answers(LEADER, status("n2", term=8, leader="n3")))
     assert (deposed.leader, deposed.term) == ("n3", 8)
 
@@ -177,7 +179,7 @@ def test_nobody_leads() -> None:
     )
 
     assert report.leader is None
-    assert report.notes[0] == "no node that answers leads, and none has heard from a leader for 4 s"
+    assert report.notes[0] == "no leader: no reachable node has heard from one for 4 s"
     assert [row.lag for row in report.nodes] == [None, None, None]
 
 
@@ -194,7 +196,7 @@ def test_it_is_told_for_how_long_a_node_is_silent_and_how_far_the_leader_knew_it
 
 
 def test_a_disk_that_stalls_is_named() -> None:
-    assert "n2: its disk stalls" in report_of(answers(LEADER, status("n2", disk_stalls=True), status("n3"))).notes[0]
+    assert "n2: disk stalled" in report_of(answers(LEADER, status("n2", disk_stalls=True), status("n3"))).notes[0]
 
 
 def test_an_old_leader_of_a_lower_term_does_not_count() -> None:
@@ -231,7 +233,7 @@ def test_a_node_that_is_shut_out_and_one_whose_bootstrap_is_pending_are_reported
     report = report_of(found)
 
     assert any(
-        note.startswith("n2: shut out, as the cluster was recovered as epoch 1 without it") for note in report.notes
+        note.startswith("n2: fenced, because the cluster was recovered without it (epoch 1)") for note in report.notes
     )
     assert "n3: this data directory is empty: waiting" in report.notes
     assert [line for line in shown(found).splitlines() if line.startswith("n2 ") and "shut out" in line]
@@ -248,8 +250,8 @@ def test_a_removed_node_and_a_stranger_are_told() -> None:
         answers(leader, status("n2", membership=without), status("n4", membership=Membership(), role="follower"))
     )
 
-    assert any("n3: removed from the membership, serves no more" in note for note in removed.notes)
-    assert any("n4: answers, but is no member" in note for note in stranger.notes)
+    assert any("n3: removed from the membership and no longer serving" in note for note in removed.notes)
+    assert any("n4: running, but not a member" in note for note in stranger.notes)
 
 
 def test_a_read_replica_is_called_one() -> None:
@@ -311,6 +313,6 @@ def test_a_certificate_that_ends_soon_is_named_and_one_that_does_not_is_not() ->
     ).notes
 
     assert notes == (
-        "n2: its certificate ends in 13 days: renew it (`replog cert renew`)",
-        "n3: its certificate ended 1 hour ago: renew it (`replog cert renew`)",
+        "n2: its certificate expires in 13 days: renew it (`replog cert renew`)",
+        "n3: its certificate expired 1 hour ago: renew it (`replog cert renew`)",
     )

@@ -44,7 +44,7 @@ def of_another(name: str) -> Callable[[str], None]:
         ("tls.key", of_another("tls.key"), "the key of .*tls.crt; this one is for another certificate"),
         ("tls.key", of_another("tls.crt"), "a PEM file with a private key"),
         ("tls.crt", emptied, "a PEM file of certificates"),
-        ("ca.crt", of_another("ca.crt"), "the authority that has signed .*tls.crt"),
+        ("ca.crt", of_another("ca.crt"), "the CA that signed .*tls.crt"),
         ("tls.key", lambda path: Path(path).chmod(0o666), "it is world-writable .*0666.*chmod go-w"),
         ("ca.crt", lambda path: Path(path).chmod(0o646), "it is world-writable .*0646.*chmod go-w"),
         (".", lambda path: Path(path).chmod(0o777), "it is world-writable .*0777.*chmod go-w"),
@@ -70,7 +70,7 @@ def test_a_key_that_every_user_can_read_is_warned_of(files: CertificateFiles, ca
     Path(files.key).parent.chmod(0o755)
     Certificates(files, node="n1")
 
-    assert f"{files.key}: every user of this machine can read this key" in caplog.text
+    assert f"{files.key}: private key is world-readable" in caplog.text
     assert "chmod 600" in caplog.text
 
 

@@ -137,12 +137,12 @@ async def test_who_is_not_believed_is_told_whose_certificate_is_wrong_and_what_t
     anna, stranger = authority.client("anna"), Authority(tmp_path, "other").client("eve")
     believer = replace(stranger, authority=authority.path)
     for server, client, answer in (
-        (authority.node("n1"), stranger, "is from another authority than this end believes"),
-        (authority.node("n1"), believer, "it does not know the authority of the certificate that was shown to it"),
-        (authority.node("n1"), authority.client("bob", days=EXPIRED), "the certificate that was shown to it has ended"),
-        (authority.node("old", days=EXPIRED), anna, "its certificate has ended: renew it there"),
-        (authority.client("eve"), anna, "it shows the certificate of a client"),
-        (None, anna, "it speaks plain text, and no TLS"),
+        (authority.node("n1"), stranger, "is not signed by a trusted CA"),
+        (authority.node("n1"), believer, "server does not trust the CA"),
+        (authority.node("n1"), authority.client("bob", days=EXPIRED), "rejected our certificate as expired"),
+        (authority.node("old", days=EXPIRED), anna, "peer certificate has expired: renew it there"),
+        (authority.client("eve"), anna, "presented a client certificate"),
+        (None, anna, "server uses plain text"),
     ):
         async with serving(Certificates(server) if server is not None else None) as site:
             assert answer in await why_distrusted(site.address, Certificates(client))
@@ -157,7 +157,7 @@ def test_a_certificate_that_ends_soon_is_warned_of_once_a_day_until_it_is_replac
         now[0] += 3600
         certificates.look()
     assert [record.levelname for record in caplog.records] == ["WARNING"] * 3
-    assert "tls.crt ends in 13 days (" in caplog.text
+    assert "tls.crt expires in 13 days (" in caplog.text
     assert "`replog cert renew`" in caplog.text
 
     caplog.clear()
@@ -165,7 +165,7 @@ def test_a_certificate_that_ends_soon_is_warned_of_once_a_day_until_it_is_replac
     now[0] += 3600
     certificates.look()
     assert [record.levelname for record in caplog.records] == ["ERROR"]
-    assert "tls.crt ended 14 minutes ago (" in caplog.text
+    assert "tls.crt expired 14 minutes ago (" in caplog.text
 
     authority.node("n1")
     now[0] += 3600

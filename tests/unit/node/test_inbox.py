@@ -63,7 +63,7 @@ async def test_who_cannot_wait_is_told_that_it_is_full() -> None:
     inbox.check_room()
     inbox.add_group([b"a", b"b", b"c"], "group")
 
-    with pytest.raises(Busy, match="proposals pending at the owner is 3, the limit is 3"):
+    with pytest.raises(Busy, match="pending proposals is 3, the limit is 3"):
         inbox.check_room()
 
 

@@ -201,7 +201,7 @@ async def test_a_loop_that_stood_still_during_a_write_is_no_stalled_disk(caplog:
         owner.on_tick(150)
 
         assert (await result).endswith(b":a")
-        assert "look at the disk" not in caplog.text
+        assert "check the disk" not in caplog.text
 
 
 async def test_only_the_newest_messages_wait_for_a_stalled_disk(monkeypatch: pytest.MonkeyPatch) -> None:

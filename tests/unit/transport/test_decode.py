@@ -291,7 +291,7 @@ BROKEN: dict[str, tuple[bytes, str]] = {
         wire(term=2, snapshot_request=pb.SnapshotRequest(snapshot_index=2**63)),
         "snapshot_index: found",
     ),
-    "no content": (wire(term=1), "without a content"),
+    "no content": (wire(term=1), "unknown type"),
     "a second hello": (pb.Envelope(hello=pb.Hello(source="a")).SerializeToString(), "hello from a after"),
     "bytes that are no protobuf": (b"\xff" * 40, "does not parse"),
     "protobuf cut off": (encode_envelope(MESSAGES)[:-3], "does not parse"),

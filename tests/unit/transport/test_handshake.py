@@ -29,7 +29,7 @@ def test_a_peer_of_the_same_cluster_is_welcome() -> None:
         (identity("a", fingerprint="beef"), "b", "fingerprint", "beef", "f00d"),
         (identity("a", members_fingerprint="1", incarnation=12), "b", "members_fingerprint", "1", "2"),
         (identity("a"), "c", "target", "c", "b"),
-        (identity("b"), "b", "source", "b", "another node than myself"),
+        (identity("b"), "b", "source", "b", "an id other than this node's"),
         (identity("stranger"), "b", "source", "stranger", "a member of the cluster"),
         (identity("a", incarnation=12), "b", "incarnation", "12", "11"),
         (identity("a", epoch=4), "b", "epoch", "4", "5"),
@@ -232,7 +232,7 @@ def test_only_a_member_with_its_recorded_directory_can_tell_a_node_that_it_was_r
 
     assert bool(told) is is_believed
     assert all(
-        "run: found '4-0a', expected '7-0b or one that follows it'; the node's data directory is an older copy"
+        "run: found '4-0a', expected '7-0b or one that follows it'; the node's data directory was restored from an older copy"
         in reason
         for reason in told
     )

@@ -43,8 +43,8 @@ async def until(condition: Callable[[], bool]) -> None:
 @pytest.mark.parametrize(
     ("begin", "told"),
     [
-        (request(1, call("Keep"), end=False), b"did not come whole in time"),
-        (request(1, call("Keep"), end=False) + frame(DATA, 0, 1, b"\0\0\0"), b"did not come whole in time"),
+        (request(1, call("Keep"), end=False), b"request timeout"),
+        (request(1, call("Keep"), end=False) + frame(DATA, 0, 1, b"\0\0\0"), b"request timeout"),
         (request(1, call("Nothing"), end=False), b"unknown method"),
         (request(1, POST, end=False), b"408"),
     ],
