@@ -30,6 +30,7 @@ def storms(count: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_what_callers_of_both_versions_were_told_holds_after_a_storm() -> None:
     met: Counter[str] = Counter()
     for seed in SEEDS:

@@ -22,6 +22,7 @@ def run(refused: str, program: Path, *arguments: object) -> tuple[subprocess.Com
 
 @pytest.mark.slow
 @pytest.mark.parametrize("program", ["tests/unit/macos/import_all_and_log.py", "examples/counter.py"])
+@pytest.mark.hunt
 def test_a_log_and_a_node_work_and_sync_to_the_platter(program: str, tmp_path: Path) -> None:
     done, calls = run("", ROOT / program, tmp_path / "data")
 

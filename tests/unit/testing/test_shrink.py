@@ -44,10 +44,11 @@ def failing(mutant: Mutant, weather: Weather = STORMY, storm_seconds: float = 2.
     "name",
     [
         "vote not kept",
-        pytest.param("match goes back", marks=pytest.mark.hunt),
-        pytest.param("old-term entry committed by counting", marks=pytest.mark.hunt),
+        "match goes back",
+        "old-term entry committed by counting",
     ],
 )
+@pytest.mark.hunt
 def test_a_failure_is_shrunk_to_less_that_breaks_the_same_property(name: str) -> None:
     with planted(BY_NAME[name]):
         report = failing(BY_NAME[name])

@@ -38,7 +38,7 @@ def everything_of(plan: Plan) -> tuple[object, ...]:
     )
 
 
-_REPLAYED = {"swarm", "everything", "disk", "changing-members"}
+_REPLAYED = {"everything"}
 """Between them they have every kind of fault. The others are replayed in a hunt."""
 
 
