@@ -1,7 +1,8 @@
-"""The asyncio shell around a replica: the only room with tasks and threads.
+"""The asyncio shell around a replica, with its tasks, threads and sockets.
 
-Begin with `node`: the class that an application embeds. It is one `host` (what a process has once)
-with one `group` (one replica). A group's `owner` task alone touches the replica.
+Start with `node.Node`, the class that applications embed. It combines one `Host` (listeners, peers,
+clock, metrics) with one `Group` (a replica). Only the group's owner task, in `driver`, touches the
+replica.
 
 Internal: not part of the public API.
 """

@@ -1,4 +1,4 @@
-"""Deadlines of callers."""
+"""Timeouts of embedded calls."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ _T = TypeVar("_T")
 
 
 async def within(timeout: float, work: Awaitable[_T], *, reads: bool = False) -> _T:
-    """The result of `work`, if it comes within `timeout` seconds.
+    """Await `work` for at most `timeout` seconds.
 
-    Otherwise it raises `OutcomeUnknown`, or `DeadlineExceeded` for what changes nothing (`reads`).
+    On timeout, raises `OutcomeUnknown`, or `DeadlineExceeded` if the work only `reads`.
     """
     try:
         check_seconds("timeout", timeout)
     except WrongArgument:
         if asyncio.iscoroutine(work):
-            work.close()  # it never ran, and Python would complain of that
+            work.close()  # avoids the "never awaited" warning
         raise
     limit = asyncio.timeout(timeout)
     try:
@@ -29,12 +29,11 @@ async def within(timeout: float, work: Awaitable[_T], *, reads: bool = False) ->
             return await work
     except TimeoutError:
         if not limit.expired():
-            raise  # the work's own, as of a query that raises it
+            raise  # raised by the work itself, such as by a query
         raise too_late(timeout, reads=reads) from None
 
 
 def too_late(timeout: float, *, reads: bool) -> ReplogError:
-    """The error of a caller whose `timeout` is over."""
     if reads:
         return DeadlineExceeded(f"no answer within {timeout:.3f} s")
     return OutcomeUnknown(f"no answer within {timeout:.3f} s; the command may still be committed")

@@ -1,4 +1,4 @@
-"""Readers of the replica's events: counts, waiters for a leader, and log lines for people."""
+"""Observers of the replica's events: counters, waits for a leader, and log lines."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ logger = named_logger("replog")
 
 
 class Observations:
-    """Counts events, and wakes those who wait for another leader."""
+    """Counts events, and wakes callers that wait for a leader change."""
 
     def __init__(self) -> None:
         self.elections_started = 0
@@ -63,12 +63,12 @@ class Observations:
                 waiter.set_result(None)
 
     def close(self) -> None:
-        """The node has ended. Those who wait for a leader get `NodeStopped`."""
+        """Fail all waiters with `NodeStopped`."""
         self._closed = True
         self._wake()
 
     async def _next(self) -> None:
-        """Until something has changed. Raises `NodeStopped`."""
+        """Wait for the next change of role or leader. Raises `NodeStopped`."""
         if not self._closed:
             waiter = asyncio.get_running_loop().create_future()
             self._waiters.append(waiter)
@@ -77,10 +77,7 @@ class Observations:
             raise NodeStopped("the node has stopped")
 
     async def leadership_left(self, core: RaftCore, node: NodeId) -> bool:
-        """Wait until `node`, whose core this is, follows another leader.
-
-        False: the transfer has failed, and it still leads.
-        """
+        """Wait until `node` follows another leader. Returns False if the transfer failed."""
         while core.is_leader or core.leader is None or core.leader == node:
             if core.is_leader and core.status().transfer_target is None:
                 return False
@@ -88,13 +85,12 @@ class Observations:
         return True
 
     async def leader_known(self, core: RaftCore) -> None:
-        """Wait until the node of `core` leads, or follows a leader."""
         while core.leader is None:
             await self._next()
 
 
 def log_failure(node: NodeId, error: Exception) -> None:
-    """The program around the node goes on, and may never ask for `Node.failure`."""
+    """Log a node's failure, since the application may never check `Node.failure`."""
     if isinstance(error, ReplogError):
         logger.error("%s: this node has failed, and has stopped participating: %s", node, error)
     else:
@@ -102,7 +98,7 @@ def log_failure(node: NodeId, error: Exception) -> None:
 
 
 def log_events(node: NodeId) -> Callable[[Observe], None]:
-    """An observer that writes one line an event to the logger ``replog``."""
+    """An observer that logs one line per event to the `replog` logger."""
 
     def observe(observed: Observe) -> None:
         for event in observed.events:
@@ -157,7 +153,7 @@ def log_events(node: NodeId) -> Callable[[Observe], None]:
 
 
 class RepairLog:
-    """Warns of each repair of one storage, once: at the start, or when damage is found later."""
+    """Logs each storage repair once, whether it happens at startup or later."""
 
     def __init__(self, node_id: NodeId, storage: Storage) -> None:
         self._node_id = node_id
@@ -165,7 +161,6 @@ class RepairLog:
         self._reported: set[Repair] = set()
 
     def report(self) -> None:
-        """Log what is new."""
         for repair in self._storage.repairs:
             if repair not in self._reported:
                 self._reported.add(repair)

@@ -42,7 +42,7 @@ class _Owner(Protocol):
 
 
 class Gate:
-    """For the node's event loop. A state that has passed may be read until the next `await`."""
+    """Decides whether the state may be read. A permission holds until the next `await`."""
 
     def __init__(self, owner: _Owner) -> None:
         cluster = owner.replica.config.cluster
@@ -60,7 +60,7 @@ class Gate:
         self._asking: asyncio.Future[Index] | None = None
         """The gate's own read, while one is in flight."""
         self._polled: asyncio.Event | None = None
-        """Set by the next `poll`. There while a caller waits."""
+        """Set by the next `poll`. Exists only while a caller waits."""
         self._guarded: dict[asyncio.Timeout, ReplogError | None] = {}
         """The blocks in `guard`, each with the error that ends it."""
 
@@ -85,7 +85,7 @@ class Gate:
             raise refusal
 
     def admit(self, *, is_embedded: bool = False) -> None:
-        """For a request that asks the leader before it reads: raise if it would wait in vain.
+        """Reject a request that would ask the leader and then be refused anyway.
 
         Without a leader it is admitted even after the grace period, as it waits for an election.
         """
@@ -144,7 +144,7 @@ class Gate:
     # -- following the node -----------------------------------------------------------------------
 
     def poll(self) -> None:
-        """Called at each tick, and when the node ends: wake who waits, and end the streams."""
+        """Wake waiters, and end streams if the gate has closed. Called each tick and at the end."""
         if self._polled is not None:
             self._polled.set()
             self._polled = None
@@ -186,7 +186,7 @@ class Gate:
         return now < self._grace_ends
 
     def _is_behind(self) -> bool:
-        """Whether the node refuses for a reason that passes by itself."""
+        """Whether the node refuses reads for a transient reason."""
         refusal = self.refusal()
         return refusal is not None and not isinstance(refusal, NodeStopped) and self._replica.refusal() is None
 

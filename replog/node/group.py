@@ -1,7 +1,7 @@
-"""One replicated group in a process: its log, its state machine, its owner task, its callers.
+"""`Group`: one replica with its storage, state machine, owner task and callers.
 
-Order: `open` recovers, `connect` makes the owner, `start` runs it, `end` stops it, `close` closes
-what `open` has opened.
+Lifecycle: `open` recovers, `connect` creates the owner, `start` runs it, `end` stops it, and
+`close` releases what `open` opened.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ OpenStorage = Callable[[ClusterConfig, NodeConfig], Storage]
 
 
 class Group:
-    """One replica, as the node runs it. All methods are for the loop on which it was opened."""
+    """One replica at run time. Use it only on the loop on which it was opened."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class Group:
         self.state_machine = state_machine
         self.observations = Observations()
         self.owner: Owner | None = None
-        """There from `connect` on, and also when it has stopped or failed."""
+        """Set by `connect`, and kept after the owner has stopped or failed."""
         self.inbox: Inbox | None = None
         self.queries: Queries | None = None
         self.persister: Persister | None = None
@@ -90,24 +90,22 @@ class Group:
         self._client: ReplogClient | None = None
         self.reproposer = Reproposer(self.propose_numbered, self.forwarder)
         self._context = copy_context()
-        """That of the node's start. Its connections belong to the node, and to no caller."""
+        """The context of `open`, so that the node's connections inherit no caller's variables."""
         self.reads_here = 0
-        """Reads that had to wait for nothing."""
+        """Counts reads that need not wait, in order to yield to the loop now and then."""
         self._threads = ThreadPoolExecutor(max_workers=2, thread_name_prefix=f"replog-{config.node_id}")
-        """For what takes long on the disk. The loop's own threads may all wait for this node."""
+        """For slow disk work. The default executor's threads may all be waiting for this node."""
         self.loop_affinity = LoopAffinity(config.node_id)
 
-    # -- from start to end ------------------------------------------------------------------------
+    # -- lifecycle --------------------------------------------------------------------------------
 
     async def open(
         self, open_storage: OpenStorage | None, draw_timeout: Callable[[], int] | None
     ) -> tuple[Replica, RepairLog]:
-        """Recover the log and the state.
+        """Recover the log and the state. Raises `StorageError` or `StateMachineFailed`.
 
-        `open_storage`: None: the data directory. `draw_timeout`: election timeouts in ticks;
-        None: random ones.
-
-        Raises `StorageError` and its kin, `StateMachineFailed`.
+        `open_storage` defaults to the data directory, and `draw_timeout` (election timeouts in
+        ticks) to random values.
         """
         self._context = copy_context()
         application = self._new_application()
@@ -141,7 +139,7 @@ class Group:
         return Application(self.state_machine, self._failures, self.clock)
 
     def _unreadable_state(self) -> str:
-        """What to do when the state machine cannot read its snapshot."""
+        """The remedy for a snapshot that the state machine cannot read."""
         directory, node = self.config.directory, self.config.node_id
         return (
             f"the snapshot in {directory} may be from another state machine than {machine_name(self.state_machine)}. If"
@@ -150,7 +148,7 @@ class Group:
         )
 
     def connect(self, replica: Replica, host: Host, observers: Sequence[Observer]) -> Owner:
-        """Make the owner. `observers`: the application's; an error in one of them is logged."""
+        """Create the owner. Errors in the application's `observers` are only logged."""
         self.inbox = inbox = Inbox(
             proposals_max=self.config.inbox_proposals_max, turn_bytes_max=self.config.turn_bytes_max
         )
@@ -171,7 +169,6 @@ class Group:
         return self.owner
 
     def start(self) -> None:
-        """Run the owner."""
         assert self.owner is not None
         self._task = asyncio.get_running_loop().create_task(
             self.owner.run(), name=f"replog-owner-{self.config.node_id}"
@@ -179,19 +176,19 @@ class Group:
         self._task.add_done_callback(lambda _: self.mark_ended())
 
     async def until_replayed(self) -> None:
-        """Wait until what was known to be committed at the start is applied, or the node ends.
+        """Wait until all that was known to be committed at startup is applied, or the node ends.
 
-        The application may look at its state machine directly, where no gate stands in between.
+        The application may then read its state machine directly, bypassing the gate.
         """
         replica = self.started().replica
         committed_index = replica.core.committed_index
         while replica.applied_index < committed_index and self.is_running:
             if replica.refusal() is not None:
-                return  # it may apply nothing more
+                return  # it may never apply the rest
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
 
     def mark_ended(self) -> None:
-        """Wake those who wait for the end, or for a leader."""
+        """Wake callers that wait for the node's end or for a leader."""
         self.ended.set()
         self.observations.close()
 
@@ -200,7 +197,7 @@ class Group:
         return self._task is not None and not self._task.done()
 
     async def end(self) -> None:
-        """Stop the owner after its present turn; every caller gets an answer or an error."""
+        """Stop the owner after its current turn. Every caller gets a result or an error."""
         try:
             if self._client is not None:
                 await self._client.close()
@@ -210,13 +207,13 @@ class Group:
                 await asyncio.wait([self._task])
             elif self.owner is not None:
                 self.owner.close()
-            if self._client is not None:  # it may have been made meanwhile
+            if self._client is not None:  # it may have been created meanwhile
                 await self._client.close()
             await self.reproposer.settle()
 
     async def close(self) -> None:
-        """Close the disk and the state machine. Each step is done, also when another one fails."""
-        async with AsyncExitStack() as steps:  # the last one is done first
+        """Close the storage and the state machine. Every step runs even if another fails."""
+        async with AsyncExitStack() as steps:  # runs in reverse order
             if self._application is not None:
                 steps.callback(self._application.close)
             # No thread may still be restoring the state when it is closed.
@@ -233,7 +230,7 @@ class Group:
         """After a clean shutdown the next run can serve stale reads without a quorum."""
         owner = self.owner
         if owner is not None and owner.failure is None and (mark := owner.replica.final_mark()) is not None:
-            with suppress(StorageError):  # the storage has failed, and closing it says so
+            with suppress(StorageError):  # the storage has failed, and `close` will report that
                 await self._in_thread(storage.persist, Write(applied=mark))
 
     async def _opened_storage(self, open_storage: OpenStorage) -> Storage:
@@ -247,9 +244,9 @@ class Group:
         return old_storage.completed(opened[0])
 
     async def _in_thread(self, work: Callable[..., None], *arguments: Any) -> None:
-        """Do `work` off the loop.
+        """Run `work` in a thread.
 
-        A caller that is cancelled waits for its end, as the next step may close what it works on.
+        If cancelled, still wait for it to finish, since the next step may close what it uses.
         """
         running = asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
         try:
@@ -262,24 +259,23 @@ class Group:
 
     @property
     def failure(self) -> Exception | None:
-        """Why the node has failed; None while it is well."""
         return self.owner.failure if self.owner is not None else None
 
     def started(self) -> Owner:
-        """The owner, also when it has ended. Raises `NodeStopped` before the start."""
+        """The owner, even if it has ended. Raises `NodeStopped` before the start."""
         if self.owner is None:
             raise NodeStopped("the node has not been started")
         return self.owner
 
     def running(self) -> Owner:
-        """As `serving`, for who calls the node. Raises `RuntimeError` on another event loop."""
+        """Like `serving`, but raises `RuntimeError` on another event loop."""
         loop_affinity = self.loop_affinity
-        if get_ident() != loop_affinity.thread or not loop_affinity.is_running():  # this is asked for each command
+        if get_ident() != loop_affinity.thread or not loop_affinity.is_running():  # inlined: runs for every command
             loop_affinity.check()
         return self.serving()
 
     def serving(self) -> Owner:
-        """The owner, while it serves. Raises `NodeStopped`, which says why it does not."""
+        """The owner, if it is serving. Otherwise raises `NodeStopped` with the reason."""
         owner = self.owner
         if owner is None or owner.has_ended or self.ended.is_set():
             cause = self.failure
@@ -294,14 +290,14 @@ class Group:
         return owner
 
     def writable(self) -> Owner:
-        """As `running`. Raises `Unavailable` while the disk stalls."""
+        """Like `running`, but raises `Unavailable` while the disk is stalled."""
         owner = self.running()
         if owner.disk.stalls:
             raise owner.disk.error()
         return owner
 
     async def request(self, kind: type[_T], timeout: float | None, add: Callable[[Inputs, Waiter], None]) -> _T:
-        """Have the owner do something. `add` puts a waiter for a `kind` into the inbox."""
+        """Queue a request for the owner with `add`, and await its result of type `kind`."""
         if timeout is not None:
             check_seconds("timeout", timeout)
         owner = self.writable()
@@ -315,7 +311,7 @@ class Group:
     def propose_local(self, commands: Sequence[bytes], numbers: Numbers | None) -> asyncio.Future[list[Result]]:
         """See `replog.node.node.Node._propose_local`."""
         future: asyncio.Future[list[Result]] = asyncio.get_running_loop().create_future()
-        self.propose_for(future, list(commands), numbers)  # a copy: the caller may change its list
+        self.propose_for(future, list(commands), numbers)  # the caller may modify its list
         return future
 
     def propose_for(self, waiter: Waiter, commands: Sequence[bytes], numbers: Numbers | None) -> None:
@@ -336,10 +332,10 @@ class Group:
             waiter.set_result([])
 
     async def propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
-        """Propose until the outcome is known: here, or through the leader.
+        """Propose, here or through the leader, until the outcome is known.
 
-        Commands without a session get numbers as well, since they may have to be sent again. Raises
-        `OutcomeUnknown` when that took so long that the session may have ended.
+        Commands without a session are numbered too, since they may need a retry. Raises
+        `OutcomeUnknown` once so much time has passed that the session may have expired.
         """
         ends = self.clock() + SESSION_MS_MAX / 2000
         while True:
@@ -373,10 +369,7 @@ class Group:
         return await self.request(int, None, lambda inputs, waiter: inputs.reads.append(waiter))
 
     async def until_leader_known(self) -> None:
-        """Wait for a leader, at most for two election timeouts: just after the start there is none.
-
-        Raises `Unavailable`, `NodeStopped`.
-        """
+        """Wait up to two election timeouts for a leader. Raises `Unavailable` or `NodeStopped`."""
         core = self.running().replica.core
         patience = 2 * self.election_seconds_max
         try:
@@ -386,14 +379,13 @@ class Group:
         self.running()
 
     def other_addresses(self) -> list[str]:
-        """Where the other members are reached."""
         members = self.started().replica.core.membership.members
         return [member.address for node, member in sorted(members.items()) if node != self.config.node_id]
 
     async def forwarder(self) -> ReplogClient | None:
-        """A client of the other members, for what only the leader can do.
+        """A client for forwarding to the leader. Raises `Unavailable`.
 
-        None: there is no other member, and this node leads by now. Raises `Unavailable`.
+        Returns None if this is the only member, and it is the leader by now.
         """
         if self._client is None:
             self.running()
@@ -402,7 +394,7 @@ class Group:
                 await self.until_leader_known()
                 self.writable()
                 return None
-            # The caller's own deadline ends its call.
+            # No timeout here: each caller has its own.
             self._client = ReplogClient(
                 addresses,
                 cluster_id=self.cluster.cluster_id,

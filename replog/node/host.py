@@ -1,7 +1,4 @@
-"""What a process has once, however many groups it serves.
-
-These are its listeners, its connections to peers, its clock and its metrics.
-"""
+"""`Host`: the listeners, peer transport, clock and metrics that surround a group."""
 
 from __future__ import annotations
 
@@ -48,19 +45,19 @@ from replog.types import Membership, NodeId
 logger = named_logger("replog")
 
 _HEALTH_SECONDS: Final = 0.25
-"""How often those who watch gRPC's health are told of changes."""
+"""Interval of housekeeping, including updates of the gRPC health status."""
 _SILENCE_TIMEOUTS: Final = 2
-"""A peer that owes a sign of life for so many election timeouts is connected anew."""
+"""The keepalive timeout of peer connections, in election timeouts."""
 _SILENCE_SECONDS_MIN: Final = 1.0
 _PEERS_PART: Final = 8
-"""An address for peers alone gets one in so many of the connections that the process may have."""
+"""A separate peer listener gets 1/n of the process's connection slots."""
 
 
 _ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bound here
 
 
 def _advertised(cluster: ClusterConfig, membership: Membership, config: NodeConfig) -> str:
-    """Where others reach this node; empty: where it will be bound. Raises `ConfigError`."""
+    """The advertised address, or empty for the bound one. Raises `ConfigError`."""
     if config.advertise_address:
         return config.advertise_address
     bind_address = config.peer_bind_address or config.bind_address
@@ -74,7 +71,7 @@ def _advertised(cluster: ClusterConfig, membership: Membership, config: NodeConf
 
 
 class Host:
-    """Binds and serves from `start` to `stop`. `stop` also ends a start that failed halfway."""
+    """Serves from `start` to `stop`. `stop` also cleans up after a failed start."""
 
     def __init__(
         self,
@@ -94,7 +91,7 @@ class Host:
         self._replica = replica
         machine = replica.application.state_machine
         self._state_machines: dict[NodeId, str] = {}
-        """Those of the others, as they said when they last connected."""
+        """The state machine that each peer reported in its last handshake."""
         self.identity = Identity(
             node_id=config.node_id,
             cluster_id=cluster.cluster_id,
@@ -200,12 +197,11 @@ class Host:
         self.collector: NodeCollector = NodeCollector(registry, self._read)
         self._health: asyncio.Task[None] | None = None
         self._owner: Owner | None = None
-        """There from the start on."""
         self.bound_address = ""
-        """``host:port`` after `start`, with the port that was taken for port 0."""
+        """`host:port` after `start`, with the actual port if port 0 was requested."""
 
     def observe(self, observed: Observe) -> None:
-        """An observer of the replica."""
+        """Record rejected peer messages in the audit log."""
         for event in observed.events:
             if isinstance(event, MessageRejected):
                 member = self._replica.core.membership.members.get(event.source)
@@ -213,7 +209,7 @@ class Host:
                 self._audit.refused(address, STRANGER, PEER_PROTOCOL, f"{event.source}: {event.reason}")
 
     def peer_errors(self) -> dict[NodeId, str]:
-        """Why there is no connection to a peer, by node; without those that are connected."""
+        """The last error of each disconnected peer."""
         return {node: error for node in self._replica.core.peers if (error := self.transport.peer_error(node))}
 
     @property
@@ -227,11 +223,11 @@ class Host:
         return int(self._certificates.seconds_left) if self._certificates is not None else None
 
     def silent_seconds(self) -> dict[NodeId, float]:
-        """For how long there has been none."""
+        """How long each disconnected peer has been unreachable."""
         return {node: self.transport.silent_seconds(node) for node in self.peer_errors()}
 
     async def start(self, owner: Owner) -> None:
-        """Bind first (`PortTaken` leaves nothing running), then serve."""
+        """Bind the listeners, then start serving. Raises `PortTaken`."""
         self._owner = owner
         self.bound_address = at = await self._listener.bind(self._node.config.bind_address)
         if self._peer_listener is not None:
@@ -274,7 +270,9 @@ class Host:
         self.identity.incarnation = incarnation
 
     def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
-        """Warn once of each that differs. It is not refused: an upgrade may rename the class."""
+        """Warn once about a different state machine. Do not refuse it: it may be a renamed
+        class.
+        """
         self._replica.announcer.commands_seen(node, commands)
         ours = self.identity.state_machine
         if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
@@ -306,7 +304,7 @@ class Host:
         self._health_service.set_serving(serving=not self._node.not_ready_reason())
 
     def _check_health(self, call: UnaryCall, data: bytes) -> None:
-        """Answers as the node is now, and not as it was at the last look."""
+        """Answer with the current health, not that of the last housekeeping round."""
         self._look_at_health()
         self._health_service.check(call, data)
 

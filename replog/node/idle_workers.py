@@ -1,7 +1,7 @@
-"""The workers that wait at this node for a job of one queue.
+"""Wakes the workers that wait at this node for jobs of one queue.
 
-Every worker that is woken proposes a `get`. So each job wakes one worker instead of all of them.
-That one may be gone, and a job that is still there a moment later wakes twice as many.
+Every woken worker proposes a `get`, so each job wakes only one, to avoid a thundering herd. That
+worker may be gone; a job that is still there a moment later wakes twice as many.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class IdleWorkers:
         """By job number and attempt: when the offer expires, and how many workers it has woken."""
 
     def offer(self, now: float) -> bool:
-        """Wake workers for the jobs that are ready. Returns whether both are left over."""
+        """Wake workers for ready jobs. Returns whether both workers and jobs remain."""
         waiting, queue = self.waiting, self._queue
         if not waiting:
             return False

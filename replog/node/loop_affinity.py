@@ -1,4 +1,4 @@
-"""The event loop that a node runs on. Its methods are for that one alone."""
+"""Binds a node to the event loop on which it was started."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replog.types import NodeId
 
 
 class LoopAffinity:
-    """Keeps callers on other loops from waiting for ever, and from disturbing the node."""
+    """Rejects calls from other loops, which would hang or corrupt the node's state."""
 
     __slots__ = ("_loop", "_node_id", "is_running", "thread")
 
@@ -20,21 +20,21 @@ class LoopAffinity:
         """None before the start."""
         self.is_running: Callable[[], bool] = bool
         self.thread = 0
-        """Where it runs; 0 before the start, and none in a forked child."""
+        """The loop's thread id; 0 before the start, and -1 in a forked child."""
 
     def begin(self) -> None:
-        """The node starts on the loop that runs now."""
+        """Bind to the running loop."""
         self._loop, self.thread = asyncio.get_running_loop(), get_ident()
         self.is_running = self._loop.is_running
 
     def leave_to_parent(self) -> None:
-        """A forked child has a copy of the node, and the parent's connections. It uses neither."""
+        """Disable the copy of the node in a forked child, which shares the parent's sockets."""
         self.thread = -1
 
     def check(self) -> None:
-        """Raise `RuntimeError` on another loop, and in a forked child.
+        """Raise `RuntimeError` on another loop or in a forked child.
 
-        To ask which loop runs here would cost a system call before Python 3.12.
+        This avoids `get_running_loop`, which makes a system call before Python 3.12.
         """
         if self._loop is not None and (get_ident() != self.thread or not self.is_running()):
             raise RuntimeError(

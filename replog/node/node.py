@@ -1,7 +1,7 @@
-"""`Node`: what an application embeds. It is one host with one group.
+"""`Node`, the class that applications embed: one `Host` and one `Group`.
 
-The start goes from the disk to the network. So a locked, foreign or damaged directory is named
-before any port is bound. The stop goes the other way round, after leadership was handed over.
+Startup opens the disk before the network, so a locked, foreign or corrupt directory is reported
+before any port is bound. Shutdown transfers leadership and then proceeds in reverse order.
 """
 
 from __future__ import annotations
@@ -64,14 +64,17 @@ _P = ParamSpec("_P")
 
 @attributes.of_node
 class Node(ObjectAccess):
-    """One member of a cluster.
+    """One member of a Raft cluster, running on the application's asyncio event loop.
 
-    Use it as ``async with Node(...) as node:``, or call `start` and `stop`. All methods are for the
-    event loop on which it was started.
+    Use it as `async with Node(...) as node:`, or call `start` and `stop`. Call its methods only on
+    the event loop on which it was started; for threads, use `replog.blocking.Node`.
+
+    Writes and linearizable reads work on any member, since a follower forwards to the leader. All
+    timeouts are in seconds.
     """
 
     _objects: NodeObjects | None = None
-    """None: the node has a state machine of the application's own."""
+    """None if the application has its own `StateMachine`."""
     _objects_ready = False
 
     def __init__(
@@ -87,25 +90,28 @@ class Node(ObjectAccess):
         clock: Callable[[], float] = time.monotonic,
         services: Callable[[Node], MoreServices] | None = None,
     ) -> None:
-        """Nothing is opened before `start`.
+        """Create a node. Nothing is opened until `start`.
 
-        `state_machine`: one of your own, or replicated objects: one, a list, or a dict with names.
-        `registry`: where metrics go; None: a registry of the node's own, served at /metrics.
-        `observers` get every event. `open_storage` and `draw_timeout` (election timeouts, in ticks)
-        are for tests and unusual disks. `clock` (seconds that never go back) is for an event loop
-        with a time of its own. `services` makes what is served beside the node's own services, as
-        `replog.kv.etcd.api.EtcdApi` for the key-value store.
+        - `cluster`: the settings that all members share.
+        - `config`: the settings of this node.
+        - `state_machine`: a `StateMachine`, or replicated objects: one, a list, or a dict by name.
+        - `registry`: the Prometheus registry served at `/metrics`; by default a new one.
+        - `observers`: callbacks that receive every event, such as a leader change.
+        - `services`: a factory of further services, such as `replog.kv.EtcdApi`.
+        - `open_storage`: replaces the data directory, for tests and custom storage.
+        - `draw_timeout`: returns election timeouts in ticks, for tests.
+        - `clock`: monotonic seconds, for an event loop with virtual time.
 
-        Raises `ConfigError` when the two configurations do not fit each other, or when other
-        machines would reach a node that has no certificates (`insecure_anywhere` allows it).
-        `WrongClass`: for objects that cannot be encoded.
+        Raises `ConfigError` if the two configurations conflict, or if a node without certificates
+        would be reachable from other machines (unless `insecure_anywhere` is set). Raises
+        `WrongClass` for objects that cannot be encoded.
         """
         check_type("cluster", cluster, ClusterConfig)
         check_type("config", config, NodeConfig)
         if not isinstance(state_machine, StateMachine):
             state_machine = ObjectMachine(state_machine)
         if open_storage is None and not hard_state.exists(OS_FILE_SYSTEM, config.directory):
-            _check_is_initial_member(cluster, config)  # before a directory is made
+            _check_is_initial_member(cluster, config)  # before the directory is created
         config.check_plain_text()
         self.cluster = cluster
         self.config = config
@@ -131,14 +137,16 @@ class Node(ObjectAccess):
     # -- start and stop ---------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Recover, bind, serve. Returns when the node takes part; it need not have a leader yet.
+        """Recover from the data directory, bind the listeners and start serving.
 
-        The state machine then has the commands that the node knew to be committed when it stopped.
-        From then on SIGTERM stops the node in order before it ends the process, unless the program
-        has a handler of its own.
+        On return, the state machine has applied every command that the node knew to be committed
+        when it last stopped. There may be no leader yet.
 
-        Raises `StorageError` and its kin (directory), `PortTaken` (address). Then everything that
-        was opened is closed again.
+        From now on SIGTERM stops the node gracefully before it ends the process, unless the
+        application has its own handler.
+
+        Raises a `StorageError` for a problem with the directory, and `PortTaken` if an address
+        cannot be bound. Everything that was opened is then closed again.
         """
         if self._start_is_over is not None:
             raise RuntimeError(f"{self.config.node_id}: a node can be started only once; create a new Node")
@@ -177,9 +185,9 @@ class Node(ObjectAccess):
         on_sigterm.stop_on_sigterm(self.stop, self._group.loop_affinity.leave_to_parent)
 
     async def stop(self) -> None:
-        """Hand leadership over, finish what is under way, close everything.
+        """Transfer leadership, finish the work in flight, and close everything.
 
-        May be called twice. It goes on to its end also when the caller is cancelled.
+        Stopping twice is harmless. The shutdown completes even if the caller is cancelled.
         """
         if self._stop is None:
             self._group.loop_affinity.check()
@@ -196,7 +204,7 @@ class Node(ObjectAccess):
                 await self._objects.stop()
             if self._group.is_running:
                 await operations.hand_over(self._group)
-            async with AsyncExitStack() as steps:  # from the last to the first, also when one of them fails
+            async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
                 steps.push_async_callback(self._group.close)
                 if self._host is not None:
                     steps.push_async_callback(self._host.stop)
@@ -215,19 +223,23 @@ class Node(ObjectAccess):
         await self.stop()
 
     async def wait_stopped(self) -> None:
-        """Until the node has stopped or failed; then `failure` says which."""
+        """Wait until the node has stopped or failed. `failure` tells which."""
         await self._group.ended.wait()
 
     # -- writing ----------------------------------------------------------------------------------
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
-        """Replicate `command`, and return what `apply` returned.
+        """Commit `command`, and return the result of the state machine's `apply`.
 
-        It is then on the synced disks of a majority, and applied here or on the leader. A follower
-        sends the command to the leader. `timeout`: seconds; None: as long as it takes.
+        On return, the command is durable on a majority, and applied here or on the leader. It is
+        applied exactly once, even across leader changes. By default there is no timeout.
 
-        Raises `CommandFailed`, `ProposalTooLarge`, `Busy`, `Unavailable` (nothing was appended),
-        `OutcomeUnknown` (it may be committed or not), `NodeStopped`.
+        Raises:
+
+        - `CommandFailed`: the command was committed, and `apply` raised.
+        - `ProposalTooLarge`, `Busy`, `Unavailable`: nothing was appended.
+        - `OutcomeUnknown`: the command may or may not be committed, as after a timeout.
+        - `NodeStopped`: this node is not serving.
         """
         if type(command) is not bytes:
             check_bytes("command", command)
@@ -244,10 +256,10 @@ class Node(ObjectAccess):
         return await self._group.reproposer.elsewhere(command)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
-        """As `propose`, but begins at once and returns a future. Also the errors are its.
+        """Start proposing `command`, and return a future for its result or error.
 
-        On a leader this costs less than a coroutine or a task, so use it where thousands of
-        commands are under way. If the future is cancelled, the command may be committed or not.
+        On the leader this is cheaper than a task around `propose`; use it to keep thousands of
+        commands in flight. If the future is cancelled, the command may still be committed.
         """
         inbox = self._group.inbox
         if (
@@ -260,14 +272,14 @@ class Node(ObjectAccess):
         return asyncio.get_running_loop().create_task(self.propose(command))
 
     async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
-        """Replicate `commands` as one batch, which costs much less than one by one.
+        """Commit `commands` as one batch, and return their results in order.
 
-        Returns their results in order, with a `CommandError` where `apply` raised. In the log they
-        follow each other, unless another leader takes over in between. Errors as in
-        `propose`.
+        This is much cheaper than proposing them one by one. A command whose `apply` raised has a
+        `CommandError` as its result. The commands are contiguous in the log unless the leader
+        changes meanwhile. Other errors are those of `propose`.
         """
         check_many_bytes("commands", commands)
-        commands = list(commands)  # the caller may change its list while this waits
+        commands = list(commands)  # the caller may modify its list meanwhile
         if timeout is not None:
             return await within(timeout, self.propose_many(commands))
         inbox = self._group.running().inbox
@@ -287,66 +299,67 @@ class Node(ObjectAccess):
     async def _propose_again(
         self, commands: Sequence[bytes], interrupted: Interrupted, waiter: WaitsForResults
     ) -> list[Result]:
-        """Finish what `_propose_local` or `_propose_for` has begun: `waiter` got `interrupted`."""
+        """Retry a `_propose_local` or `_propose_for` whose `waiter` got `interrupted`."""
         return await self._group.reproposer.many_again(commands, interrupted, interrupted.numbers_of(waiter))
 
     async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
-        """Replicate commands that have numbers, here or through the leader."""
+        """Commit commands that already have session numbers, here or through the leader."""
         return await self._group.propose_numbered(commands, numbers)
 
     def _propose_local(self, commands: Sequence[bytes], numbers: Numbers | None = None) -> asyncio.Future[list[Result]]:
-        """As `propose_many`, but on this node or not at all, and without waiting for room.
+        """Like `propose_many`, but never forwards and never waits for inbox capacity.
 
-        `numbers`: None for the next ones of this node.
-        The future raises `NotLeader` where this node does not lead, `Busy` where the inbox is full.
+        `numbers` defaults to this node's next ones. The future raises `NotLeader` on a follower,
+        and `Busy` if the inbox is full.
         """
         return self._group.propose_local(commands, numbers)
 
     def _propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
-        """As `_propose_local`, for who needs no future. `commands` must not change any more.
+        """Like `_propose_local`, with a waiter instead of a future. `commands` must not change.
 
-        `waiter` gets the results within the owner's turn, so it must not raise.
+        `waiter` is called during the owner's turn, so it must not raise.
         """
         self._group.propose_for(waiter, commands, numbers)
 
     # -- reading ----------------------------------------------------------------------------------
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
-        """Make the next read of the local state machine linearizable (thesis 6.4).
+        """Wait until the local state machine reflects every write acknowledged before this call.
 
-        That read sees every write acknowledged before this call. Works on every node. Returns the
-        index that the state has at least. Raises `Unavailable` when no leader confirms it.
+        A direct read of the state machine is then linearizable. This is ReadIndex (Raft thesis,
+        section 6.4), and works on every node. Returns a log index that the state has reached.
+        Raises `Unavailable` if no leader confirms the read.
         """
         return await self._group.read_barrier(timeout=timeout)
 
     def _read_for(self, waiter: WaitsFor[Index], *, by_lease: bool = False) -> Index | None:
-        """As `read_barrier` or `lease_read`, for who needs no future. It waits for no leader.
+        """Like `read_barrier` or `lease_read`, with a waiter. It does not wait for an election.
 
-        `waiter`: as for `_propose_for`. Returns the state's index if it may be read now, while the
-        others are asked. What is found then counts once `waiter` gets an index that is no higher.
+        `waiter` must not raise. Returns the applied index if the state may be read speculatively
+        while the quorum is asked; that read is valid once `waiter` gets an index that is no higher.
         """
         return read_for(self._group, waiter, by_lease=by_lease)
 
     async def lease_read(self, *, timeout: float | None = None) -> Index:
-        """As `read_barrier`, by the leader's lease and without a round of messages.
+        """Like `read_barrier`, but uses the leader's lease to save a round of messages.
 
-        It holds as long as no clock runs more than `lease_drift_percent` faster than another one.
+        This is safe as long as no clock runs more than `lease_drift_percent` faster than another.
         """
         return await lease_read(self._group, timeout)
 
     def _has_newest_state(self) -> bool:
-        """Whether this is the leader, its lease holds now, and all that was committed is applied.
+        """Whether this is the leader, its lease is valid, and every committed entry is applied.
 
-        Then the local state may be read at once, and that is as good as after `lease_read`. Ask
-        again for the next read: the clock has gone on.
+        If so, an immediate read is as good as one after `lease_read`. Check again for each read.
         """
         return has_newest_state(self._group)
 
     def staleness_seconds(self) -> float:
-        """The local state holds all that was committed so long ago; infinite: that is not known.
+        """Return an upper bound on the age of the local state, or infinity if none is known.
 
-        On a leader these are some ticks, on a follower two to three heartbeats. They are more when
-        it gets no word from a leader that a majority follows.
+        The state includes everything that was committed that many seconds ago. This is normally a
+        few ticks on the leader, and two or three heartbeat intervals on a follower. It grows while
+        the node hears from no leader that has a quorum.
         """
         return self._group.staleness_seconds()
 
@@ -365,13 +378,17 @@ class Node(ObjectAccess):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        """Ask the local state machine, with the consistency named.
+        """Query the local state machine, and return its response.
 
-        `max_age` bounds a stale read: the answer knows all that was committed so many seconds ago.
-        Raises `Unavailable` when the state is older and no leader renews it in that time.
+        - `"linearizable"` sees every write acknowledged before the call.
+        - `"lease"` does too, provided clock drift stays within `lease_drift_percent`.
+        - `"stale"` may see any earlier state. `max_age` bounds its age, in seconds.
+
+        Raises `Unavailable` if no leader confirms the read, or if the state is older than `max_age`
+        and cannot be refreshed within that time.
         """
-        # Keyword-only options would be clearer. But Python looks up each of their defaults in a
-        # dict, and a read takes little longer than that.
+        # Keyword-only options would be clearer, but each default then costs a dict lookup, which is
+        # significant for a local read.
         if type(request) is not bytes:
             check_bytes("request", request)
         if max_age is not None:
@@ -384,11 +401,11 @@ class Node(ObjectAccess):
             return await (joined if joined is not None else first_query(self._group, request))
         return await query(self._group, request, consistency, max_age, timeout)
 
-    # -- replicated objects ------------------------------------------------------------------------
+    # -- replicated objects -----------------------------------------------------------------------
 
     @cached_property
     def _gate(self) -> Gate:
-        """In front of the state, for the services. Raises `NodeStopped` before the start."""
+        """The read gate, for the services. Raises `NodeStopped` before the start."""
         return self._group.started().gate
 
     def _commands_seen(self, node: NodeId, commands: bytes) -> None:
@@ -420,13 +437,13 @@ class Node(ObjectAccess):
             raise unknown
 
     def _unknown_object(self, names: Sequence[str]) -> UnknownCall | None:
-        """For the first of `names` that is no object of any member, as far as this node knows."""
+        """The error for the first of `names` that no member is known to host."""
         if not names:
             return None
         if self._objects is None:
             return no_object(names[0], ())
         own, versions = self._objects.machine.hosted.keys(), self._objects.machine.versions
-        if own >= set(names) or not versions.admitted:  # nobody has said yet what there is
+        if own >= set(names) or not versions.admitted:  # no member has announced its objects yet
             return None
         known = own | versions.objects()
         return next((no_object(name, known) for name in names if name not in known), None)
@@ -434,7 +451,9 @@ class Node(ObjectAccess):
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
     ) -> bool:
-        """See `ObjectAccess.wait_for`."""
+        """Wait up to `seconds` for a query `method` to return a true value; return whether it
+        did.
+        """
         check_seconds("seconds", seconds)
         request = query_of(method).encode(*args, **kwargs)
         await self._before_objects(reads=True)
@@ -446,7 +465,7 @@ class Node(ObjectAccess):
             return None
         return await self._objects.wait_for(self._group, seconds, request)
 
-    # -- change feed -------------------------------------------------------------------------------
+    # -- change feed ------------------------------------------------------------------------------
 
     @cached_property
     def _feed(self) -> Feed:
@@ -459,11 +478,11 @@ class Node(ObjectAccess):
 
     @property
     def applied_index(self) -> Index:
-        """The index of this node's present state. Raises `NodeStopped`."""
+        """The log index of the local state. Raises `NodeStopped` if the node is not serving."""
         return self._feed.applied_index
 
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
-        """See `ObjectAccess.query_with_index`."""
+        """Run a linearizable query, and return the response with the log index of its state."""
         check_bytes("request", request)
         await self._group.read_barrier(timeout=timeout)
         await self._group.running().gate.wait()
@@ -473,7 +492,9 @@ class Node(ObjectAccess):
         return answer, self.applied_index
 
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
-        """See `ObjectAccess.follow`."""
+        """Return the next page of commands applied after index `since`. `changes` builds on
+        this.
+        """
         await self._check_objects(objects)
         return await self._feed.follow(since)
 
@@ -488,27 +509,29 @@ class Node(ObjectAccess):
     def _own_objects(self) -> Sequence[Replicated] | None:
         return self._objects.machine.own_objects if self._objects is not None else None
 
-    # -- administration ----------------------------------------------------------------------------
+    # -- administration ---------------------------------------------------------------------------
 
     async def transfer_leadership(self, target: NodeId | None = None, *, timeout: float | None = None) -> None:
-        """Hand leadership to `target` (None: the best follower), and wait for it (thesis 3.10).
+        """Transfer leadership to `target`, by default the most up-to-date follower, and wait.
 
-        Raises `NotLeader`, `UnknownNode`, `MembershipRefused` (a learner), or `Unavailable` when it
-        did not come about in time.
+        Raises `NotLeader` on a follower, `UnknownNode` if `target` is not a member,
+        `MembershipRefused` if it is a learner, and `Unavailable` if it did not take over in time.
         """
         await operations.transfer_leadership(self._group, target, timeout)
 
     async def change_membership(
         self, changes: Sequence[MembershipChange], *, force: bool = False, timeout: float | None = None
     ) -> EntryId:
-        """Change the membership; returns when the change is committed and applied here.
+        """Apply `changes` as one membership change, and return the id of its log entry.
 
-        Where more than one voter changes, this is joint consensus (paper section 6). It waits while
-        another change is not committed yet, or leadership moves: for `timeout` seconds, by default
-        for two election timeouts. `force`: also if less than a majority of the voters is healthy.
+        On return, the change is committed and applied here. A change of more than one voter uses
+        joint consensus (Raft paper, section 6). While another change or a leadership transfer is
+        pending, the call waits for `timeout`, by default two election timeouts. `force` allows a
+        change that leaves fewer than a majority of healthy voters.
 
-        A leader whose own address changes hands over first: `NotLeader` says where to call again.
-        Raises `NotLeader`, `MembershipRefused`, `Busy`, `Unavailable`, `OutcomeUnknown`.
+        If the leader's own address changes, it transfers leadership first and raises `NotLeader`;
+        repeat the call at the new leader. Also raises `MembershipRefused`, `Busy`, `Unavailable`
+        and `OutcomeUnknown`.
         """
         return await operations.change_membership(self._group, changes, force, timeout)
 
@@ -521,11 +544,12 @@ class Node(ObjectAccess):
         force: bool = False,
         timeout: float | None = None,
     ) -> Index:
-        """Put `incoming`, a new node that runs at `address`, in the place of `outgoing`.
+        """Replace the member `outgoing` with `incoming`, a new node running at `address`.
 
-        Returns the index of the membership that it led to. May be called again when it was
-        interrupted, anywhere. When `outgoing` leads it hands over, and `NotLeader` says where to
-        call. See `replog.node.services.membership_plans` for the steps and errors.
+        The new node joins as a learner and catches up; one change then swaps the two. Returns the
+        log index of the resulting membership. If the call is interrupted, repeat it at the current
+        leader to resume. If `outgoing` is the leader, it transfers leadership and raises
+        `NotLeader`.
         """
         done = await MembershipPlan(self, timeout).replace(outgoing, incoming, address, force=force)
         return done.index
@@ -533,32 +557,34 @@ class Node(ObjectAccess):
     async def readmit_member(
         self, node_id: NodeId, address: str = "", *, force: bool = False, timeout: float | None = None
     ) -> Index:
-        """Take a member back whose data directory was wiped or restored. May be called again.
+        """Readmit a member whose data directory was wiped or restored. The call can be repeated.
 
-        It is a learner at first, and promoted as any other. Returns the index of the membership.
+        The member rejoins as a learner, and is promoted once it has caught up. Returns the log
+        index of the resulting membership.
         """
         done = await MembershipPlan(self, timeout).readmit(node_id, address, force=force)
         return done.index
 
     async def take_snapshot(self, *, timeout: float | None = None) -> SnapshotMeta | None:
-        """Write a snapshot now, and return its meta when it is durable.
+        """Write a snapshot now, and return its metadata once it is durable.
 
-        That is the newest snapshot's where there is nothing new, and None where nothing is applied.
+        If nothing was applied since the latest snapshot, returns that one's metadata. If nothing
+        has ever been applied, returns None.
         """
         taken: list[SnapshotMeta | None] = await self._group.request(
             list, timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
         )
         return taken[0]
 
-    # -- status ------------------------------------------------------------------------------------
+    # -- status -----------------------------------------------------------------------------------
 
     @property
     def failure(self) -> Exception | None:
-        """Why the node has failed (its disk, or a broken invariant); None while it is well."""
+        """The error that made the node fail, such as a disk error; None if it has not failed."""
         return self._group.failure
 
     def status(self) -> NodeStatus:
-        """What the node knows now; also after it has stopped or failed."""
+        """Return the node's current status. This also works after it has stopped or failed."""
         owner, host = self._group.started(), self._host
         if host is None:
             return describe(owner, {}, {})
@@ -567,47 +593,47 @@ class Node(ObjectAccess):
         )
 
     def not_ready_reason(self) -> str:
-        """Why the node should get no requests now; empty when it should."""
+        """Return why the node is not ready for requests, as `/readyz` does; empty if it is."""
         if self._group.owner is None or self._host is None or self._stop is not None:
             return "not running"
         return not_ready_reason(self._group.owner, self._host.peer_errors())
 
     @property
     def is_leader(self) -> bool:
+        """Whether this node believes that it is the leader. A deposed one may not know yet."""
         return self._group.owner is not None and self._group.owner.replica.core.is_leader
 
     @property
     def term(self) -> Term:
-        """The newest that this node knows. It never goes back."""
+        """The current Raft term. It never decreases."""
         return self._group.started().replica.core.term
 
     def cluster_time(self) -> Time:
-        """The cluster's clock in milliseconds, as far as this node knows it (see `Entry.time`)."""
+        """Return the cluster's clock in milliseconds, as known here (see `Entry.time`)."""
         return self._group.started().replica.cluster_time
 
     def leader_hint(self) -> tuple[NodeId | None, str | None]:
-        """The leader known here and its address."""
+        """Return the id and address of the leader; each is None if unknown."""
         hint = self._group.started().disk.not_leader()
         return hint.leader, hint.address
 
     def other_addresses(self) -> list[str]:
-        """Where the other members are reached."""
+        """Return the addresses of the other members."""
         return self._group.other_addresses()
 
     @property
     def _observations(self) -> Observations:
-        """Counts of what happened since the start."""
         return self._group.observations
 
     @property
     def bound_address(self) -> str:
-        """``host:port`` the gRPC server listens on."""
+        """The `host:port` that the node listens on, with the actual port if port 0 was given."""
         assert self._host is not None
         return self._host.bound_address
 
 
 def _check_is_initial_member(cluster: ClusterConfig, config: NodeConfig) -> None:
-    """For a node without a log. One that has a log takes its membership from there."""
+    """Only for a node without a log; otherwise the membership comes from the log."""
     if cluster.initial_members and config.node_id not in cluster.initial_members:
         known = ", ".join(sorted(cluster.initial_members))
         allowed = f"one of initial_members: {known}; or no initial_members to join a running cluster"

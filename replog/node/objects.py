@@ -1,6 +1,7 @@
-"""What a node does for its replicated objects: it wakes the callers that wait for a change.
+"""Wakes callers that wait for a query of a replicated object to become true.
 
-Calls first wait until the node's commands are announced (`replog.objects.versions`).
+It also tracks whether this node's commands are announced (`replog.objects.versions`), which calls
+must wait for.
 """
 
 from __future__ import annotations
@@ -23,29 +24,27 @@ from replog.replica.effects import Observe
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.types import NodeId
 
-_PAUSE_SECONDS: Final = 0.2
-"""Between two checks whether a snapshot has replaced the state."""
 _LOOK_SECONDS: Final = 1.0
-"""Those who wait for a change look so often in any case, as a snapshot may have brought it."""
+"""All waiters are re-evaluated at this interval, since a snapshot notifies none of them."""
 _LOOKS_SECONDS_MAX: Final = 0.002
-"""So long they may hold the loop at a time. The others look after a pause."""
+"""The longest time that re-evaluation may block the loop."""
 _PAUSE_SHARE: Final = 3.0
-"""After some have looked, nobody looks for so many times as long."""
+"""After re-evaluating, pause for this multiple of the time it took."""
 
 
 class NodeObjects:
-    """The objects of one node, while it runs."""
+    """The waiters on one node's replicated objects."""
 
     def __init__(self, node_id: NodeId, machine: ObjectMachine) -> None:
         self.machine = machine
         self.announced = asyncio.Event()
-        """The cluster knows which commands this node has."""
+        """Set once the cluster knows which commands this node supports."""
         self._node_id = node_id
         self._news = asyncio.Event()
-        """The state may have another announcement, or the node may have ended."""
+        """The announcements may have changed, or the node may have ended."""
         self._waiting: dict[asyncio.Future[object], Callable[[], object]] = {}
         self._by_key: dict[WaitKey | None, dict[asyncio.Future[object], None]] = {}
-        """Those of `_waiting` that are no idle workers. None: any change may concern them."""
+        """The waiters other than idle workers, by key. Those under None depend on any change."""
         self._notified: dict[WaitKey | None, None] = {}
         self._workers = {
             name: IdleWorkers(each.instance)
@@ -55,14 +54,14 @@ class NodeObjects:
         self._offers_again: asyncio.TimerHandle | None = None
         self._beginning = BackgroundBudget()
         self._left: dict[asyncio.Future[object], None] = {}
-        """Those who have not looked yet in this round, the next one last."""
+        """Waiters still to be evaluated in this round, the next one last."""
         self._has_changed = False
-        """... since the round began."""
+        """The state has changed since this round began."""
         self._looks_at = 0.0
-        """Before this time of the loop nobody looks again."""
+        """The earliest loop time for the next evaluation."""
         self._will_look: asyncio.TimerHandle | None = None
         self._looks_anyway: asyncio.TimerHandle | None = None
-        """There while somebody waits."""
+        """Runs while there are waiters."""
         self._group: Group | None = None
         self._task: asyncio.Task[None] | None = None
         for each in machine.hosted.values():
@@ -83,7 +82,6 @@ class NodeObjects:
             await asyncio.wait([self._task])
 
     def observe(self, observed: Observe) -> None:
-        """An observer of the node."""
         if any(isinstance(event, LeaderChanged | SnapshotInstalled) for event in observed.events):
             self._news.set()
 
@@ -95,18 +93,17 @@ class NodeObjects:
                     self.announced.set()
                 await self._news.wait()
         finally:
-            self.announced.set()  # nobody shall wait for it any more
+            self.announced.set()  # release its waiters
             self._end_waiting(NodeStopped(f"{self._node_id} is stopping"))
 
     # -- waiting ----------------------------------------------------------------------------------
 
     async def wait_for(self, group: Group, seconds: float, request: bytes) -> object:
-        """Wait until a query of this node's own state gives something true, and return that.
+        """Wait until a local query returns a true value, and return it; None after `seconds`.
 
-        It is asked after each batch of commands. Returns None after `seconds`. It is not asked
-        while the gate is closed.
+        The query is re-evaluated after each batch of commands, unless the gate is closed.
         """
-        await self._beginning.wait()  # thousands may come together
+        await self._beginning.wait()  # thousands may arrive together
         hosted, method, arguments = self.machine.read_query(request)
         future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         self._waiting[future] = lambda: hosted.query(method, arguments)
@@ -160,7 +157,7 @@ class NodeObjects:
             self._look()
 
     def _look(self) -> None:
-        """The state has changed. If many wait, they share a part of the time."""
+        """The state has changed: re-evaluate the waiters, within their time budget."""
         if not self._waiting:
             return
         self._has_changed = True
@@ -184,7 +181,7 @@ class NodeObjects:
         clock = asyncio.get_running_loop().time
         began = clock()
         if not may_look:
-            self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies nobody
+            self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies no waiter
             if not self._waiting:
                 return
             self._looks_at = began + self._group.cluster.tick_ms / 1000
@@ -218,13 +215,13 @@ class NodeObjects:
             found = query()
             if found:
                 future.set_result(found)
-        except BaseException as error:  # noqa: BLE001 - it belongs to who waits
+        except BaseException as error:  # noqa: BLE001 - it is passed to the waiter
             pass_on_ctrl_c(error)
             future.set_exception(as_exception(error))
 
 
 def _may_look(gate: Gate) -> bool:
-    """Whether the state may be read. Raises `NodeStopped` if it is no use waiting for that."""
+    """Whether the state may be read now. Raises `NodeStopped` if it never will be."""
     refusal = gate.refusal()
     if isinstance(refusal, NodeStopped):
         raise refusal

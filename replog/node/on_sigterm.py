@@ -1,10 +1,10 @@
-"""SIGTERM in a program that has no handler for it.
+"""Graceful shutdown on SIGTERM, for applications without their own handler.
 
-Python ends such a program at once. The other nodes would notice only after an election timeout. So
-a node that starts in the program's main thread sets a handler. It stops the nodes, and a leader
-hands over first. Then the signal ends the process as usual.
+By default Python exits immediately, and the other nodes notice only after an election timeout. So a
+node started in the main thread installs a handler, which stops all nodes (a leader transfers
+leadership first) and then re-raises the signal.
 
-A program that sets its own handler, before or after, keeps it. Ours never runs then.
+A handler that the application installs, before or after, takes precedence.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ logger = named_logger("replog")
 Stop = Callable[[], Awaitable[None]]
 
 _running: dict[Stop, asyncio.AbstractEventLoop] = {}
-"""How to stop each node of this process, and the loop that the node is on."""
+"""The stop function and the loop of each node in this process."""
 _in_children: dict[Stop, Callable[[], None]] = {}
-"""What each node wants to have called in a process that is forked from this one."""
+"""Each node's callback to run in a forked child."""
 _tasks: set[asyncio.Task[None]] = set()
 _received: list[bool] = []
-"""Not empty once the signal has come."""
+"""Non-empty once the signal has arrived."""
 
 
 def stop_on_sigterm(stop: Stop, in_children: Callable[[], None]) -> None:
-    """Have SIGTERM stop this node, unless there is another handler. Call it on the node's loop.
+    """Register a node to be stopped on SIGTERM. Call this on the node's loop.
 
-    Where that is in another thread than the main one, the main thread calls `set_handler` too.
+    If that loop is not in the main thread, the main thread must also call `set_handler`.
     """
     _running[stop] = asyncio.get_running_loop()
     _in_children[stop] = in_children
@@ -48,11 +48,11 @@ def set_handler() -> None:
 
 
 def forget(stop: Stop) -> None:
-    """The node has stopped. Our handler goes with the last node, if it is still in place."""
+    """Unregister a stopped node. The handler is removed with the last one."""
     _running.pop(stop, None)
     _in_children.pop(stop, None)
     if _received and not _alive():
-        # At once, before those who waited for the node go on. They might end the program otherwise.
+        # Do it now: tasks that wait for the node might otherwise exit the program normally.
         signal.raise_signal(signal.SIGTERM)
     reset_handler()
 
@@ -68,8 +68,8 @@ def reset_handler() -> None:
 
 
 def _on_sigterm(_number: int, _frame: FrameType | None) -> None:
-    """Runs between two instructions of the main thread, so it only asks the loops."""
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second one ends the process at once
+    """This interrupts the main thread at any point, so it only schedules work on the loops."""
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second SIGTERM kills the process
     loops = _alive()
     if not loops:
         signal.raise_signal(signal.SIGTERM)
@@ -79,7 +79,7 @@ def _on_sigterm(_number: int, _frame: FrameType | None) -> None:
 
 
 def _alive() -> set[asyncio.AbstractEventLoop]:
-    """The loops of our nodes that run; another one would never stop its node."""
+    """The nodes' loops that are running. Any other would never stop its node."""
     return {loop for loop in _running.values() if loop.is_running()}
 
 
@@ -97,7 +97,7 @@ async def _stop_all(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _after_fork() -> None:
-    """A child has a copy of our table and of the handler, but no node runs in it."""
+    """A forked child inherits the registry and the handler, but runs no node."""
     for leave in _in_children.values():
         leave()
     _in_children.clear()

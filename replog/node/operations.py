@@ -1,4 +1,4 @@
-"""What operators do with a node: another leader, other members, a snapshot; and how it is."""
+"""Leadership transfers and membership changes, behind the `Node` methods of the same names."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def transfer_leadership(group: Group, target: NodeId | None, timeout: floa
 
 
 async def hand_over(group: Group) -> None:
-    """Send readers elsewhere, and as the leader name a successor to save an election."""
+    """Prepare to stop: close the gate, and transfer leadership to save an election timeout."""
     group.started().gate.stop()
     core = group.started().replica.core
     if not core.is_leader or len(core.membership.all_voters) < 2:
@@ -53,7 +53,7 @@ async def hand_over(group: Group) -> None:
     try:
         await transfer_leadership(group, None, patience)
     except ReplogError:
-        return  # nobody could take it: the others elect one when this node is gone
+        return  # no successor: the others will hold an election
 
 
 async def change_membership(
@@ -61,7 +61,7 @@ async def change_membership(
 ) -> EntryId:
     check_timeout(timeout)
     check_sequence("changes", changes, "membership changes")
-    changes = tuple(changes)  # the caller may change its list while this waits
+    changes = tuple(changes)  # the caller may modify its list meanwhile
     core = group.running().replica.core
     for change in changes:
         check_change(change, core.membership.members)
@@ -70,7 +70,7 @@ async def change_membership(
         and len(core.membership.all_voters) > 1
         and _moves(changes, core.membership, group.config.node_id)
     ):
-        # The others would answer at the new address, where this node may not listen yet.
+        # Followers would reply to the new address, where this node may not be listening yet.
         await transfer_leadership(group, None, timeout)
         raise group.running().replica.not_leader()
     clock = asyncio.get_running_loop().time
@@ -93,7 +93,7 @@ async def change_membership(
 
 
 def _moves(changes: Sequence[MembershipChange], membership: Membership, node: NodeId) -> bool:
-    """Whether `node` is to have another address."""
+    """Whether `changes` give `node` a new address."""
     member = membership.members.get(node)
     return member is not None and any(
         change.node == node and not isinstance(change, RemoveNode) and change.address not in (None, "", member.address)

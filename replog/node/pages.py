@@ -1,11 +1,9 @@
-"""What a node answers over HTTP to who watches it.
+"""The HTTP endpoints for monitoring.
 
-::
-
-    /          the status page, for people; what belongs to it is in `replog.node.status_page`
-    /metrics   the node's numbers, for Prometheus
-    /livez     200 while the process works; otherwise restart it
-    /readyz    200 while the node can serve; otherwise why not
+/          the status page (`replog.node.status_page`)
+/metrics   Prometheus metrics
+/livez     200 unless the node has failed and needs a restart
+/readyz    200 if the node can serve; otherwise 503 with the reason
 """
 
 from __future__ import annotations
@@ -19,11 +17,11 @@ from replog.node.services.interfaces import MoreServices
 from replog.node.services.roles import Roles
 
 Reason = Callable[[], str]
-"""Why not; empty when all is well."""
+"""Returns the reason for a failed check; empty if it passes."""
 
 
 class Pages:
-    """`alive` and `ready` are asked at each request."""
+    """Routes HTTP requests. `alive` and `ready` are evaluated for each one."""
 
     def __init__(
         self,
@@ -35,7 +33,7 @@ class Pages:
         roles: Roles | None = None,
         services: MoreServices | None = None,
     ) -> None:
-        """`more` pages, by path. `services` are asked first."""
+        """`more` has additional pages by path. `services` take precedence."""
         self._services = services
         self._registry = registry
         self._more = more or {}
@@ -67,12 +65,12 @@ class Pages:
     def _metrics(self) -> Response:
         try:
             return Response(200, generate_latest(self._registry), CONTENT_TYPE_LATEST)
-        except Exception as error:  # noqa: BLE001 - whatever a collector of the application raises must not end the server
+        except Exception as error:  # noqa: BLE001 - an application's collector may raise anything
             return Response(500, f"a collector failed: {type(error).__name__}: {error}\n".encode())
 
     def _health(self, request: Request, reason: str) -> Response:
         if not reason:
             return Response(200, b"ok\n")
         if not self._roles.may_read(request):
-            return Response(503, b"no\n")  # why names nodes, addresses and paths
+            return Response(503, b"no\n")  # the reason would reveal nodes, addresses and paths
         return Response(503, " ".join(reason.split()).encode(errors="replace") + b"\n")

@@ -1,4 +1,4 @@
-"""Queries on this node: linearizable, by the leader's lease, or of a state that may be old."""
+"""Embedded reads: linearizable, lease-based and stale."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _READS_BETWEEN_PAUSES: Final = 64
 
 
 async def first_query(group: Group, request: bytes) -> bytes:
-    """A linearizable query. Others join it until the owner's next turn."""
+    """Start a batch of linearizable queries. Others can join it until the owner's next turn."""
     if group.running().replica.core.leader is None:
         await group.until_leader_known()
     group.writable().gate.admit(is_embedded=True)
@@ -32,13 +32,12 @@ async def first_query(group: Group, request: bytes) -> bytes:
 async def query(
     group: Group, request: bytes, consistency: Consistency, max_age: float | None, timeout: float | None
 ) -> bytes:
-    """Ask the state machine as it is, after a lease read or with a bound on its age."""
+    """Run a lease read or a stale read."""
     check_choice("consistency", consistency, CONSISTENCIES)
     check_timeout(timeout)
     group.reads_here += 1
     if not group.reads_here % _READS_BETWEEN_PAUSES:
-        # Nothing below has to wait. Without this a caller that reads in a loop would keep the
-        # event loop from the node.
+        # Nothing below needs to wait, so a caller that reads in a loop would starve the node.
         await asyncio.sleep(0)
     if consistency == "lease":
         await lease_read(group, timeout)

@@ -1,7 +1,7 @@
-"""Commands that were proposed one by one on this node, and then lost their leader.
+"""Retries embedded proposals that were interrupted by a leader change.
 
-Who proposed them has a plain future, and sees nothing of this: each command is proposed again, here
-or through the next leader, until its outcome is known.
+The caller holds a plain future and does not notice: each command is proposed again, here or through
+the new leader, until its outcome is known.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ Forwarder = Callable[[], Awaitable[ReplogClient | None]]
 
 class Reproposer:
     def __init__(self, propose_numbered: ProposeNumbered, forwarder: Forwarder) -> None:
-        """`forwarder`: a client of the other members; None where there are none."""
+        """`forwarder` returns a client of the other members, or None if there are none."""
         self._propose_numbered = propose_numbered
         self._forwarder = forwarder
         self._tasks: set[asyncio.Task[bytes]] = set()
 
     def begin(self, waiters: Sequence[asyncio.Future[bytes]], commands: Sequence[bytes], error: Exception) -> None:
-        """Each of `waiters` gets the outcome of its command.
+        """Retry each command, and resolve its waiter with the outcome.
 
-        `error`: `Interrupted` if the commands may be committed, else `NotLeader`.
+        `error` is `Interrupted` if the commands may already be committed, otherwise `NotLeader`.
         """
         for waiter, command in zip(waiters, commands, strict=True):
             if waiter.done():
-                continue  # its caller is gone
+                continue  # cancelled
             if isinstance(error, Interrupted):
                 work = self._again([command], error, error.numbers_of(waiter))
             else:
@@ -54,13 +54,13 @@ class Reproposer:
         return _alone(await self.many_again(commands, interrupted, numbers))
 
     async def many_again(self, commands: Sequence[bytes], interrupted: Interrupted, numbers: Numbers) -> list[Result]:
-        """Commands that may be committed. Their numbers keep them from being applied twice."""
+        """Retry commands that may be committed. Their numbers make this exactly-once."""
         try:
             results = await self._propose_numbered(commands, numbers)
         except (Unavailable, NodeStopped, Busy) as error:
-            raise interrupted from error  # that one says that nothing was appended, which is not known
+            raise interrupted from error  # `error` would claim that nothing was appended
         for result in results:
-            if isinstance(result, Refusal):  # a result of `apply` was there, or will never be
+            if isinstance(result, Refusal):  # the result of `apply` is lost, or there will be none
                 raise result.error
         return results
 
@@ -68,13 +68,13 @@ class Reproposer:
         task = asyncio.get_running_loop().create_task(work, name="replog-second-attempt")
         self._tasks.add(task)
         task.add_done_callback(partial(self._hand_over, waiter))
-        waiter.add_done_callback(lambda _: task.cancel())  # it has its outcome, or its caller is gone
+        waiter.add_done_callback(lambda _: task.cancel())  # stop retrying if the caller cancels
 
     def _hand_over(self, waiter: asyncio.Future[bytes], task: asyncio.Task[bytes]) -> None:
         self._tasks.discard(task)
         if waiter.done():
             if not task.cancelled():
-                task.exception()  # nobody is there to be told
+                task.exception()  # mark it as retrieved
         elif task.cancelled():
             waiter.cancel()
         elif (error := task.exception()) is not None:
@@ -83,13 +83,13 @@ class Reproposer:
             waiter.set_result(task.result())
 
     async def settle(self) -> None:
-        """Wait for the end of all. Call it when the node has stopped, as they end then."""
+        """Wait for all retries. Call this after the node has stopped, which ends them."""
         if self._tasks:
             await asyncio.wait(self._tasks)
 
 
 def _alone(results: Sequence[Result]) -> bytes:
-    """The result of a single command. Raises what its caller gets in place of one."""
+    """Unwrap the result of a single command, raising it if it is an error."""
     (result,) = results
     if isinstance(result, CommandError):
         raise error_of(result)

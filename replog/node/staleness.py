@@ -1,4 +1,4 @@
-"""Reads of a state that may be old, but not older than the reader allows."""
+"""Bounded-staleness reads."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Aged(Protocol):
 
 
 def has_caught_up(node: Aged) -> bool:
-    """Whether the state is known to hold all that was committed before `node` has started."""
+    """Whether the state is known to include all that was committed before `node` started."""
     try:
         return node.staleness_seconds() < math.inf
     except ReplogError:
@@ -32,11 +32,11 @@ def has_caught_up(node: Aged) -> bool:
 
 
 async def bound_age(node: Aged, seconds_max: float, pass_gate: Callable[[], Awaitable[None]]) -> None:
-    """Return when the state may be read and holds all that was committed `seconds_max` ago.
+    """Return once the state may be read and is at most `seconds_max` old.
 
-    Read it in the same iteration of the loop. A follower learns only with some heartbeats how old
-    its state is. So one that seems too old asks its leader first, for at most `seconds_max`. Raises
-    `Unavailable` when that does not help, and what `pass_gate` raises (see `replog.node.gate`).
+    Read it in the same loop iteration. A follower learns its state's age only through heartbeats,
+    so one that seems too old first tries a read barrier, for at most `seconds_max`. Raises
+    `Unavailable` if that does not help, or whatever `pass_gate` raises (`replog.node.gate`).
     """
     if node.staleness_seconds() > seconds_max:
         with suppress(TryElsewhere, TryLater):

@@ -1,4 +1,4 @@
-"""What a node says of itself to people and programs: one frozen value, and why it is not ready."""
+"""`NodeStatus`, and the readiness check."""
 
 from __future__ import annotations
 
@@ -26,101 +26,116 @@ _LAG_SECONDS_MIN: Final = 2.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HookFailures:
-    """What one method of the state machine, or an observer, did wrong since the node's start."""
+    """The failures of one state machine method, or of an observer, since the node started."""
 
     hook: str
     count: int
     last: str
-    """The newest one, for people."""
+    """A description of the latest failure."""
 
 
 @attributes.of_node_status
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeStatus:
-    """snapshot_index <= applied_index <= committed_index <= last_index (S6)."""
+    """A node's role, log positions and health at one moment, as returned by `Node.status`.
+
+    Invariant: `snapshot_index <= applied_index <= committed_index <= last_index`.
+    """
 
     node_id: NodeId
     cluster_id: str
     role: str
+    """The Raft role, such as `leader`, `follower` or `candidate`."""
     term: Term
     leader: NodeId | None
+    """The current leader; None if unknown."""
     leader_address: str | None
     committed_index: Index
+    """The last index known to be committed."""
     applied_index: Index
+    """The last index applied to the state machine."""
     persisted_index: Index
+    """The last index synced to this node's disk."""
     first_index: Index
+    """The first index still in the log. Earlier entries were compacted."""
     last_index: Index
+    """The last index in the log."""
     snapshot_index: Index
+    """The index of the latest snapshot; 0 if there is none."""
     log_bytes: int
+    """The size of the log on disk."""
     incarnation: int
+    """The id of this node's data directory. It changes if the directory is wiped or restored."""
     state_machine: str = ""
-    """What applies the commands: the name of its class, or of the replicated objects."""
+    """The class name of the state machine, or a description of the replicated objects."""
     cluster_version: int = VERSION_2
-    """The one in force at `applied_index` (`replog.cluster_version`)."""
+    """The cluster version in effect at `applied_index`."""
     cluster_version_max: int = VERSION_2
-    """The newest one that this node supports."""
+    """The newest cluster version that this node supports."""
     status_format: int = STATUS_FORMAT
-    """Version of this set of fields."""
+    """The version of this set of fields."""
     membership: Membership
+    """The voters and learners, with their addresses."""
     membership_index: Index
-    """Index of the entry that made the membership in force; 0: the initial one."""
+    """The index of the entry that set the current membership; 0 for the initial one."""
     peers: tuple[PeerStatus, ...] = ()
-    """The leader's view of the others; empty elsewhere."""
+    """On the leader, the replication progress of each peer; empty elsewhere."""
     acknowledgement_seconds: Mapping[NodeId, float] = field(default_factory=dict)
-    """On the leader: recent mean time from sending an append to its acknowledgement, with the
-    follower's sync.
-    """
+    """On the leader, the recent mean latency of appends to each peer, including its fsync."""
     turn_bytes_max: int = 0
-    """Most bytes of proposals that one turn takes in now. Slow syncs lower it."""
+    """The current limit on the bytes of proposals in one batch. Slow syncs lower it."""
     transfer_target: NodeId | None = None
+    """The target of a leadership transfer in progress."""
     removed: bool = False
+    """This node was removed from the membership, and no longer serves."""
     shut_out_by_epoch: int = 0
-    """The cluster's epoch that shuts this node out for good; 0: it takes part."""
+    """The cluster epoch that has permanently fenced this node; 0 if it is not fenced."""
     bootstrap_pending: str = ""
-    """Why this node, whose directory is empty, does not vote yet; empty: it does, or has a log."""
+    """Why this node, whose directory is empty, does not vote yet; otherwise empty."""
     diverged_since: Index | None = None
-    """Index at which this node's state was found to differ from the majority's; None: it does not.
-    The node repairs itself.
+    """The index at which this node's state diverged from the majority's; None if it has not. The
+    node repairs itself from a snapshot.
     """
     divergences: int = 0
-    """How often this node found, since its start, that the states of some nodes differ. It counts
-    whoever was wrong, and also what is repaired by now.
+    """How many divergences between any nodes this node has detected since it started, including
+    repaired ones.
     """
     incarnations_seen: Mapping[NodeId, int] = field(default_factory=dict)
-    """The data directory that each node showed last. Where the membership records another one, the
+    """The data directory id that each node last presented. If the membership records another, that
     node was wiped or restored.
     """
     peer_errors: Mapping[NodeId, str] = field(default_factory=dict)
-    """Why this node has no connection to a peer (refused, unreachable); without connected ones."""
+    """The last connection error of each disconnected peer."""
     silent_seconds: Mapping[NodeId, float] = field(default_factory=dict)
-    """For how long it has had none; the same peers."""
+    """How long each disconnected peer has been unreachable."""
     leaderless_seconds: float = 0.0
-    """Time since the last word of a leader; 0 on the leader."""
+    """The time since this node last heard from a leader; 0 on the leader."""
     staleness_seconds: float | None = None
-    """The state holds all that was committed so long ago; None: that is not known."""
+    """An upper bound on the age of the state; None if unknown."""
     disk_stalls: bool = False
-    """A write has taken longer than an election timeout, and is not done."""
+    """A write has been pending for longer than an election timeout."""
     repairs: tuple[Repair, ...] = ()
-    """What storage cut off, put aside or passed over since this node's start. Each is a reason to
-    look at the machine.
+    """Data that storage has truncated, quarantined or skipped since the node started. Each is a
+    reason to check the machine.
     """
     application_failures: tuple[HookFailures, ...] = ()
-    """What the application's own code did wrong since this node's start, by method."""
+    """Failures of the application's code since the node started, by method."""
     certificate_seconds_left: int | None = None
-    """Seconds until this node's certificate or its CA expires; less than 0: it has. None: the node
-    speaks plain text.
+    """Seconds until this node's certificate or its CA expires; negative if expired, None without
+    TLS.
     """
     revocation_error: str = ""
-    """Why this node cannot read its revocation list in full; empty: it can, or has none."""
+    """Why the revocation list could not be read completely; otherwise empty."""
     failure: str | None = None
+    """The error that made the node fail; None if it has not failed."""
 
     def to_json(self) -> str:
-        """One JSON object on one line; the keys are the field names."""
+        """Return the status as one line of JSON, with the field names as keys."""
         return json.dumps(attributes.with_old_status_keys(asdict(self)), sort_keys=True)
 
 
 def machine_name(state_machine: StateMachine) -> str:
-    """For people, and to compare nodes (`replog.objects.versions.are_alike`)."""
+    """A readable name, also used to compare nodes (`replog.objects.versions.are_alike`)."""
     if isinstance(state_machine, VersionedStateMachine):
         return state_machine.description
     return type(state_machine).__name__
@@ -133,10 +148,7 @@ def describe(
     certificate_seconds_left: int | None = None,
     revocation_error: str = "",
 ) -> NodeStatus:
-    """The status now; also after the node has stopped or failed.
-
-    `peer_errors`: why there is no connection to a peer. `silent_seconds`: for how long.
-    """
+    """Build the status. This also works after the node has stopped or failed."""
     replica = owner.replica
     tick_seconds = replica.config.cluster.tick_ms / 1000
     staleness = owner.staleness_seconds()
@@ -189,9 +201,9 @@ def describe(
 
 
 def _repairs(replica: Replica, membership: Membership) -> tuple[Repair, ...]:
-    """The repairs that an operator should know of.
+    """The repairs that need an operator's attention.
 
-    A restored directory that the membership records by now is one like any other.
+    A restored directory no longer does once the membership records it.
     """
     storage = replica.storage
     member = membership.members.get(replica.config.node.node_id)
@@ -201,7 +213,7 @@ def _repairs(replica: Replica, membership: Membership) -> tuple[Repair, ...]:
 
 
 def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
-    """Why a node that runs should get no requests now; empty when it should."""
+    """Why a running node is not ready for requests; empty if it is."""
     replica = owner.replica
     if owner.failure is not None:
         return f"failed: {owner.failure}"

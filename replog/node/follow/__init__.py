@@ -1,1 +1,1 @@
-"""Those who follow the log on a node: programs in its process, and clients."""
+"""The change feed, for the embedding application and for clients."""

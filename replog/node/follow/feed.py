@@ -1,8 +1,8 @@
-"""Applied commands, page by page, for those who follow the log on this node.
+"""Serves applied commands, page by page, to readers of the change feed.
 
-Each of them holds an index and the page that it is at. So a thousand readers cost little: pages are
-shared, the disk is read for one of them at a time, and together they have half of the event loop at
-most. The more of them wait for news, the more news they get at once.
+A reader holds only an index and its current page, so a thousand readers are cheap: pages are
+shared, the disk is read for one at a time, and together they use at most half of the event loop.
+The more readers wait, the less often they are woken and the larger their pages.
 """
 
 from __future__ import annotations
@@ -19,47 +19,47 @@ from replog.types import Index, Page
 
 _PAGES_KEPT: Final = 16
 _READER_SECONDS: Final = 0.0002
-"""A reader that waits is woken at most so often: once in this time, for each who waits."""
+"""The minimum interval between wakeups, per waiting reader."""
 _STALL_SECONDS: Final = 0.1
-"""The pause while the disk stalls."""
+"""The retry interval while the disk is stalled."""
 
 
 class Feed:
-    """All methods are for the node's event loop."""
+    """The change feed of one group. Use it only on the node's event loop."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
         self._share = BackgroundBudget()
         self._pages: dict[Index, Page] = {}
-        """Pages that were read lately, by the index that they follow. The newest is the last."""
+        """Recently read pages, keyed by the index they follow, the newest last."""
         self._disk = asyncio.Lock()
         self._news: asyncio.Event | None = None
-        """Set when something was applied. There while somebody waits for it."""
+        """Set when entries are applied. Exists only while a reader waits."""
         self._waiting = 0
         self._seen: Index = 0
-        """What was applied when they began to wait."""
+        """The applied index when the readers began to wait."""
         self._woken = 0.0
 
     @property
     def applied_index(self) -> Index:
-        """The index of the present state, for any thread. Raises `NodeStopped`."""
+        """Safe to read from any thread. Raises `NodeStopped`."""
         return self._group.serving().replica.applied_index
 
     async def follow(self, since: Index) -> Page:
-        """The next page behind `since`. Waits for it as long as the node runs.
+        """The next page after `since`, waiting for as long as the node runs.
 
-        Raises `HistoryCompacted`, `IndexUnknown`, `NodeStopped`, `WalError`.
+        Raises `HistoryCompacted`, `IndexUnknown`, `NodeStopped` or `WalError`.
         """
         while True:
-            with suppress(TryLater):  # the disk stalls, or the state is being repaired
+            with suppress(TryLater):  # the disk is stalled, or the state is being repaired
                 return await self._next(since)
             await asyncio.sleep(_STALL_SECONDS)
 
     async def page(self, since: Index, seconds: float) -> Page:
-        """The next page that has a command. It has none if none was applied in `seconds`.
+        """The next page that has a command, or an empty one after `seconds`.
 
-        Raises what `follow` raises, and `Unavailable`, while the disk stalls. So it does
-        without a leader if this node does not have `since` yet.
+        Raises what `follow` raises. Also raises `Unavailable` while the disk is stalled, or if
+        there is no leader and this node has not reached `since`.
         """
         upto = since
         try:
@@ -73,7 +73,7 @@ class Feed:
             return Page([], upto)
 
     async def _next(self, since: Index) -> Page:
-        """The page behind `since`, when there is one. All in it may be Raft's own entries."""
+        """Wait for the page after `since`. It has no commands if it covers only Raft's entries."""
         while True:
             await self._share.wait()
             await self._group.running().gate.wait()
@@ -87,10 +87,10 @@ class Feed:
             await self._until_applied(owner)
 
     async def _catch_up(self, since: Index) -> None:
-        """The reader was on a node that is ahead of this one, or in another cluster.
+        """Handle a reader that comes from a node that is ahead, or from another cluster.
 
-        Whoever has seen `since` saw it committed. So a node that has caught up with its leader has
-        it too. Raises `IndexUnknown` if not.
+        The reader saw `since` committed, so this node has it after a read barrier. If not, raise
+        `IndexUnknown`.
         """
         await self._group.read_barrier()
         await self._group.running().gate.wait()
@@ -106,9 +106,9 @@ class Feed:
         return page
 
     async def _read(self, since: Index, owner: Owner) -> Page:
-        """Have the owner read the page from the disk, which nobody else may touch."""
+        """Have the owner read the page, as only the owner may touch the log."""
         async with self._disk:
-            page = self._pages.get(since)  # another one may have wanted the same
+            page = self._pages.get(since)  # another reader may have loaded it meanwhile
             if page is None:
                 page = await self._group.request(
                     Page,
@@ -118,7 +118,7 @@ class Feed:
                 self._keep(since, page)
             return page
 
-    # -- waiting for news -------------------------------------------------------------------------
+    # -- waiting for changes ----------------------------------------------------------------------
 
     async def _until_applied(self, owner: Owner) -> None:
         if self._news is None:
@@ -133,7 +133,7 @@ class Feed:
             self._waiting -= 1
 
     def _look(self) -> None:
-        """A turn is over, or the node has ended."""
+        """Called after each turn of the owner, and when the node ends."""
         owner = self._group.started()
         ended = owner.gate.refusal() is not None
         if owner.replica.applied_index == self._seen and not ended:

@@ -1,4 +1,1 @@
-"""A node's numbers for Prometheus.
-
-Begin with `definitions`: one table of what is measured. `collector` reads it when it is scraped.
-"""
+"""Prometheus metrics: `definitions` lists them, and `collector` reads them on each scrape."""

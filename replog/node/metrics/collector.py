@@ -1,4 +1,4 @@
-"""Puts a node's numbers on a Prometheus registry."""
+"""The Prometheus collector of a node."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ _SYNC_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.0
 
 
 class NodeCollector(Collector):
-    """Reads the node when scraped; `close` takes it off the registry again."""
+    """Reads the node on each scrape. `close` unregisters it."""
 
     def __init__(self, registry: CollectorRegistry, read: Callable[[], tuple[NodeStatus, Counts]]) -> None:
         self._registry = registry
         self._read = read
         self._persists = [0] * (len(_SYNC_BUCKETS) + 1)
-        """By bucket, and the last one for all that took longer."""
+        """Counts per bucket; the last is for all slower ones."""
         self._persist_seconds = 0.0
         registry.register(self)
 
     def observe_persist(self, seconds: float) -> None:
-        """Once a batch. Peers may wait for what it promises, so this is short."""
+        """Called once per batch, before acknowledgements are sent, so it must be cheap."""
         self._persists[bisect_left(_SYNC_BUCKETS, seconds)] += 1
         self._persist_seconds += seconds
 
@@ -47,7 +47,7 @@ class NodeCollector(Collector):
         )
 
     def describe(self) -> Iterator[Metric]:
-        """Nothing. The registry would otherwise call `collect` before there is a node."""
+        """Describe nothing, or the registry would call `collect` before the node has started."""
         return iter(())
 
     def collect(self) -> Iterator[Metric]:

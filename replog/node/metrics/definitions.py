@@ -1,7 +1,7 @@
-"""The one table of what a node measures.
+"""The table of a node's metrics.
 
-Nearly all of it are numbers that the node has anyway. They are read when Prometheus asks, so they
-cost the hot path nothing. Only what needs a distribution is observed as it happens, once a batch.
+Nearly all are values that the node has anyway. They are read at scrape time, and cost the hot path
+nothing. Only histograms are updated as events happen, once per batch.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from replog.types import Role
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Counts:
-    """Counts since the start of the process that are not in the status."""
+    """Values for the metrics that `NodeStatus` does not have."""
 
     turns: int
     persists: int
@@ -52,7 +52,7 @@ class Counts:
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """One row: name, kind, help text, and where the number is found."""
+    """One metric: its name, type, help text and source."""
 
     name: str
     kind: Literal["gauge", "counter"]
@@ -113,7 +113,10 @@ METRICS: tuple[Metric, ...] = (
         lambda _, c: c.persisted_bytes,
     ),
     Metric(
-        "replog_messages_rejected", "counter", "Peer messages rejected as invalid", lambda _, c: c.rejected_messages
+        "replog_messages_rejected",
+        "counter",
+        "Peer messages and handshakes that were rejected",
+        lambda _, c: c.rejected_messages,
     ),
     Metric(
         "replog_elections_started",

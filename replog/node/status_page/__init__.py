@@ -1,7 +1,7 @@
-"""The page for people: ``/`` in a browser.
+"""The status page, served at `/`.
 
-`page.html` is the whole page. `feed` sends it one sample a second, which `view` makes: what this
-node and the other members say of themselves. Nothing here runs while no page is open.
+`page.html` is self-contained. `feed` sends it one sample per second, which `view` builds from the
+statuses of this node and the other members. Nothing runs while no page is open.
 """
 
 from replog.node.status_page.site import StatusPage

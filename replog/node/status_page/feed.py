@@ -1,7 +1,7 @@
-"""Samples for whoever has the page open, as Server-Sent Events (HTML standard, section 9.2).
+"""Streams samples to open status pages as Server-Sent Events.
 
-One task makes a sample a second, once for all. It ends with the last watcher. A client that reads
-slowly misses samples: nothing is kept for it but the newest.
+One task takes a sample per second for all watchers, and ends with the last of them. A slow client
+misses samples, as only the latest is kept.
 """
 
 from __future__ import annotations
@@ -18,16 +18,14 @@ logger = named_logger("replog")
 SAMPLE_SECONDS: Final = 1.0
 WATCHERS_MAX: Final = 64
 WATCH_SECONDS_MAX: Final = 600.0
-"""Then the page connects anew. So a browser that is gone without a word gives its place back."""
+"""The page then reconnects. This frees the slot of a browser that vanished."""
 _NOTHING: Final = b""
-"""There was no sample since somebody began to watch."""
+"""No sample has been taken yet."""
 _STOPPING: Final = b"event: stopping\ndata:\n\n"
 
 
 class Feed:
-    """`sample` makes the text of one event, without line breaks. `rest` is called when nobody
-    watches any more.
-    """
+    """`sample` returns one event's text on one line. `rest` is called when no watcher is left."""
 
     def __init__(self, sample: Callable[[], Awaitable[str]], rest: Callable[[], None]) -> None:
         self._sample = sample
@@ -46,7 +44,7 @@ class Feed:
         return self._events()
 
     def close(self) -> None:
-        """Tell every page that the node stops, and end its stream."""
+        """Tell every page that the node is stopping, and end its stream."""
         self._is_closed = True
         if self._task is not None:
             self._task.cancel()

@@ -1,4 +1,4 @@
-"""The file `page.html`, with the headers that let it do nothing but what it was written for."""
+"""Loads `page.html`, and derives its Content Security Policy."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _load() -> Response:
 
 
 def _policy(html: bytes) -> str:
-    """Only the script and the style that stand in the page, and only this node to talk to."""
+    """Allow only the page's inline script and style, and connections to this node."""
     hashes = {
         kind: " ".join(f"'sha256-{b64encode(sha256(text).digest()).decode()}'" for text in found)
         for kind in ("script", "style")
@@ -40,4 +40,4 @@ def _policy(html: bytes) -> str:
 
 PAGE: Final = _load()
 PAGE_VERSION: Final = sha256(PAGE.body).hexdigest()[:16]
-"""A browser that has another one loads the page anew."""
+"""A browser that has another version reloads the page."""

@@ -1,4 +1,4 @@
-"""What the status page consists of for the node: some paths, and an end."""
+"""The routes of the status page."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from replog.node.status_page.view import ClusterView
 
 
 class StatusPage:
-    """`pages` are for the node's listener, and `close` comes before its end."""
+    """`pages` are the routes for the listener. Call `close` before stopping that."""
 
     def __init__(
         self,
@@ -23,7 +23,7 @@ class StatusPage:
         other_addresses: Callable[[], Sequence[str]],
         certificates: Certificates | None = None,
     ) -> None:
-        """`other_addresses`: where the other members answer `pages`."""
+        """`other_addresses` returns the addresses of the other members."""
         self.refused_for_room = 0
         self._read = read
         view = ClusterView(read, other_addresses, certificates)
@@ -33,7 +33,6 @@ class StatusPage:
             "/events": self._events,
             "/status": lambda: Response(200, self._read()[0].to_json().encode() + b"\n", "application/json"),
         }
-        """By path."""
 
     @property
     def watchers(self) -> int:
@@ -41,7 +40,7 @@ class StatusPage:
         return self._feed.watchers
 
     def close(self) -> None:
-        """Tell them that the node stops."""
+        """Tell open pages that the node is stopping."""
         self._feed.close()
 
     def _events(self) -> Response:

@@ -1,8 +1,8 @@
-"""The cluster as one node sees it: its own status, and what the other members answer.
+"""The cluster as seen from one node: its own status and those of the other members.
 
-A follower does not know how far the others are. So while somebody watches, the node asks each
-member for its status, once for each sample, on a connection of its own. Nobody waits for a member
-that is slow: its last answer counts until it answers again, or the question has failed.
+A follower does not know the others' progress, so while a page is open the node fetches each
+member's status once per sample, on a separate connection. A slow member delays nothing: its last
+status is used until a new one arrives or the request fails.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from replog.node.status import NodeStatus
 from replog.node.status_page.page import PAGE_VERSION
 
 ANSWER_SECONDS_MAX: Final = 2.0
-"""Then the member counts as silent."""
+"""After this, the member counts as unreachable."""
 WAIT_SECONDS_MAX: Final = 0.2
-"""A sample waits so long for answers."""
+"""How long a sample waits for responses."""
 
 
 class ClusterView:
-    """`sample` is asked again and again; `rest` in between, when nobody watches any more."""
+    """Produces samples. `rest` releases its connections while no page is open."""
 
     def __init__(
         self,
@@ -41,12 +41,11 @@ class ClusterView:
         self._certificates = certificates
         self._others: dict[str, _Other] = {}
         self._before: tuple[float, NodeStatus, Counts] | None = None
-        """When the last sample was made, and of what."""
+        """The time and values of the previous sample."""
 
     async def sample(self) -> str:
-        """One JSON object on one line: `page` (its version), `node`, `report` (a `ClusterReport`),
-        and the rates since the last sample, `commands_per_second` and `bytes_per_second`; null
-        where there was none.
+        """One line of JSON with `page` (its version), `node`, `report` (a `ClusterReport`),
+        `commands_per_second` and `bytes_per_second`. The rates are null in the first sample.
         """
         await self._ask_others()
         status, counts = self._read()
@@ -79,16 +78,16 @@ class ClusterView:
             await asyncio.wait(questions, timeout=WAIT_SECONDS_MAX)
 
     def _answers(self, status: NodeStatus) -> dict[str, Status | str]:
-        """All statuses by address; only such as can be shown.
+        """All statuses by address, with an error text for those that cannot be rendered.
 
-        This node's is the first, as it counts where others know as much.
+        This node's comes first, so that it wins ties.
         """
         itself = status.membership.members.get(status.node_id)
         own: dict[str, Status | str] = {itself.address if itself is not None else "": asdict(status)}
         found = dict(own)
         for address, other in self._others.items():
             if address in own:
-                continue  # two members have the same one, and cannot both be there
+                continue  # two members share this address, and it is ours
             found[address] = other.answer
             try:
                 _json(report_of({**own, address: other.answer}).as_json())
@@ -100,7 +99,7 @@ class ClusterView:
         now, before = asyncio.get_running_loop().time(), self._before
         self._before = (now, status, counts)
         if before is None or now <= before[0] or counts.snapshots_installed != before[2].snapshots_installed:
-            return None, None  # a snapshot stands for many commands that were not committed now
+            return None, None  # a snapshot advances the index without committing now
         seconds = now - before[0]
         return (
             (status.committed_index - before[1].committed_index) / seconds,
@@ -109,21 +108,21 @@ class ClusterView:
 
 
 def _json(value: object) -> str:
-    """Raises `ValueError` for numbers that JSON does not have."""
+    """Raises `ValueError` for NaN and infinity."""
     return json.dumps(value, allow_nan=False)
 
 
 class _Other:
-    """Another member. One question at a time."""
+    """Another member, with at most one request in flight."""
 
     def __init__(self, pages: PageReader) -> None:
         self._pages = pages
         self._question: asyncio.Task[None] | None = None
         self.answer: Status | str = "a request is still in flight"
-        """Its newest status, or why there is none."""
+        """Its latest status, or an error text."""
 
     def ask(self) -> asyncio.Task[None]:
-        """Renew `answer`. The task never fails."""
+        """Refresh `answer`. The task never fails."""
         if self._question is None or self._question.done():
             self._question = asyncio.get_running_loop().create_task(self._ask(), name="replog-status-page-question")
         return self._question
