@@ -46,11 +46,11 @@ def check_chunk(
         raise MalformedMessage(f"{name}: begins outside the body")
     end = offset + len(data)
     if end > meta.size_bytes:
-        raise MalformedMessage(f"{name}: ends at {end}, past the end of the body")
+        raise MalformedMessage(f"{name}: ends at {end}, behind the body's end")
     if not data and meta.size_bytes:
         raise MalformedMessage(f"{name}: empty")
     if done != (end == meta.size_bytes):
-        raise MalformedMessage(f"{name}: ends at {end}, but is {'' if done else 'not '}marked as the last chunk")
+        raise MalformedMessage(f"{name}: ends at {end}, but is {'' if done else 'not '}marked as the last one")
     found = zlib.crc32(data)
     if found != checksum:
         raise MalformedMessage(f"{name}: checksum of the data is {found:#010x}, the chunk says {checksum:#010x}")
