@@ -1,8 +1,7 @@
-"""Who waits on this node for what is committed next: for a lock, a job, a change, a watched key.
+"""Tracks whether any caller on this node waits for the next commit, as for a lock or a watch.
 
-A leader tells its followers of a new commit index with the next append or tick, which costs no
-message of its own. Where somebody waits, that is too late: the followers say so in their answers,
-and are told at once.
+A leader normally piggybacks its commit index on the next append or heartbeat. That is too late for
+a waiter, so a follower that has one says so in its replies, and is notified immediately.
 """
 
 from __future__ import annotations
@@ -15,15 +14,15 @@ from replog.node.driver.inbox import Inbox
 from replog.raft.core import RaftCore
 
 _STAYS_SECONDS: Final = 0.02
-"""Who has got something usually waits for the next thing soon. Until then he counts as waiting."""
+"""A caller that was just served usually waits again soon, so it lingers for this long."""
 
 
 class CommitWaiters:
-    """Use it as ``with audience:`` while you wait, or call `join` and `leave`."""
+    """Use it as a context manager while waiting, or call `join` and `leave`."""
 
     def __init__(self, core: RaftCore, inbox: Inbox) -> None:
         self.is_there = False
-        """Somebody waits, or has waited until lately."""
+        """A caller is waiting, or was very recently."""
         self._core = core
         self._inbox = inbox
         self._waiting = 0
@@ -34,7 +33,7 @@ class CommitWaiters:
         if not self.is_there:
             self.is_there = True
             if not self._core.is_leader:
-                self._inbox.wake()  # the leader has to be told
+                self._inbox.wake()  # to inform the leader
 
     def leave(self) -> None:
         self._waiting -= 1

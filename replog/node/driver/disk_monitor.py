@@ -1,7 +1,7 @@
-"""Writes that take long, and what goes on while the owner waits for them.
+"""Detects a stalled disk while the owner waits for a write.
 
-The owner can answer nobody in that time. So a node whose disk stalls gives its leadership away, and
-sends its callers to the others.
+The owner can serve no request during a write. So a node whose disk stalls transfers its leadership
+and redirects its callers.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ logger = named_logger("replog")
 
 
 class DiskMonitor:
-    """Writes in the thread, and watches how long that takes."""
+    """Runs writes in the persist thread, and times them."""
 
     def __init__(
         self,
@@ -33,11 +33,9 @@ class DiskMonitor:
         inbox: Inbox,
         on_failed: Callable[[Fail], None],
     ) -> None:
-        """`on_failed` gives callers their errors, or proposes their commands again."""
+        """`on_failed` fails callers or proposes their commands again."""
         self.stalls = False
-        """A write has taken an election timeout. The owner can answer nobody, so callers are sent
-        to another node.
-        """
+        """The current write has taken an election timeout; callers are sent to other nodes."""
         self._replica = replica
         self._transport = transport
         self._persister = persister
@@ -45,16 +43,15 @@ class DiskMonitor:
         self._fail = on_failed
         self._name = replica.config.node.node_id
         self._waited_ticks: int | None = None
-        """For the present write. Ticks that came together count as one: the loop was late, and
-        the write may have ended long ago.
+        """Ticks since the current write began. Ticks delivered together count as one: the loop was
+        late, and the write may have ended long ago.
         """
         self._next_warning_ticks = 0
         self._next_keepalive_ticks = 0
         self._successor: NodeId | None = None
-        """Who was asked to lead because this disk stalls."""
+        """The node to which leadership was offered because of the stall."""
 
     async def persist(self, write: Write) -> None:
-        """In the thread, while the loop goes on."""
         self._waited_ticks = 0
         self._next_warning_ticks = max(1, 1000 // self._replica.config.cluster.tick_ms)
         self._next_keepalive_ticks = 1
@@ -65,10 +62,10 @@ class DiskMonitor:
             self.stalls = False
 
     def on_tick(self) -> None:
-        """Look at how long the owner has waited for the present write, if there is one.
+        """Check the duration of the current write, if any.
 
-        Heartbeats go on, so that a short stall costs no election. After an election timeout they
-        end: the best follower is asked to lead, and all callers get an error.
+        Heartbeats continue, so that a short stall causes no election. After an election timeout
+        they stop, leadership is offered to the best follower, and all callers are failed.
         """
         if self._waited_ticks is None:
             return
@@ -97,7 +94,7 @@ class DiskMonitor:
     def _send_away(self) -> None:
         """Fail all callers.
 
-        What is in the log has an unknown outcome. What is still in the inbox was never appended.
+        Commands in the log have an unknown outcome; those still in the inbox were never appended.
         """
         for effect in self._replica.slow_disk.fail_pending():
             self._fail(effect)
@@ -108,7 +105,7 @@ class DiskMonitor:
         fail_inputs(asked, self.error())
 
     def not_leader(self) -> NotLeader:
-        """Where the leader is. A leader whose disk stalls names the node that it asked to lead."""
+        """The redirect for callers. A stalled leader names its chosen successor."""
         if not self.stalls or self._replica.core.leader != self._name:
             return self._replica.not_leader()
         member = self._replica.core.membership.members.get(self._successor or "")

@@ -1,7 +1,7 @@
-"""What the owner does next. The transport, the services and the application fill it.
+"""The owner's input queue, filled by the transport, the services and the application.
 
-While the owner syncs, the inbox fills. The next turn takes all of it and writes it with one sync.
-That is the group commit, and it needs no timer. All calls are on the loop, so there is no lock.
+It fills while the owner syncs, and the next turn writes all of it with one sync. This is group
+commit, without a timer. All calls are on the loop, so it needs no lock.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ _OLD_MESSAGES_BYTES_MAX: Final = 64 * MIB
 
 
 class Inbox:
-    """Bounded: callers wait in `room` while it holds `proposals_max` proposals.
+    """A bounded queue: callers wait in `room` while it holds `proposals_max` proposals.
 
-    A turn takes at most `turn_bytes_max` bytes of them.
+    One turn takes at most `turn_bytes_max` bytes of them.
     """
 
     def __init__(self, *, proposals_max: int, turn_bytes_max: int) -> None:
@@ -34,24 +34,24 @@ class Inbox:
         """What the next turn takes. Call `wake` after adding to its lists."""
         self._proposals_max = proposals_max
         self.refused = 0
-        """Requests that got `Busy`: here, or in their turn."""
+        """Requests that got `Busy`, here or during their turn."""
         self.command_bytes_max = -1
-        """Up to so many bytes a command may be added at once. -1: none may now.
+        """The largest command that `add` may take without further checks.
 
-        That is so while this node does not lead, its disk stalls, or the inbox is full.
+        It is -1 while this node is not the leader, its disk is stalled, or the inbox is full.
         """
         self._create_future = asyncio.get_running_loop().create_future
-        """Kept, because asking which loop runs is a system call (Python 3.11)."""
+        """Cached, because `get_running_loop` makes a system call in Python 3.11."""
         self._spare: list[asyncio.Future[bytes]] = []
         self._callers = 0
-        """How many single commands were taken since the owner has last waited."""
+        """Single commands taken since the owner last waited."""
         self.turn_bytes_max = turn_bytes_max
-        """The owner may lower it where the disk is slow."""
+        """The owner lowers this if the disk is slow."""
         self._grouped = 0
         self.waiter: asyncio.Future[None] | None = None
-        """The owner waits for this. None: it was woken, or is at work."""
+        """The future that the idle owner awaits. None once it is woken."""
         self.on_command: Callable[[], None] = self.wake
-        """Called when a command comes while the owner waits."""
+        """Called when a command arrives while the owner is idle."""
         self._room: deque[asyncio.Future[None]] = deque()
 
     # -- for callers ------------------------------------------------------------------------------
@@ -74,7 +74,7 @@ class Inbox:
             await waiter
 
     def add(self, command: bytes) -> asyncio.Future[bytes]:
-        """Add a command that is proposed alone. The future gets its result."""
+        """Add a single command, and return a future for its result."""
         inputs, spare = self.inputs, self._spare
         future: asyncio.Future[bytes] = spare.pop() if spare else self._create_future()
         inputs.waiters.append(future)
@@ -94,7 +94,6 @@ class Inbox:
             self.on_command()
 
     def wake(self) -> None:
-        """The owner has something to do."""
         waiter = self.waiter
         if waiter is not None:
             self.waiter = None
@@ -104,11 +103,11 @@ class Inbox:
     # -- for the owner ----------------------------------------------------------------------------
 
     def admit(self, bytes_max: int) -> None:
-        """Until the next turn, commands of up to so many bytes may be added at once."""
+        """Set `command_bytes_max` until the next turn."""
         self.command_bytes_max = -1 if self.is_full else bytes_max
 
     def wait(self) -> asyncio.Future[None] | None:
-        """To be awaited until something is there. None: there is something."""
+        """A future that resolves when input arrives, or None if there is some already."""
         if self.inputs:
             return None
         if self._callers:
@@ -120,7 +119,7 @@ class Inbox:
 
     @property
     def has_rest(self) -> bool:
-        """Whether the last turn has left proposals. For all else `wake` is called when it comes."""
+        """Whether the last turn left proposals behind. All other inputs call `wake`."""
         return bool(self.inputs.payloads or self.inputs.groups)
 
     def drain(self) -> Inputs:
@@ -140,7 +139,7 @@ class Inbox:
         if self._grouped:
             self._grouped = sum([len(payloads) for payloads, _, _ in rest.groups])
         while self._room and not self.is_full:
-            # All who wait look again. Who finds it full once more waits after the others.
+            # Wake all blocked callers. Those that find the inbox full again requeue.
             waiters, self._room = self._room, deque()
             for waiter in waiters:
                 if not waiter.done():
@@ -148,18 +147,18 @@ class Inbox:
         return taken
 
     def drop_old_messages(self) -> None:
-        """The owner has long waited for its disk, or for a restore. Only the newest messages stay.
+        """Keep only the newest messages after a long wait for the disk or a restore.
 
-        Peers repeat what gets no answer, also the chunks of a snapshot.
+        Peers resend whatever is not acknowledged, including snapshot chunks.
         """
         messages = self.inputs.messages
         del messages[:-_OLD_MESSAGES_MAX]
         del messages[: -_fitting([size_of(each) for each in reversed(messages)], _OLD_MESSAGES_BYTES_MAX)]
 
     def take_requests(self) -> Inputs:
-        """Take everything that somebody waits for. The caller has to fail these waiters.
+        """Remove all inputs that have waiters, which the caller must fail.
 
-        Messages and ticks stay. Those who wait for room go on.
+        Messages and ticks stay. Callers blocked in `room` are woken.
         """
         taken = self.close()
         stays = self.inputs
@@ -168,9 +167,9 @@ class Inbox:
         return taken
 
     def close(self) -> Inputs:
-        """Take the rest. The caller has to fail its waiters.
+        """Remove all inputs. The caller must fail their waiters.
 
-        Those who wait for room go on, and find that the node has stopped.
+        Callers blocked in `room` are woken, and find that the node has stopped.
         """
         taken, self.inputs = self.inputs, Inputs()
         self._grouped = 0

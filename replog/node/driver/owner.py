@@ -1,9 +1,8 @@
-"""The owner task of a group. It alone touches the core, the state machine and the log.
+"""The owner task: the only code that touches a group's Raft core, state machine and log.
 
-So nothing needs a lock. The owner waits for the inbox and drains it into one turn of the replica.
-Then it carries out the turn's effects, in their order. While the task waits, a lone
-message of a peer is taken where it arrives, as the task would do it: `Owner.receive`. So is the
-command of a caller that has been alone for a while: `Owner._take_command`.
+It drains the inbox into one turn of the replica, and carries out the turn's effects in order.
+Nothing needs a lock. Two fast paths run a turn inline while the task is idle: `Owner.receive` for a
+single peer message, and `Owner._take_command` for a caller that has been the only one for a while.
 """
 
 from __future__ import annotations
@@ -61,7 +60,7 @@ logger = named_logger("replog")
 
 _OF_ROUNDS: Final = (Heartbeat, HeartbeatReply)
 _TAKEN_AT_ONCE: Final = (AppendEntries, AppendEntriesReply, *_OF_ROUNDS)
-"""For these a caller waits. Others may as well wait for company."""
+"""Latency-critical messages are handled inline; the rest are batched."""
 
 Observer = Callable[[Observe], None]
 ProposeAgain = Callable[[Sequence[Waiter], Sequence[bytes], Exception], None]
@@ -101,45 +100,45 @@ class Owner:
         self._observers = observers
         self.snapshots = SnapshotThreads(replica, inbox, threads)
         self.propose_again: ProposeAgain = lambda waiters, _, error: fail(waiters, error)
-        """What becomes of commands that were proposed one by one, and lost their leader."""
+        """Handles single commands that were interrupted by a leader change."""
         self._stopping = False
         self._name = replica.config.node.node_id
         self.disk = DiskMonitor(replica, transport, persister, inbox, self._fail)
         self.restored = asyncio.Event()
-        """Clear from when a snapshot is to replace the state until it has. Nobody may look at the
-        state machine then.
-        """
+        """Cleared while a snapshot replaces the state. The state machine must not be read then."""
         self.restored.set()
         self.has_ended = False
-        """Nobody takes from the inbox any more. This is set before callers get their errors, so
-        that one who tries again at once is refused.
+        """The inbox is no longer drained. Set before callers are failed, so that an immediate retry
+        is refused.
         """
         self.after_turn: Callable[[], None] | None = None
-        """Called after each turn, and at the end, while somebody follows the log."""
+        """Called after each turn and at the end, while the change feed has waiting readers."""
         self.gate = Gate(self)
         self._taken = Inputs()
-        """The inputs of the present turn."""
+        """The inputs of the current turn."""
         self._effects: Iterator[Effect] = iter(())
-        """What is left of the present turn."""
+        """The remaining effects of the current turn."""
         self._effect: Effect | None = None
         """The effect that is being carried out."""
         self._slow: Persist | RestoreState | None = None
-        """What `run` has to carry out for a turn that was taken at once."""
+        """A slow effect of an inline turn, left for `run`."""
         inbox.on_command = self._take_command
         self._lone_commands = SingleProposalDetector()
         self._context = copy_context()
-        """`apply` must not find that of whoever proposes: `decimal` takes its precision from it."""
+        """Inline turns run in this context. `apply` must not see the proposer's context variables,
+        such as the precision of `decimal`.
+        """
         self._is_idle = False
-        """`run` waits for the inbox, and no turn is under way."""
+        """`run` is waiting for the inbox, and no turn is in progress."""
         self._entry_bytes_max = cluster.entry_bytes_max
 
     # -- filling the inbox ------------------------------------------------------------------------
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Take messages from peers.
+        """Accept messages from peers.
 
-        Answers that change nothing do not wake the owner. They are taken in with the next turn, at
-        the next tick at the latest.
+        Replies that change nothing do not wake the owner. They are handled in the next turn, at the
+        latest on the next tick.
         """
         first = messages[0]
         is_alone = self._is_idle and len(messages) == 1 and self.inbox.waiter is not None
@@ -156,7 +155,7 @@ class Owner:
                 return
 
     def read(self, waiter: Waiter) -> bool:
-        """Take a linearizable read that expects no company. True: its round has begun."""
+        """Accept a linearizable read. Returns True if its quorum round was started inline."""
         is_alone = self._is_idle and self.inbox.waiter is not None
         if is_alone and self._step(self.replica.read_rounds.begin, waiter):
             return True
@@ -172,7 +171,7 @@ class Owner:
     def on_tick(self, due: int) -> None:
         """`due` ticks have passed since the last call."""
         if self.has_ended:
-            self.inbox.close()  # peers go on sending until the node is stopped
+            self.inbox.close()  # peers keep sending until the node is stopped
             return
         cluster = self.replica.config.cluster
         if due >= cluster.election_timeout_ticks_min:
@@ -190,14 +189,14 @@ class Owner:
         self.gate.poll()
 
     def _measure(self, write: Write) -> None:
-        """`write` is durable, and had entries."""
+        """Record the size and duration of a durable write that had entries."""
         size_bytes = write.size_bytes
         self.persisted_bytes += size_bytes
         self._turn_size.measured(size_bytes, self.persister.last_seconds)
         self.inbox.turn_bytes_max = self._turn_size.bytes
 
     def staleness_seconds(self) -> float:
-        """How old the local state is at most; see `Replica.fresh_tick`."""
+        """An upper bound on the age of the local state; see `Replica.fresh_tick`."""
         fresh = self.replica.fresh_tick
         if fresh is None:
             return math.inf
@@ -214,7 +213,7 @@ class Owner:
     # -- the owner --------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Turn after turn. Raises nothing but cancellation."""
+        """Run turns until stopped or failed. Raises nothing but cancellation."""
         inbox, replica = self.inbox, self.replica
         try:
             while not self._stopping:
@@ -225,16 +224,16 @@ class Owner:
                         await waiter
                         self._is_idle = False
                 else:
-                    # There is more to apply. The transport and the callers get the loop in between.
+                    # There is more to apply; let the transport and callers run in between.
                     await asyncio.sleep(0)
                 if self.failure is not None:
-                    break  # a turn that was taken at once has failed
+                    break  # an inline turn has failed
                 slow = self._begin_turn() if self._slow is None else self._slow
                 while slow is not None:
                     await self._carry_out_slowly(slow)
                     slow = self._go_on()
                 self._slow = None
-        except Exception as error:  # noqa: BLE001 - the node must not go on: its promises are in doubt
+        except Exception as error:  # noqa: BLE001 - fail-stop: the node's promises are in doubt
             self.failure = error
         finally:
             if self.failure is not None:
@@ -242,14 +241,14 @@ class Owner:
             self.close()
 
     def _take_command(self) -> None:
-        """A command has come while the task waits."""
+        """Called when a command arrives while the task is waiting."""
         if self._is_idle and self._lone_commands.expects_no_other():
             self._context.run(self._turn_at_once)
         else:
             self.inbox.wake()
 
     def _step(self, step: Callable[[Any], Iterable[Effect] | None], given: object) -> bool:
-        """As `_turn_at_once`, for a step of `Replica.read_rounds`. False: it needs a turn."""
+        """Run a step of `Replica.read_rounds` inline. Returns False if it needs a full turn."""
         self._is_idle = False
         try:
             effects = step(given)
@@ -270,9 +269,9 @@ class Owner:
         return effects is not None
 
     def _turn_at_once(self) -> None:
-        """Take a turn without waiting for the loop's next iteration: somebody waits for the answer.
+        """Run a turn inline, to save a loop iteration. The task must be idle.
 
-        Only while `run` waits for the inbox. It goes on with what takes long.
+        Slow effects are left for `run`.
         """
         self._is_idle = False
         try:
@@ -285,7 +284,7 @@ class Owner:
             self._is_idle = True
 
     def _begin_turn(self) -> Persist | RestoreState | None:
-        """Take what is in the inbox, and go on as `_go_on`."""
+        """Drain the inbox into a new turn, and proceed as in `_go_on`."""
         inputs = self.inbox.drain()
         inputs.now_ticks, inputs.now_ms = self.ticker.now()
         inputs.windows = self.windows.take_changed()
@@ -298,7 +297,7 @@ class Owner:
         return self._go_on()
 
     def _go_on(self) -> Persist | RestoreState | None:
-        """Carry out the turn up to an effect that takes long. None: the turn is over."""
+        """Carry out effects up to the next slow one, and return it; None at the end of the turn."""
         for effect in self._effects:
             self._effect = effect
             if type(effect) is Send:
@@ -335,12 +334,12 @@ class Owner:
             self.restored.set()
 
     def stop(self) -> None:
-        """Ask `run` to end after the present turn."""
+        """Make `run` end after the current turn."""
         self._stopping = True
         self.inbox.wake()
 
     def _carry_out(self, effect: Effect) -> None:
-        """The rare effects. `match` is too slow for the others."""
+        """Handle the rare effects. `match` is too slow for the common ones."""
         match effect:
             case Fail():
                 self._fail(effect)
@@ -363,9 +362,9 @@ class Owner:
             fail(effect.waiters, effect.error)
 
     def close(self) -> None:
-        """Fail everything that is pending, queued or in the hands of the last turn.
+        """Fail every request that is pending, queued or part of the last turn.
 
-        `run` calls it at its end. Where there was no run, whoever made the owner calls it.
+        `run` calls this when it ends. If it never ran, the owner's creator must.
         """
         self.has_ended = True
         self._is_idle = False

@@ -1,11 +1,11 @@
-"""Where the data sync runs: on the loop ("inline"), or in a thread.
+"""Chooses where to write and fsync: inline on the loop, or in a thread.
 
-A thread lets the loop receive meanwhile, but handing a write over takes longer than a sync of a
-quick disk. Under load the thread also waits for the interpreter. So it is for slow disks, and for
-very large writes.
+A thread lets the loop receive meanwhile, but the handoff takes longer than a sync on a fast disk,
+and under load the thread also waits for the GIL. So it is used for slow disks and very large
+writes.
 
-`adaptive` decides by what the turn has to write, and by the typical time of the last syncs. That is
-the time within which a quarter of them ended, so that a hiccup of the machine changes nothing.
+The `adaptive` mode decides by the size of the write and the typical sync latency. That is an
+estimate of the 25th percentile, so that outliers do not affect it.
 """
 
 from __future__ import annotations
@@ -23,20 +23,18 @@ from replog.storage.interface import Storage, Write
 
 _T = TypeVar("_T")
 _INLINE_SECONDS_MAX = 0.001
-"""A disk whose typical time is longer is synced in the thread."""
+"""Above this typical latency, syncs run in the thread."""
 _TYPICAL_STEP = 1.125
-"""A slow sync raises the typical time so much. A disk that becomes ten times slower is noticed
-after 20 syncs.
-"""
+"""A slow sync raises the estimate by this factor. A tenfold slowdown is noticed after 20 syncs."""
 _QUICK_STEP = _TYPICAL_STEP**3
-"""A quick sync says more. A slow one may have waited for the interpreter, and not for the disk."""
+"""A fast sync is stronger evidence: a slow one may have waited for the GIL."""
 _TYPICAL_SECONDS_MIN = 1e-5
 _STALL_SECONDS = 0.01
-"""Two syncs in a row that take so long are no hiccup. The next ones go to the thread at once."""
+"""Two consecutive syncs this slow move the following ones to the thread immediately."""
 _INLINE_BYTES_MAX = 768 * KIB
-"""To write more holds the loop for longer than a turn may apply."""
+"""A larger write would block the loop for longer than a turn may spend applying."""
 _SYNC_BYTES = 128 * KIB
-"""To write so much takes about as long as a sync. A disk is not slow because it has much to do."""
+"""Writing this much takes about as long as a sync. It discounts the latency of large writes."""
 
 
 class Persister:
@@ -49,9 +47,8 @@ class Persister:
         self._loop = asyncio.get_running_loop()
         self._thread = OneThread("replog-persist", self._loop)
         self.typical_seconds = _INLINE_SECONDS_MAX / 4
-        """Typical time of a small persist, seconds."""
+        """The typical duration of a small write."""
         self.last_seconds = 0.0
-        """Time of the last persist, seconds."""
         self.persists = 0
         self.inline_persists = 0
         self.on_duration: Callable[[float], None] | None = None
@@ -66,7 +63,7 @@ class Persister:
                 self.measured(seconds, write.size_bytes)
 
     def persist_inline(self, write: Write) -> bool:
-        """Make `write` durable now, if no thread is better. False: nothing was done."""
+        """Write inline if the policy allows it. Returns whether it did."""
         size_bytes = write.size_bytes
         if not self._is_inline(size_bytes):
             return False
@@ -93,7 +90,7 @@ class Persister:
         return self.typical_seconds < _INLINE_SECONDS_MAX and size_bytes <= _INLINE_BYTES_MAX
 
     def measured(self, seconds: float, size_bytes: int = 0) -> None:
-        """A persist of so many bytes took `seconds`."""
+        """Update the estimate with a write of `size_bytes` that took `seconds`."""
         before, self.last_seconds = self.last_seconds, seconds
         if seconds >= _STALL_SECONDS and before >= _STALL_SECONDS:
             self.typical_seconds = max(self.typical_seconds, _STALL_SECONDS)
@@ -106,10 +103,10 @@ class Persister:
 
 
 class OneThread(Executor):
-    """Runs one function after another in a thread, which it starts with the first one.
+    """A single-thread executor for one event loop. The thread starts on first use.
 
-    For `run_in_executor` of one event loop. `submit` returns a future of that loop. So there is no
-    other future to be watched, as with a `ThreadPoolExecutor`, which takes four times as long.
+    `submit` returns an asyncio future directly, which makes it four times as fast as wrapping the
+    future of a `ThreadPoolExecutor`.
     """
 
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop) -> None:
@@ -129,7 +126,7 @@ class OneThread(Executor):
         return done
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002 - Executor's
-        """End the thread behind its last function."""
+        """End the thread after its queued work."""
         thread, self._thread = self._thread, None
         if thread is not None:
             self._jobs.put(None)
@@ -142,7 +139,7 @@ class OneThread(Executor):
             result, error = None, None
             try:
                 result = function(*arguments)
-            except BaseException as raised:  # noqa: BLE001 - whoever waits for the result raises it, on the loop
+            except BaseException as raised:  # noqa: BLE001 - re-raised on the loop, through the future
                 error = raised
             self._loop.call_soon_threadsafe(_settle, done, result, error)
 

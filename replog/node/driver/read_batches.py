@@ -1,10 +1,10 @@
-"""Linearizable queries of this process: all that come in one turn of the owner are one read.
+"""Batches embedded linearizable queries: all that arrive for one turn share one ReadIndex round.
 
-The inbox holds a batch as a single waiter. So there is one round of messages for all of it. When
-the round is confirmed, the owner calls the state machine once, on the state of that moment.
+The inbox holds a batch as a single waiter. Once the round is confirmed, the state machine is called
+once for the whole batch.
 
-Of many callers one half gets its answers first, the other half in the next iteration of the loop.
-The first half then asks again, and its round is on its way while the other half works.
+In a large batch, half of the callers are resolved now and half in the next loop iteration. The
+first half's next round is then in flight while the second half runs.
 """
 
 from __future__ import annotations
@@ -22,15 +22,13 @@ from replog.replica.application import Answer, Steps, start_answers
 from replog.types import Index
 
 ANSWERED_AT_ONCE_MIN: Final = 512
-"""So many callers and fewer get their answers together. A second round would cost more than it
-saves.
-"""
+"""Batches up to this size are resolved together: a second round would cost more than it saves."""
 
 
 class Queries:
-    """Where `Node.query` puts requests.
+    """Collects the requests of `Node.query` into batches.
 
-    Invariant: the open batch is in the present list of the inbox, or there is none.
+    Invariant: the open batch, if any, is in the inbox's current list of reads.
     """
 
     def __init__(self, state_machine: Queryable, inbox: Inbox) -> None:
@@ -39,7 +37,7 @@ class Queries:
         self._loop, self._thread = asyncio.get_running_loop(), get_ident()
         self._create_future = self._loop.create_future
         self._reads: list[object] | None = None
-        """The list with the open batch. Once the owner has taken it, the inbox has another one."""
+        """The list that holds the open batch. The inbox gets a new one at each turn."""
         self._add_request: Callable[[bytes], None]
         self._add_future: Callable[[asyncio.Future[bytes]], None]
         """Both add to the open batch."""
@@ -47,7 +45,7 @@ class Queries:
         self._finishing: set[asyncio.Task[None]] = set()
 
     async def finish(self, steps: Steps) -> bytes:
-        """The answer to a long query. All of them share one slice of each loop iteration."""
+        """Run a long query to completion. All such queries share one time budget."""
         await self._time.wait()
         return await self._time.finish(steps)
 
@@ -67,9 +65,9 @@ class Queries:
         future.add_done_callback(lambda _: task.cancel())
 
     def ask(self, request: bytes) -> asyncio.Future[bytes]:
-        """The answer, once a leader has confirmed that the state is new enough.
+        """A future for the result, which is computed once the leader has confirmed the read.
 
-        The future raises what `StateMachine.query` raised, or `Unavailable` and its kin.
+        It raises what `StateMachine.query` raised, or an error such as `Unavailable`.
         """
         reads = self._inbox.inputs.reads
         if reads is not self._reads:
@@ -84,7 +82,7 @@ class Queries:
         return joined
 
     def join(self, request: bytes) -> asyncio.Future[bytes] | None:
-        """As `ask`, if a batch is open. None: first check that the node serves here, then `ask`."""
+        """Join the open batch. If there is none, return None: check the node, then `ask`."""
         if self._inbox.inputs.reads is not self._reads or get_ident() != self._thread:
             return None
         future: asyncio.Future[bytes] = self._create_future()
@@ -94,7 +92,7 @@ class Queries:
 
 
 class QueryBatch:
-    """A batch, which the owner resolves as it does a future."""
+    """One batch. It acts as a future towards the owner."""
 
     __slots__ = ("_futures", "_loop", "_queries", "_requests", "_state_machine")
 
@@ -116,7 +114,7 @@ class QueryBatch:
         return False
 
     def set_result(self, _: Index) -> None:
-        """The read is confirmed and its index applied. So the callers get their answers."""
+        """The read is confirmed and its index applied: run the queries."""
         answers = start_answers(self._state_machine, self._requests)
         half = max(ANSWERED_AT_ONCE_MIN, (len(answers) + 1) // 2)
         _resolve(self._queries, self._futures[:half], answers[:half])

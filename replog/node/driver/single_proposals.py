@@ -1,8 +1,8 @@
-"""Whether a command that has just come is likely to stay alone.
+"""Detects a single sequential proposer, for which batching only adds latency.
 
-Most commands wait for the loop's next iteration, so that those that come together share a turn and
-its sync. One caller that proposes, waits for the result and proposes again gains nothing by that.
-It would only wait behind the second follower's answer to the command before.
+Commands normally wait for the next loop iteration, so that concurrent ones share a turn and its
+sync. A caller that awaits each result gains nothing from that; it would only queue behind the
+second follower's acknowledgement of its previous command.
 """
 
 from __future__ import annotations
@@ -11,31 +11,31 @@ import asyncio
 from typing import Final
 
 _IN_A_ROW_MIN: Final = 16
-"""After so many that were alone, the next one is not expected to have company."""
+"""After this many unbatched commands in a row, the next is expected to be unbatched too."""
 
 
 class SingleProposalDetector:
-    """The owner asks `expects_no_other` before it takes a command at once.
+    """Tells the owner when to handle a command inline.
 
-    That is at most once in an iteration of the loop, so that the loop always goes on.
+    It allows that at most once per loop iteration, so that the loop always makes progress.
     """
 
     def __init__(self) -> None:
         self._call_soon = asyncio.get_running_loop().call_soon
         self._in_a_row = 0
         self._was_taken = False
-        """One was taken at once in this iteration of the loop."""
+        """A command was handled inline in this loop iteration."""
 
     def count(self, taken: int, waiting: int) -> None:
-        """A turn has `taken` commands, or groups of them, while `waiting` had no result yet."""
+        """Record a turn that took `taken` commands or groups while `waiting` were in flight."""
         self._in_a_row = self._in_a_row + 1 if taken == 1 and not waiting else 0
 
     def expects_no_other(self) -> bool:
-        """Whether to take the command that has just come at once."""
+        """Whether to handle the command that has just arrived inline."""
         if self._in_a_row < _IN_A_ROW_MIN:
             return False
         if self._was_taken:
-            self._in_a_row = 0  # the one before had company after all
+            self._in_a_row = 0  # there are concurrent commands after all
             return False
         self._was_taken = True
         self._call_soon(self._go_on)

@@ -1,4 +1,4 @@
-"""Snapshots are written and restored in threads, while the loop goes on."""
+"""Writes and restores snapshots in threads, off the event loop."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ class SnapshotThreads:
         self._snapshots: set[asyncio.Task[None]] = set()
 
     def take(self, effect: TakeSnapshot) -> None:
-        """Begin to write it. How that ends goes into the inbox."""
+        """Start writing a snapshot. Its outcome is posted to the inbox."""
         task = asyncio.get_running_loop().create_task(self._take_snapshot(effect))
         self._snapshots.add(task)
         task.add_done_callback(self._snapshots.discard)
 
     async def restore(self, meta: SnapshotMeta) -> None:
-        """Replace the state by a durable snapshot's. If that fails, the replica is told."""
+        """Restore the state from a durable snapshot. A failure is reported to the replica."""
         try:
             await asyncio.get_running_loop().run_in_executor(self._threads, self._read_state, meta)
         except (ReplogError, OSError) as error:
@@ -50,7 +50,7 @@ class SnapshotThreads:
             meta = await asyncio.get_running_loop().run_in_executor(
                 self._threads, self._replica.storage.write_snapshot, effect.meta, effect.writer
             )
-        except Exception as error:  # noqa: BLE001 - the log goes on, and the snapshot is tried again later
+        except Exception as error:  # noqa: BLE001 - not fatal: the snapshot is retried later
             failure = error
             is_logged = isinstance(error, StateMachineFailed)
             if self._replica.snapshots.last_error is None and not is_logged:  # once for each streak of failures

@@ -1,8 +1,8 @@
-"""Turns the node's clock, the machine's monotonic time, into ticks.
+"""Converts monotonic time into Raft ticks.
 
-A timer that fires late finds several ticks due. For the protocol they count as one, because this
-process was late, and not its leader. But `now_ticks` counts them all, because a lease must not
-outlive the time that really went by.
+A timer that fires late finds several ticks due. The protocol counts them as one, because this
+process was late and not its leader. `now_ticks` counts them all, because a lease must not outlast
+real time.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-# uvloop's timers count in whole milliseconds, and may fire that much early. Asked for less, they
-# fire at once, and the loop would turn without a pause until the tick is due.
+# uvloop's timers have millisecond resolution and may fire that much early. A shorter delay would
+# make the loop spin until the tick is due.
 _TIMER_SECONDS_MIN: Final = 0.001
 
 

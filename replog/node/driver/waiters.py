@@ -1,4 +1,4 @@
-"""Giving callers what they wait for: results, or errors."""
+"""Resolves waiters with results or errors, skipping those that are already done."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def answer(waiters: Sequence[Waiter], value: object) -> None:
 
 
 def error_of(result: CommandError) -> Exception:
-    """What the caller of the command gets."""
+    """The exception for the caller of a failed command."""
     return result.error if isinstance(result, Refusal) else CommandFailed(result.kind, result.message)
 
 
@@ -43,7 +43,7 @@ def fail(waiters: Sequence[Waiter], error: Exception) -> None:
 
 
 def fail_inputs(inputs: Inputs, error: ReplogError) -> None:
-    """Fail what was queued and will never be taken."""
+    """Fail the waiters of inputs that will never be processed."""
     fail(inputs.waiters, error)
     fail([group[1] for group in inputs.groups], error)
     fail(inputs.reads, error)

@@ -1,5 +1,4 @@
-"""What a node answers its clients and its operators.
+"""The services of a node: `log` for applications, `admin` for operators, and gRPC `health`.
 
-Begin with `log`, which serves applications. `admin` serves operators. `interfaces` has what both
-need of the node.
+`interfaces` lists what they need of the node.
 """

@@ -1,8 +1,8 @@
-"""The service that operators talk to: status, health, membership, leadership, snapshots.
+"""The admin service: status, health, membership, leadership and snapshots.
 
-Each call is one request and one answer. For what only the leader can do, other nodes answer with
-the leader's name and address. What takes several steps of the protocol is a plan
-(`replog.node.services.membership_plans`). When it was interrupted, the same call goes on.
+All calls are unary. A follower answers leader-only calls with the leader's id and address.
+Multi-step changes are in `replog.node.services.membership_plans`; repeating an interrupted call
+resumes it.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ logger = named_logger("replog.admin_service")
 _Request = TypeVar("_Request", bound=Message)
 CHANGES_MAX: Final = 32
 CALLS_MAX: Final = 64
-"""Under way at a time; more are refused."""
+"""Limit on calls in flight."""
 REQUEST_BYTES_MAX: Final = 64 * 1024
-"""A larger one is refused unparsed: millions of fields would hold the loop."""
+"""A larger request is rejected unparsed, as millions of fields would block the loop."""
 _ANSWER_SHARE: Final = 0.95
-"""The work may take so much of the time that the caller waits. The rest is for the answer."""
+"""The share of the caller's deadline that the work may take. The rest is for the reply."""
 
 
 class AdminService:
-    """`methods` are for the node's listener."""
+    """`methods` are the gRPC handlers for the listener."""
 
     def __init__(self, node: ServedForOperators, audit: AuditLog | None = None) -> None:
         self._node = node
@@ -50,7 +50,6 @@ class AdminService:
 
     @property
     def methods(self) -> Mapping[str, Answer]:
-        """By their paths."""
         found = {
             methods.STATUS: self._unary(pb.StatusRequest, self._status, pb.StatusReply),
             methods.HEALTH: self._unary(pb.HealthRequest, self._health, pb.HealthReply),
@@ -69,7 +68,7 @@ class AdminService:
         answer: Callable[[_Request, float | None], Awaitable[Message]],
         reply_type: Callable[..., Message],
     ) -> Answer:
-        """Bytes in, bytes out; an error of ours is an answer, rubbish a status."""
+        """Wrap a handler. A `ReplogError` is sent in the reply; malformed input gets a status."""
 
         def tell(call: UnaryCall, result: str) -> None:
             if reply_type is pb.AdminReply:  # the other calls only read
@@ -122,13 +121,13 @@ class AdminService:
             call.fail(streams.INTERNAL, "internal error; see the node's log")
 
     async def close(self) -> None:
-        """Calls under way are given up."""
+        """Cancel the calls in flight."""
         for task in [*self._tasks]:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    # -- one method a call ------------------------------------------------------------------------
+    # -- handlers ---------------------------------------------------------------------------------
 
     async def _status(self, _request: pb.StatusRequest, _timeout: float | None) -> Message:
         return pb.StatusReply(json=self._node.status().to_json())
@@ -180,7 +179,7 @@ def _cancel(task: asyncio.Task[None]) -> None:
 
 
 def change_of(change: pb.MemberChange) -> MembershipChange:
-    """The core's change. Raises `MalformedMessage`, which names the field that is wrong."""
+    """Convert a change from protobuf. Raises `MalformedMessage`, naming the invalid field."""
     node = _checked_name("node", change.node)
     match change.kind:
         case pb.MemberChange.ADD_LEARNER:
@@ -201,7 +200,7 @@ def change_of(change: pb.MemberChange) -> MembershipChange:
 
 
 def describe(change: MembershipChange) -> str:
-    """What was done, for people."""
+    """A readable summary of a completed change."""
     match change:
         case AddVoter():
             return f"{change.node} is a voter"

@@ -1,9 +1,9 @@
-"""A large message of a session is parsed piece by piece.
+"""Parses a large session message in pieces.
 
-It may have millions of requests. Parsed at once, they would hold the loop and take many times the
-memory of their bytes. Protobuf allows to cut a message between any two of its fields.
+It may hold millions of requests. Parsing it in one go would block the loop and take many times its
+size in memory. A protobuf message can be split between any two top-level fields.
 
-One request cannot be cut. If it is very large, its fields are counted before it is parsed.
+A single request cannot be split, so the fields of a very large one are counted before it is parsed.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from replog.rpc import client_pb2 as pb
 
 PIECE_BYTES_TARGET: Final = 64 * KIB
 _UNCOUNTED_BYTES_MAX: Final = 2 * MIB + 4 * KIB
-"""Of a request. Counting is slower than parsing, and the batches of our client are no larger."""
+"""Smaller requests are not counted: that is slower than parsing. Our client's batches fit."""
 _FIELDS_MAX: Final = 256
 _BESIDE_ITEMS_MAX: Final = 64
-"""Fields of a request that are not its commands, queries or names."""
+"""Allowance for the fields of a request other than its commands, queries or names."""
 _FIELD_NUMBER_MASK: Final = 2**29 - 1
 _NUMBER: Final = 0
 _WITH_LENGTH: Final = 2
 _FIXED_BYTES: Final = {1: 8, 5: 4}
-"""By the type of a field on the wire."""
+"""Field sizes by wire type."""
 
 
 def parse(data: bytes) -> pb.Requests:
-    """A small message, or a piece. Raises `MalformedMessage`."""
+    """Parse a small message or one piece. Raises `MalformedMessage`."""
     try:
         return pb.Requests.FromString(data)
     except DecodeError:
@@ -39,9 +39,9 @@ def parse(data: bytes) -> pb.Requests:
 
 
 def pieces_of(data: bytes, items_max: int) -> Iterator[bytes]:
-    """Messages that together say what `data` says. Raises `MalformedMessage`.
+    """Split `data` into smaller messages. Raises `MalformedMessage`.
 
-    An empty one is a pause in counting. `items_max`: of one request.
+    An empty piece lets the caller yield during counting. `items_max` applies to each request.
     """
     begin = at = fields = 0
     while at < len(data):
@@ -62,7 +62,7 @@ def pieces_of(data: bytes, items_max: int) -> Iterator[bytes]:
 
 
 def _fields(data: bytes, at: int, end: int, message: Any) -> Iterator[None]:
-    """One step for each field of `data[at:end]`, nested ones included. `message` describes it."""
+    """Yield once per field of `data[at:end]`, recursively. `message` is its descriptor."""
     while at < end:
         yield None
         tag, behind_tag = _number(data, at)

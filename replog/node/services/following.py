@@ -1,6 +1,6 @@
-"""Clients that wait for changes: one request for each page of the log, or for a query's answer.
+"""Long polls of clients: for the next page of changes, or until a query becomes true.
 
-So a client that reads slowly, or not at all, costs nothing but its connection.
+Each page needs its own request, so a slow client costs nothing but its connection.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from replog.rpc import client_pb2 as pb
 from replog.types import Page
 
 FOLLOWERS_MAX: Final = 4_096
-"""Requests of one session that wait for a change."""
+"""Limit on long polls per session."""
 WAITING_BYTES_MAX: Final = 4 * KIB
-"""A larger query does not wait, because it would be kept in memory: it is answered at once."""
+"""A larger query is answered immediately, to avoid keeping it in memory."""
 WAIT_SECONDS_MAX: Final = 30.0
-"""So long a request waits at most, before the client has to ask again."""
+"""The longest that a poll is held. The client then repeats it."""
 
 
 class Followers:
-    """Those of one session."""
+    """The long polls of one session."""
 
     def __init__(
         self,
@@ -32,9 +32,9 @@ class Followers:
         is_full: Callable[[], bool],
         until_room: Callable[[], Awaitable[object]],
     ) -> None:
-        """`is_full`: whether the client has to read answers before it gets more; then `until_room`
-        waits for that. Who waits for a change of a state that is older than `age_seconds_max` is
-        sent to another node.
+        """`is_full` tells whether the client has too many unread responses, and `until_room` waits
+        until it has not. If the state is older than `age_seconds_max`, the client is sent to
+        another node.
         """
         self.count = 0
         self._node = node
@@ -43,30 +43,29 @@ class Followers:
         self._until_room = until_room
 
     def begin(self) -> None:
-        """Count a request, before anything is done for it. Raises `Busy`. `end` follows."""
+        """Admit a long poll, or raise `Busy`. Call `end` afterwards."""
         if self.count >= FOLLOWERS_MAX:
             raise Busy("long polls in one session", self.count, FOLLOWERS_MAX)
         self.count += 1
 
     def end(self) -> None:
-        """It waits no longer."""
         self.count -= 1
 
     async def page(self, follow: pb.Follow) -> Page:
-        """The page that the client wants, or an empty one. Raises `Unavailable`, `UnknownCall`."""
+        """The requested page, or an empty one. Raises `Unavailable` or `UnknownCall`."""
         await self._node._check_objects(follow.objects)
         while True:
             page = await self._node._applied_page(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
             if not self._is_full():
                 break
-            del page  # it is read again later, and takes no memory until then
+            del page  # free it while waiting; it is read again
             await self._until_room()
         if not page.commands and self._node.staleness_seconds() > self._age_seconds_max:
             raise Unavailable(f"{self._node.config.node_id} has no leader, so it receives no changes; use another node")
         return page
 
     async def until_true(self, query: pb.Query) -> None:
-        """Return when it is time to answer a query that waits for a change. It may be rewritten."""
+        """Return when a long-polling query should be answered. This may rewrite the query."""
         seconds, waiters = min(query.wait_ms / 1000, WAIT_SECONDS_MAX), self._node._query_waiters
         if waiters is not None:
             await self._node._gate.enter()

@@ -1,4 +1,4 @@
-"""gRPC's health service (``grpc.health.v1``), which load balancers and Kubernetes ask."""
+"""The standard gRPC health service (`grpc.health.v1`), for load balancers and Kubernetes."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ WATCH: Final = "/grpc.health.v1.Health/Watch"
 
 
 class HealthService:
-    """`set_serving` says what is answered, for the whole node and for each of its services."""
+    """Reports one status, set by `set_serving`, for the node and all its services."""
 
     def __init__(self) -> None:
         self._status = _Status.NOT_SERVING
         self._watchers: dict[asyncio.Future[None], None] = {}
-        """Who waits for a change, the one that waits longest first."""
+        """In order of arrival."""
 
     def set_serving(self, *, serving: bool) -> None:
         status = _Status.SERVING if serving else _Status.NOT_SERVING
@@ -38,9 +38,9 @@ class HealthService:
             self._tell(len(self._watchers))
 
     def _tell(self, left: int) -> None:
-        """Wake `left` watchers, a few in each iteration of the loop.
+        """Wake `left` watchers, a few per loop iteration.
 
-        A node that has just lost its leader has better things to do than to tell thousands of it.
+        A node that has just lost its leader must not be held up by thousands of notifications.
         """
         for watcher in [*islice(self._watchers, min(left, _TOLD_AT_ONCE))]:
             del self._watchers[watcher]
@@ -61,7 +61,7 @@ class HealthService:
             call.fail(_NOT_FOUND, f"unknown service {service[:100]!r}")
 
     async def watch(self, stream: Stream) -> None:
-        """The status now, and whenever it changes."""
+        """Stream the current status and each change."""
         try:
             known = _service_of(await stream.read() or b"") in _SERVICES
         except DecodeError:
@@ -79,7 +79,7 @@ class HealthService:
 
 
 def _service_of(request: bytes) -> str:
-    """A large request names none of ours. It is not parsed: it may have millions of fields."""
+    """A large request cannot name one of our services, and is not parsed."""
     if len(request) > _REQUEST_BYTES_MAX:
         return f"in a request of {len(request)} bytes"
     return str(health_pb2.HealthCheckRequest.FromString(request).service)

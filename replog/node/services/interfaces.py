@@ -35,7 +35,7 @@ class Served(Protocol):
 
 
 class WaitsFor(Protocol[_T_contra]):
-    """A future, or what is told at once, from within the owner's turn. It must not raise."""
+    """A future, or an object that is called directly in the owner's turn. It must not raise."""
 
     def done(self) -> bool: ...
 
@@ -64,11 +64,11 @@ class ServedForClients(Served, Protocol):
     def state_machine(self) -> Queryable: ...
 
     def _propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers) -> None:
-        """Replicate on this node or not at all. `waiter` gets the results or an error."""
+        """Propose without forwarding. `waiter` gets the results or an error."""
         ...
 
     async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
-        """Replicate here, or through the leader."""
+        """Propose here or through the leader."""
         ...
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index: ...
@@ -82,7 +82,7 @@ class ServedForClients(Served, Protocol):
 
     @property
     def applied_index(self) -> Index:
-        """The index of the present state."""
+        """The log index of the local state."""
         ...
 
     async def _check_objects(self, names: Sequence[str]) -> None:
@@ -90,29 +90,29 @@ class ServedForClients(Served, Protocol):
         ...
 
     async def _applied_page(self, since: Index, seconds: float) -> Page:
-        """The next commands that were applied behind `since`; none if none comes in `seconds`."""
+        """The next commands applied after `since`; an empty page after `seconds`."""
         ...
 
     @property
     def _query_waiters(self) -> QueryWaiters | None:
-        """None: the state machine has none of its own."""
+        """The state machine's own long-poll support, if it has any."""
         ...
 
     async def _query_until_true(self, request: bytes, seconds: float) -> object:
-        """Wait until a query of replicated objects gives something true here, and return that.
+        """Wait until a local query of a replicated object returns a true value, and return it.
 
-        None: it did not in `seconds`, or there are no replicated objects.
+        Returns None after `seconds`, or if the node has no replicated objects.
         """
         ...
 
     def cluster_time(self) -> Time:
-        """The newest that this node knows."""
+        """The cluster's clock, as known here."""
         ...
 
     def leader_hint(self) -> tuple[NodeId | None, str | None]: ...
 
     def other_addresses(self) -> Sequence[str]:
-        """Where the other members are reached."""
+        """The addresses of the other members."""
         ...
 
 
@@ -138,7 +138,7 @@ class ServedForOperators(Served, Protocol):
 
 
 class MoreServices(Protocol):
-    """What is served beside the node's own services, on the same address."""
+    """Additional services on the node's address, such as etcd's API."""
 
     @property
     def unary(self) -> Mapping[str, Answer]: ...
@@ -148,12 +148,12 @@ class MoreServices(Protocol):
 
     @property
     def needs(self) -> Mapping[str, Any]:
-        """What callers must have, as `replog.node.services.roles.NEEDS`."""
+        """The required role of each method, as in `replog.node.services.roles.NEEDS`."""
         ...
 
     @property
     def for_admins(self) -> Callable[[Sequence[bytes]], str]:
-        """Names those commands of a batch that a writer may not give; empty: there is none."""
+        """Returns the names of the commands in a batch that need an admin; empty if none does."""
         ...
 
     @property
@@ -163,15 +163,15 @@ class MoreServices(Protocol):
 
     @property
     def missing_rights(self) -> Callable[[str, bool], str]:
-        """Why the client of this name may not query (False) or propose (True); empty: it may."""
+        """Returns why the named client may not query (False) or propose (True); empty if it may."""
         ...
 
     async def page(self, request: Request) -> Response | None:
-        """None: the request is for somebody else."""
+        """Answer an HTTP request, or return None if it is not for these services."""
         ...
 
     def start(self, audit: AuditLog) -> None:
-        """`audit`: where calls of operators are noted."""
+        """`audit` records the calls of operators."""
         ...
 
     async def stop(self) -> None: ...

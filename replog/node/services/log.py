@@ -1,15 +1,12 @@
-"""The service that applications talk to: who may have a session, and how much all have together.
+"""The client service: admits sessions and holds their shared quotas.
 
 A session (`replog.node.services.session`) is a stream with many requests in flight, over replog's
-own frames or gRPC. They are answered in the order in which they finish.
+frames or gRPC. Replies are sent in order of completion. Nothing here knows Raft: a proposal goes to
+the node with a waiter, and a query is a read barrier followed by a call of the state machine.
 
-Nothing here knows Raft. A proposal becomes one future of the node. A query becomes one barrier and
-a look at the state machine (`replog.node.services.queries`).
-
-These are bounded: the number of sessions; the requests and bytes that a session has under way; the
-bytes of proposals of all sessions. A session that has reached its limit is not read from, which
-holds the client back. The same happens to a client that does not read its answers. Above the limit
-of all sessions, proposals fail with `Busy`.
+The number of sessions is bounded, as are each session's requests and bytes in flight and the bytes
+of all proposals. A session at its limit, or one that does not read its replies, is not read from
+(backpressure). Beyond the shared limit, proposals fail with `Busy`.
 """
 
 from __future__ import annotations
@@ -33,15 +30,15 @@ from replog.transport.limits import WireLimits
 logger = named_logger("replog.client_service")
 
 SESSIONS_MAX: Final = 10_000
-"""With one more, the oldest idle one ends."""
+"""Beyond this, the oldest idle session is ended."""
 SILENCE_SECONDS_MAX: Final = 60.0
-"""A client that shows keepalive timeout after so long is gone."""
+"""The keepalive timeout of client connections."""
 
 
 class ClientService:
-    """Serves streams of gRPC (`converse`) and of replog's own frames (`upgrade`).
+    """Serves sessions over gRPC (`converse`) and over replog's frames (`upgrade`).
 
-    Call `close` before the listener stops, so that sessions end in order.
+    Call `close` before stopping the listener, so that sessions end gracefully.
     """
 
     def __init__(self, node: ServedForClients, roles: Roles | None = None) -> None:
@@ -61,22 +58,21 @@ class ClientService:
 
     @property
     def sessions(self) -> int:
-        """Sessions that are open."""
         return len(self._sessions)
 
     @property
     def refused_for_room(self) -> int:
-        """Requests and sessions that got `Busy`, or its like."""
+        """Requests and sessions rejected by a quota."""
         return self.answers.requests_refused + self._sessions_refused
 
     def close(self) -> None:
-        """New sessions are refused, open ones end when what they have under way is answered."""
+        """Refuse new sessions, and end open ones once their requests are answered."""
         self._closing = True
         for session in self._sessions:
             session.stop_reading()
 
     def upgrade(self, request: Request) -> asyncio.Protocol | Response:
-        """Take over the connection of a client that asks for replog's own frames."""
+        """Take over a connection that requests the client protocol."""
         if self._closing:
             return Response(503, b"this node is stopping\n")
         stream = FrameStream(
@@ -107,7 +103,7 @@ class ClientService:
     async def converse(self, stream: Stream, slot: ConnectionSlot | None = None) -> None:
         """Serve a session until the client ends it. Raises `Refused`.
 
-        `place`: of a connection that the session has for itself.
+        `slot` is given if the session has a connection to itself.
         """
         if self._closing:
             raise Refused(streams.UNAVAILABLE, "this node is stopping")
@@ -133,7 +129,7 @@ class ClientService:
                 slot.drained()
 
     def _make_room(self) -> None:
-        """End the oldest session that has nothing under way. Raises `Refused` where all have."""
+        """End the oldest idle session. Raises `Refused` if none is idle."""
         for session in self._sessions:
             if session.is_idle:
                 del self._sessions[session]

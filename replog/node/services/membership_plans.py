@@ -1,19 +1,20 @@
-"""Changes of the membership that take several steps.
+"""Membership changes that take several steps.
 
-A plan keeps nothing. Each step looks at the membership that is there, and does what is missing. So
-a plan may be interrupted anywhere: by its caller, by the loss of the leader, by its deadline. The
-same call then goes on, here or at the next leader::
+A plan is stateless: each step inspects the current membership and does what is missing. So it can
+be interrupted anywhere, by its caller, a leader change or its deadline, and the same call resumes
+it at the current leader.
 
-    replace OLD NEW    NEW is no member     add it as a learner
-                       NEW is a learner     wait until it holds the log
-                       OLD leads            hand leadership over; the next leader does the rest
-                       OLD is a member      one change: NEW votes, OLD is gone
-    readmit NODE       no answer yet        wait: what is known may be of its last process run
-                       another directory    one change: record it, and make NODE a learner
-                       it is a learner      wait until it holds the log, and is promoted
+    replace OLD NEW    NEW is not a member    add it as a learner
+                       NEW is a learner       wait until it has caught up
+                       OLD is the leader      transfer leadership; the next leader continues
+                       OLD is a member        in one change, promote NEW and remove OLD
 
-The new directory of a readmitted node has forgotten votes and acknowledgements. A learner may
-forget them, as nobody counts on them (`replog.replica.guards.incarnations`).
+    readmit NODE       no response yet        wait: what is known may predate its restart
+                       new data directory     in one change, record it and demote NODE
+                       it is a learner        wait until it has caught up and is promoted
+
+A readmitted node's new directory has lost its votes and acknowledgements. That is safe for a
+learner, which is in no quorum (`replog.replica.guards.incarnations`).
 """
 
 from __future__ import annotations
@@ -38,26 +39,26 @@ from replog.types import Index, NodeId
 from replog.validation.arguments import WrongArgument, check_number, check_timeout, check_type
 
 STEP_SECONDS_MAX: Final = 30.0
-"""For one change, or for leaving a joint membership, where the caller has set no deadline."""
+"""Default timeout of one change, including the exit from joint consensus."""
 CATCH_UP_SECONDS_MAX: Final = 3_600.0
-"""For a whole plan, where the caller has set no deadline. A new node has to get the log."""
+"""Default timeout of a whole plan, in which a new node must receive the log."""
 _FIRST_ANSWER_SECONDS: Final = 1.0
-"""A node that was added has so long to answer, before its caller learns that it does not."""
+"""An added node that does not respond within this time is reported to the caller."""
 _POLL_SECONDS: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Done:
-    """What was done, for people, and the index of the membership that it led to."""
+    """A readable summary, and the index of the resulting membership."""
 
     message: str
     index: Index
 
 
 class MembershipPlan:
-    """One call of an operator to one node, with its deadline.
+    """One operator call at one node, with its deadline.
 
-    Every method raises `NotLeader` where the node does not lead (any more).
+    Every method raises `NotLeader` if the node is not, or no longer, the leader.
     """
 
     def __init__(self, node: ServedForOperators, timeout: float | None) -> None:
@@ -71,10 +72,10 @@ class MembershipPlan:
     # -- the plans --------------------------------------------------------------------------------
 
     async def change(self, changes: Sequence[MembershipChange], *, force: bool = False) -> Index:
-        """Make `changes` as one, and wait until they are committed and the membership is not joint.
+        """Apply `changes` as one, and wait until joint consensus has been left.
 
-        A voter that is behind may hold up every commit. So a learner that is to vote catches up
-        first, unless `force`. Returns the index of the membership that is then in force.
+        A lagging voter could delay every commit, so a learner catches up before it is promoted,
+        unless `force` is set. Returns the index of the resulting membership.
         """
         for one in changes:
             if isinstance(one, AddVoter) and not force and self._is_learner(one.node):
@@ -89,7 +90,7 @@ class MembershipPlan:
             await self._pause("the change is made, but the cluster is still in joint consensus")
 
     async def first_errors(self, added: Sequence[NodeId]) -> list[str]:
-        """Wait for the first answers of nodes that were just added. Returns what went wrong."""
+        """Wait briefly for newly added nodes to respond, and return their errors."""
         ends = self._clock() + min(_FIRST_ANSWER_SECONDS, self._remaining())
         while True:
             status = self._node.status()
@@ -100,10 +101,10 @@ class MembershipPlan:
             await asyncio.sleep(_POLL_SECONDS)
 
     async def replace(self, outgoing: NodeId, incoming: NodeId, address: str, *, force: bool = False) -> Done:
-        """Put `incoming` in the place of `outgoing`.
+        """Replace `outgoing` with `incoming`, which runs at `address` without initial members.
 
-        It runs at `address`, without initial members. Raises `UnknownNode`, `MembershipRefused`,
-        `Unavailable` (it did not catch up; call again), `NotLeader` (go on at the leader named).
+        Raises `UnknownNode`, `MembershipRefused`, `Unavailable` (it has not caught up; call again)
+        or `NotLeader` (continue at the named leader).
         """
         changed = False
         while True:
@@ -138,11 +139,11 @@ class MembershipPlan:
             changed = True
 
     async def readmit(self, node_id: NodeId, address: str = "", *, force: bool = False) -> Done:
-        """Take `node_id` back, whose data directory was wiped or restored.
+        """Readmit `node_id`, whose data directory was wiped or restored.
 
-        It becomes a learner, and then a voter as any other. What it showed before this call may be
-        of an earlier process run. So it has to answer again first. `address`: where it runs now, if
-        that is new. Raises as `replace`.
+        It becomes a learner, and is then promoted as usual. What it reported before this call may
+        predate its restart, so it must respond again first. `address` is its new address, if any.
+        Raises the same errors as `replace`.
         """
         began = self._clock()
         changed = False
@@ -191,14 +192,14 @@ class MembershipPlan:
     # -- steps ------------------------------------------------------------------------------------
 
     async def _step(self, changes: Sequence[MembershipChange], *, force: bool) -> None:
-        """One change. Where another change is under way it returns, and the plan looks again."""
+        """Make one change. If another is pending, return so that the plan re-evaluates."""
         try:
             await self.change(changes, force=force)
         except MembershipChangePending:
             await self._pause("another membership change is in progress")
 
     async def _caught_up(self, node_id: NodeId) -> None:
-        """Wait until `node_id` holds nearly all of the log."""
+        """Wait until `node_id` lags by at most `promote_lag_entries`."""
         lag_max = self._node.config.promote_lag_entries
         while True:
             status = self._leading()
@@ -216,11 +217,11 @@ class MembershipPlan:
         return node_id in membership.nodes and not membership.is_voter(node_id)
 
     def _answered_since(self, began: float, status: Any, node_id: NodeId) -> bool:
-        """Whether the node has answered after `began`: its last incarnation is the present one.
+        """Whether the node has responded since `began`, so that its known incarnation is current.
 
-        A follower counts as active for an election timeout after each answer. So one that is still
-        active that long after `began` has answered after `began`. A connection begins with the
-        node's incarnation.
+        A follower counts as active for one election timeout after each response, so one that is
+        still active that long after `began` has responded since. Every connection starts by stating
+        the incarnation.
         """
         cluster = self._node.cluster
         window_seconds = cluster.election_timeout_ticks_min * cluster.tick_ms / 1000
@@ -228,7 +229,7 @@ class MembershipPlan:
         return active and not status.peer_errors.get(node_id) and self._clock() > began + window_seconds
 
     async def _pause(self, why: str) -> None:
-        """Wait a moment. After the deadline raise `Unavailable` with `why`."""
+        """Wait for one poll interval, or raise `Unavailable` with `why` at the deadline."""
         if self._remaining() <= _POLL_SECONDS:
             raise Unavailable(f"{why}; completed steps are kept; repeat the call to resume")
         await asyncio.sleep(_POLL_SECONDS)
@@ -257,9 +258,10 @@ class MembershipPlan:
 
 
 def check_change(change: MembershipChange, members: Collection[NodeId]) -> None:
-    """Raise `WrongArgument`, `ConfigError`, `UnknownNode`, or `MembershipRefused` (no address).
+    """Validate a change before it enters the log.
 
-    The change ends up in the log of every node, so it is checked before.
+    Raises `WrongArgument`, `ConfigError`, `UnknownNode`, or `MembershipRefused` for a missing
+    address.
     """
     if not isinstance(change, (AddVoter, AddLearner, RemoveNode, UpdateMember)):
         raise WrongArgument("changes", change, "AddVoter, AddLearner, RemoveNode and UpdateMember")

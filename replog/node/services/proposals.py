@@ -1,7 +1,7 @@
-"""The commands of a session, on their way to the node and back.
+"""Passes a session's commands to the node, and their results back.
 
-Their answer leaves as soon as they are applied, and not when the owner's turn is over. The rest of
-a turn takes a good part of the time that a lone command takes.
+A reply is sent as soon as the commands are applied, without waiting for the end of the owner's
+turn. The rest of the turn is a significant part of a single command's latency.
 """
 
 from __future__ import annotations
@@ -38,37 +38,35 @@ from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 logger = named_logger("replog.client_service")
 
 HAND_ON_SECONDS_MAX: Final = 5.0
-"""For the leader to answer what another node hands on to it."""
+"""Timeout of a proposal that is forwarded to the leader."""
 _ERRORS_AT_ONCE_MAX: Final = 512
-"""Of the results of one request, so many are written in one iteration of the loop if not all are
-bytes.
-"""
+"""If a request's results include errors, this many are encoded per loop iteration."""
 _KEEPING_BYTES: Final = 64
-"""What it takes to keep a command, even an empty one."""
+"""The memory overhead of a command, even an empty one."""
 _BYTES_ALONE: Final = {bytes}
 
 
 class Proposals:
-    """`begin` each of them; `tasks` has those that wait for another node, or have many answers."""
+    """The proposals of one session. `tasks` are forwarding to the leader or encoding replies."""
 
     def __init__(
         self, node: ServedForClients, budget: Quota, roles: Roles, stream: Stream, replies: ReplyWriter
     ) -> None:
-        """`budget`: where the bytes of commands are counted, for the caller of `stream`."""
+        """The bytes of commands are charged to `budget`, under the caller of `stream`."""
         self._node = node
         self._budget = budget
         self._roles = roles
         self._stream = stream
         self._for_admins = None if stream.caller.is_trusted else roles.for_admins
         self._is_early = roles.is_bound(stream.caller)
-        """The caller's rights are in the state, which may still be as old as at the start."""
+        """The caller's permissions are in the state, which may not have caught up since startup."""
         self._client = stream.caller.counted_as(stream.peer)
         self._replies = replies
         self._entry_bytes_max = node.cluster.entry_bytes_max
         self.tasks: set[asyncio.Task[Any]] = set()
 
     def begin(self, request_id: int, propose: pb.Propose) -> None:
-        """Hand the commands to the node; nothing here waits. Raises `MalformedMessage`."""
+        """Pass the commands to the node without waiting. Raises `MalformedMessage`."""
         commands = list(propose.commands)
         commands_bytes = sum(map(len, commands))
         size = commands_bytes + _KEEPING_BYTES * len(commands)
@@ -89,7 +87,7 @@ class Proposals:
         oversized: dict[int, ReplogError] = {}
         if commands_bytes > self._entry_bytes_max:
             oversized = self._oversized(commands)
-            if oversized and (propose.together or numbers.session):  # else the numbers would not follow each other
+            if oversized and (propose.together or numbers.session):  # numbers must be contiguous
                 self._replies.fail(request_id, oversized[min(oversized)], size)
                 return
             if oversized:
@@ -98,7 +96,7 @@ class Proposals:
             waiter = _Waiter(self, request_id, size, oversized)
         else:
             caller, address, action = self._stream.caller, self._stream.peer, in_session(names)
-            if refusal := self._roles.refusal(caller, address, action):  # no table names it: it needs an admin
+            if refusal := self._roles.refusal(caller, address, action):  # not in the table, so it needs an admin
                 self._replies.fail(request_id, PermissionDenied(f"{names}: {refusal}"), size)
                 return
             waiter = _AuditedWaiter(self, request_id, size, oversized)
@@ -110,7 +108,7 @@ class Proposals:
             self._node._propose_for(waiter, commands, numbers)
 
     def _oversized(self, commands: Sequence[bytes]) -> dict[int, ReplogError]:
-        """The errors of commands that no log takes, by their position."""
+        """The errors of oversized commands, by position."""
         limit = self._entry_bytes_max
         return {
             position: ProposalTooLarge(len(command), limit)
@@ -136,10 +134,10 @@ class Proposals:
             waiter.set_result(task.result())
 
     def answer(self, waiter: _Waiter, results: Results) -> None:
-        """The commands are applied."""
+        """Reply with the results of applied commands."""
         request_id, size, oversized = waiter.request_id, waiter.size_bytes, waiter.oversized
         if results and type(results[0]) is Refusal and type(results[0].error) is SessionExpired:
-            self._replies.fail(request_id, results[0].error, size)  # it is that of all of them
+            self._replies.fail(request_id, results[0].error, size)  # applies to all of them
             return
         if oversized:
             merged: list[bytes | CommandError | Exception] = list(results)
@@ -154,7 +152,7 @@ class Proposals:
             self._replies.reply_results(request_id, results, CommandFailed, size)
 
     async def _answer_in_portions(self, request_id: int, results: Results, size: int) -> None:
-        """Errors take long to write. Others have a turn in between, heartbeats above all."""
+        """Errors are slow to encode, so yield to the loop between portions."""
         for end in range(_ERRORS_AT_ONCE_MAX, len(results), _ERRORS_AT_ONCE_MAX):
             portion = results[end - _ERRORS_AT_ONCE_MAX : end]
             self._replies.reply_results(request_id, portion, CommandFailed, 0, more=True)
@@ -163,16 +161,16 @@ class Proposals:
         self._replies.reply_results(request_id, results[rest:], CommandFailed, size)
 
     def settle(self, waiter: _Waiter, error: BaseException | None) -> None:
-        """The node has done with the commands; with an `error`, that is the answer."""
+        """Release the quota of finished commands, and reply with `error` if there is one."""
         self._budget.add(self._client, -waiter.size_bytes)
         if error is not None and not (self._replies.ended and isinstance(error, asyncio.CancelledError)):
             self._replies.fail(waiter.request_id, error, waiter.size_bytes)
 
 
 class _Waiter:
-    """Gets the results of one request, as a future would, and answers at once.
+    """Stands in for a future, and replies to its request immediately.
 
-    It is called in the owner's turn. So it raises nothing: that would end the node.
+    It is called in the owner's turn, where an exception would make the node fail.
     """
 
     __slots__ = ("_is_done", "_proposals", "oversized", "request_id", "size_bytes")
@@ -207,7 +205,7 @@ class _Waiter:
 
 
 class _AuditedWaiter(_Waiter):
-    """Also leaves a line in the audit log."""
+    """Also writes to the audit log."""
 
     __slots__ = ("tell",)
     tell: Callable[[str], None]

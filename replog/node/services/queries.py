@@ -1,7 +1,7 @@
-"""Queries of clients, asked of the state machine in portions.
+"""Runs a session's queries against the state machine, in portions.
 
-The next portion is asked only when there is room for its answers, and only while the event loop has
-time for it. So neither large answers nor slow queries keep heartbeats from leaving.
+A portion runs only when there is buffer space for its results and the loop has time for it. So
+neither large results nor slow queries delay heartbeats.
 """
 
 from __future__ import annotations
@@ -24,29 +24,29 @@ from replog.replica.application import first_answers_of
 from replog.rpc import client_pb2 as pb
 
 AT_ONCE_MAX: Final = 128
-"""Queries in one call of the state machine. They are fewer where recent answers were large."""
+"""Queries per call of the state machine; fewer if recent results were large."""
 GATE_SECONDS_MAX: Final = 0.5
-"""A read waits no longer at the gate of a node that is behind. The client then tries another."""
+"""How long a read waits for a node that is catching up. The client then tries another."""
 _ERROR_BYTES: Final = 8 * KIB
-"""An answer that is an error counts as so large, because it takes as long to write."""
+"""An error counts as this many bytes, because it takes as long to encode."""
 
 
 class Queries:
     """The queries of one session."""
 
     def __init__(self, node: ServedForClients, time: TaskBudget, until_room: Callable[[], Awaitable[bool]]) -> None:
-        """`until_room` waits while the client does not read its answers, and says if it did."""
+        """`until_room` waits while the client is not reading, and returns whether it waited."""
         self._node = node
         self._pass_gate = partial(node._gate.enter, GATE_SECONDS_MAX)
         self._time = time
         self._until_room = until_room
         self._answer_bytes = MIB
-        """The recent mean size of an answer. It is large at first, to be careful."""
+        """The recent mean size of a result. It starts high, to be conservative."""
 
     async def answers(self, query: pb.Query) -> AsyncIterator[tuple[list[bytes | Exception], bool]]:
-        """The answers in order, as lists of the size of a reply, and whether more follow.
+        """Yield the results in order, one reply's worth at a time, each with whether more follow.
 
-        Raises `DeadlineExceeded` when the client does not wait any longer.
+        Raises `DeadlineExceeded` once the client has stopped waiting.
         """
         clock = asyncio.get_running_loop().time
         deadline = clock() + query.wanted_ms / 1000 if query.wanted_ms else math.inf
@@ -62,7 +62,7 @@ class Queries:
             else:
                 await self._pass_gate()
             if await self._until_room():
-                continue  # there must be time and room at the same moment
+                continue  # time and buffer space must be available at the same moment
             count = min(AT_ONCE_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
             portion, portion_bytes = await self._answered(requests[position : position + count])
             self._answer_bytes = portion_bytes // (len(portion) or 1) + 1
@@ -77,12 +77,12 @@ class Queries:
                 answers, answers_bytes = [], 0
 
     async def _answered(self, requests: list[bytes]) -> tuple[list[bytes | Exception], int]:
-        """Answers to the first of `requests`, as many as there is time for, and their bytes."""
+        """Answer as many of `requests` as time allows. Returns the results and their size."""
         answers: list[bytes | Exception] = []
         size = 0
         while True:
             some = first_answers_of(self._node.state_machine, requests[len(answers) :])
-            if isinstance(some[0], GeneratorType):  # a long query comes alone
+            if isinstance(some[0], GeneratorType):  # a long query is always first and alone
                 done: list[bytes | Exception] = [await self._time.finish(some[0])]
             else:
                 done = some  # type: ignore[assignment]
@@ -105,10 +105,10 @@ def _bytes_of(answers: Sequence[bytes | Exception]) -> int:
 
 
 def _forget_frames(error: Exception) -> int:
-    """Have `error` refer to no frame, as only its text is sent. Returns what it counts for.
+    """Drop the traceback of `error`, as only its text is sent. Returns its nominal size.
 
-    A frame refers to the list of answers, and that to `error`. Such a ring stays in memory until
-    the garbage collector looks at old objects, which is rarely.
+    Its frames refer to the result list and so back to `error`. That cycle would stay until a full
+    garbage collection, which is rare.
     """
     with suppress(AttributeError):  # an exception may be a frozen dataclass
         error.__traceback__ = error.__cause__ = error.__context__ = None

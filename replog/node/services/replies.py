@@ -1,7 +1,7 @@
-"""What a session answers, as protobuf.
+"""Encodes the replies of a session as protobuf.
 
-Results that are too large for one reply go as several. So the requests that a client has put into
-one batch do not share a limit.
+Results too large for one reply are split over several, so requests that a client batched do not
+share a size limit.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from replog.text.escaping import readable
 from replog.types import CommandError, Index, Page, PageOfEpoch, Refusal
 
 REPLIES_BYTES_TARGET: Final = 2 * MIB
-"""A message is sent, and a reply is cut, when it has so many bytes."""
+"""Messages are sent, and replies are split, at this size."""
 _REPLY_OVERHEAD_BYTES: Final = 32
 _ITEM_OVERHEAD_BYTES: Final = 6
-"""Of a result in a reply: its tag and its length."""
+"""Tag and length of one result."""
 
 _APPLIED_OVERHEAD_BYTES: Final = 24
-"""The same for a command that a reader gets, which has an index and a time."""
+"""The same for a command in the change feed, which also has an index and a time."""
 
 Fill = Callable[[pb.Reply], int]
-"""Puts the content into a reply; returns its bytes, about."""
+"""Fills in a reply, and returns its approximate size."""
 Results = Sequence[bytes | CommandError | Exception]
 ErrorClass = type[CommandFailed] | type[QueryFailed]
-"""The error that stands for a result that cannot be passed on."""
+"""The error class for a result that cannot be sent."""
 
 
 class Part(NamedTuple):
@@ -41,11 +41,11 @@ class Part(NamedTuple):
 
 
 def in_parts(results: Results, result_bytes_max: int, error: ErrorClass) -> list[Part]:
-    """`results` as one part, or as several where they are too large for one reply.
+    """Split `results` into parts that each fit one reply.
 
-    A result over `result_bytes_max` becomes an `error`.
+    A result larger than `result_bytes_max` is replaced by an `error`.
     """
-    if not set(map(type, results)) - {bytes}:  # as nearly always
+    if not set(map(type, results)) - {bytes}:  # the common case
         size = sum(map(len, results)) + len(results) * _ITEM_OVERHEAD_BYTES  # type: ignore[arg-type]  # all are bytes
         if size <= REPLIES_BYTES_TARGET:
             return [Part(results, (), size)]  # type: ignore[arg-type]  # as above
@@ -53,7 +53,7 @@ def in_parts(results: Results, result_bytes_max: int, error: ErrorClass) -> list
 
 
 def _cut(results: Results, limit_bytes: int, error: ErrorClass) -> Iterator[Part]:
-    """Parts of the target's size. A result that is larger by itself has a part of its own."""
+    """Split at the target size. A larger result gets a part of its own."""
     values: list[bytes] = []
     errors: list[pb.ItemError] = []
     size = 0
@@ -92,7 +92,7 @@ def _item_failure(result: object, limit: int, error: ErrorClass) -> pb.Failure:
 
 
 def fill_results(part: Part, more: bool, index: Index, reply: pb.Reply) -> int:
-    """`more`: the rest of the results follows in another reply. `index`: 0 if nobody asked."""
+    """`more`: another reply follows. `index`: 0 unless the client asked for it."""
     results = reply.results
     results.SetInParent()
     results.results.extend(part.values)
@@ -116,7 +116,7 @@ def fill_barrier(index: Index, reply: pb.Reply) -> int:
 
 
 def size_of(page: Page) -> int:
-    """Its bytes in a reply, about."""
+    """The approximate size of `page` in a reply."""
     return sum([len(each.payload) + _APPLIED_OVERHEAD_BYTES for each in page.commands])
 
 

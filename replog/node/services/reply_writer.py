@@ -1,7 +1,7 @@
-"""The replies of a session, on their way to the client.
+"""Batches and writes the replies of a session.
 
-All that is answered while a message is being written leaves as the next one, because a message
-costs as much as many commands. A lone reply is written at once, without waking the writer's task.
+Replies queued during a write are sent together in the next message, since a message costs as much
+as many commands. A single reply is written immediately, without waking the writer task.
 """
 
 from __future__ import annotations
@@ -24,29 +24,29 @@ logger = named_logger("replog.client_service")
 
 
 class _Leaving(NamedTuple):
-    """What a message of replies frees when it is written."""
+    """What is released once a message has been written."""
 
     finished: int
-    """Requests that need no other reply."""
+    """Requests that got their last reply."""
     freed_bytes: int
     answers_bytes: int
 
 
 class ReplyWriter:
-    """Queues the replies of one session, and writes them.
+    """The reply queue of one session.
 
-    Invariant: `requests_open` and `bytes_open` count what was read and whose reply has not left
-    yet.
+    Invariant: `requests_open` and `bytes_open` count requests that were read and whose replies have
+    not been written.
     """
 
     def __init__(self, stream: Stream, client: str, answers: Quota, *, reply_bytes_max: int, node_id: NodeId) -> None:
-        """`answers`: where the bytes of answers are counted, for `client`."""
+        """The bytes of responses are charged to `client` in `answers`."""
         self.requests_open = 0
         self.bytes_open = 0
         self.ended = False
         """The client has ended its side, or the stream is broken."""
         self._is_over = False
-        """Nobody writes replies any more."""
+        """`close` was called."""
         self._stream = stream
         self._frames = stream if isinstance(stream, FrameStream) else None
         self._client = client
@@ -56,20 +56,20 @@ class ReplyWriter:
         self._reply_bytes_max = reply_bytes_max
         self._node_id = node_id
         self._outgoing: list[tuple[int, Fill, int, int, bool]] = []
-        """Replies: number of the request, content, bytes that are free once it is written, how many
-        of them are answers, and whether it is the last one to that request.
+        """Per reply: request id, content, bytes released when it is written, how many of those are
+        responses, and whether it is the request's last reply.
         """
         self._waiter: asyncio.Future[None] | None = None
         """`run` waits here for a reply."""
         self._has_written = asyncio.Event()
 
     async def until_written(self) -> None:
-        """Wait until the next message has left."""
+        """Wait until the next message has been written."""
         self._has_written.clear()
         await self._has_written.wait()
 
     def end(self, *, is_broken: bool) -> None:
-        """No request follows. `is_broken`: and nobody gets the replies that have not left."""
+        """No more requests follow. If `is_broken`, unsent replies are discarded."""
         self.ended = True
         if is_broken:
             self._outgoing.clear()
@@ -78,7 +78,7 @@ class ReplyWriter:
             self._waiter.set_result(None)
 
     def close(self) -> None:
-        """Nothing is written any more; the answers are given up."""
+        """Stop writing, and release the quota of unsent responses."""
         self.ended = True
         self._is_over = True
         self._answers.add(self._client, -self._answers_bytes)
@@ -86,7 +86,7 @@ class ReplyWriter:
     # -- replies ----------------------------------------------------------------------------------
 
     def open(self, size: int) -> None:
-        """A request of `size` bytes was read."""
+        """Account for a new request of `size` bytes."""
         self.requests_open += 1
         self.bytes_open += size
 
@@ -110,9 +110,9 @@ class ReplyWriter:
         self._outgoing.append((request_id, fill, freed_bytes, answer_bytes, not more))
         waiter = self._waiter
         if waiter is None or waiter.done():
-            return  # the writer is at work, and takes it next
+            return  # the writer is busy, and will take it next
         if self.requests_open == 1 and not self.ended and self._frames is not None and self._frames.is_free:
-            # Nothing else is under way that could join this reply.
+            # Nothing else is in flight that could be batched with this reply.
             data, leaving = self._take()
             self._frames.write_at_once(data)
             self._written(leaving)
@@ -155,7 +155,7 @@ class ReplyWriter:
         )
 
     def count_answers(self, size: int) -> None:
-        """Answers of `size` bytes are held until they are written."""
+        """Account for `size` bytes of responses until they are written."""
         self.bytes_open += size
         self._answers_bytes += size
         self._answers.add(self._client, size)

@@ -1,9 +1,8 @@
-"""Who may do what: every method of every protocol, in one table.
+"""Authorization: one table gives the required role of every method in every protocol.
 
-A client has the role that its certificate names. A node may do what an admin may, as long as it is
-a member: it could lead the cluster anyway, and it hands on what its own clients want.
-
-Whoever is refused learns nothing about the cluster.
+A client has the role named in its certificate. A node has admin rights while it is a member, since
+it could lead the cluster anyway and it forwards its own clients' requests. A refusal reveals
+nothing about the cluster.
 """
 
 from __future__ import annotations
@@ -27,21 +26,21 @@ STATUS_PAGE: Final = "/"
 
 
 def in_session(request: str) -> str:
-    """The name here of a request in a session, whatever carries that."""
+    """The table key of a request type within a session, on any transport."""
     return f"{SESSION}: {request}"
 
 
-Need = Role | Literal["nothing", "local or reader", "node"]
-"""What a caller must have. "local or reader": to be on this machine, or else to be a reader."""
+Need = Role | Literal["nothing", "to be here", "to be a node"]
+"""What a caller needs. "to be here" means a connection from this machine, or the reader role."""
 
 NEEDS: Final[Mapping[str, Need]] = {
-    # Pages. All of them only read. One that is not named here needs what the status page needs.
+    # HTTP pages, all read-only. An unlisted one needs the same as the status page.
     "/livez": "nothing",
     "/readyz": "nothing",
     "/metrics": Role.READER,
-    STATUS_PAGE: "local or reader",
-    # What a connection may become
-    PEER_PROTOCOL: "node",
+    STATUS_PAGE: "to be here",
+    # Protocol upgrades
+    PEER_PROTOCOL: "to be a node",
     CLIENT_PROTOCOL: Role.READER,
     # Calls
     SESSION: Role.READER,
@@ -59,7 +58,7 @@ NEEDS: Final[Mapping[str, Need]] = {
     admin_method(methods.TRANSFER_LEADERSHIP): Role.ADMIN,
     admin_method(methods.SNAPSHOT_TAKE): Role.ADMIN,
 }
-"""A call or request that is not named here needs an admin."""
+"""An unlisted call or request needs the admin role."""
 _READS: Final = ("query", "barrier", "follow")
 NO_CERTIFICATE: Final = "a client certificate is required; only /livez and /readyz work without one"
 
@@ -69,7 +68,7 @@ def _nobody(_node: NodeId) -> bool:
 
 
 class Roles:
-    """Judges callers. It costs less than a microsecond for each call."""
+    """Authorizes callers, in under a microsecond per call."""
 
     def __init__(
         self,
@@ -79,23 +78,23 @@ class Roles:
         for_admins: Callable[[Sequence[bytes]], str] | None = None,
         missing_rights: Callable[[str, bool], str] | None = None,
     ) -> None:
-        """The last three are of `MoreServices`, which come on top of those in `NEEDS`."""
+        """The last three arguments come from `MoreServices`, and extend `NEEDS`."""
         self._missing_rights = missing_rights
         self.for_admins = for_admins
         self._needs: Mapping[str, Need] = {**NEEDS, **(needs or {})}
         self.audit = audit if audit is not None else AuditLog()
         self._is_member = is_member
         self._served: set[NodeId] = set()
-        """Nodes that were let in as members, and may have streams open."""
+        """Nodes that were authorized as members, and may have open streams."""
 
     def removed(self) -> set[NodeId]:
-        """Nodes that were let in as members and are none any more. Each is returned once."""
+        """Previously authorized nodes that are no longer members. Each is returned once."""
         gone = {node for node in self._served if not self._is_member(node)}
         self._served -= gone
         return gone
 
     def refusal(self, caller: Caller, address: str, method: str, *, is_here: bool = False) -> str:
-        """Why `caller` may not use `method`, for itself and for the audit log; empty if it may."""
+        """Why `caller` may not use `method`; empty if it may. A refusal is audited."""
         if caller.is_trusted:
             return ""
         reason = self._reason(caller, self._needs.get(method, Role.ADMIN), is_here=is_here)
@@ -104,9 +103,9 @@ class Roles:
         return reason
 
     def always_allowed(self, caller: Caller) -> Container[str]:
-        """The requests in a session for which `caller` need not be judged each time.
+        """The request types that need no check per request for `caller`.
 
-        A role stays as it is. Rights in the state may change, and a node may be removed.
+        A role never changes, but permissions in the state do, and a node may be removed.
         """
         requests = _READS if self.is_bound(caller) else ("propose", *_READS)
         if caller.is_trusted:
@@ -116,12 +115,12 @@ class Roles:
         return [each for each in requests if not self._reason(caller, self._needs[in_session(each)], is_here=False)]
 
     def is_bound(self, caller: Caller) -> bool:
-        """Whether rights in the state count for `caller`, beside its role."""
+        """Whether `caller` is subject to permissions stored in the state, besides its role."""
         role = caller.identity.role if caller.identity is not None else None
         return self._missing_rights is not None and role not in (None, Role.ADMIN)
 
     def refusal_by_state(self, caller: Caller, address: str, request: Literal["query", "propose"]) -> str:
-        """As `refusal`, by the rights of a caller that `is_bound`."""
+        """Like `refusal`, using the stored permissions of a caller that `is_bound`."""
         assert self._missing_rights is not None
         assert caller.identity is not None
         reason = self._missing_rights(caller.identity.name, request == "propose")
@@ -130,15 +129,15 @@ class Roles:
         return reason
 
     def may_read(self, request: Request) -> bool:
-        """Whether the caller may know how this node is."""
+        """Whether the caller may see this node's status."""
         return request.caller.is_trusted or not self._reason(
             request.caller, NEEDS[STATUS_PAGE], is_here=is_here(request)
         )
 
     def page_refusal(self, request: Request) -> str:
         """As `refusal`, for a page."""
-        # Any web page can have a browser send a POST, with its certificate and from its machine.
-        # The browser then names an origin. No page of ours sends a POST, so no origin is allowed.
+        # CSRF protection: any web page can make a browser send a POST, with the user's certificate
+        # and from the user's machine. Browsers then send Origin. Our own page never posts.
         if "origin" in request.headers and request.method not in ("GET", "HEAD"):
             self.audit.refused(request.peer, request.caller, request.path, FROM_WEB_PAGE)
             return FROM_WEB_PAGE
@@ -146,7 +145,7 @@ class Roles:
         return self.refusal(request.caller, request.peer, page, is_here=is_here(request))
 
     def guard(self, upgrades: Mapping[str, Upgrade]) -> dict[str, Upgrade]:
-        """`upgrades`, for those alone who may have them."""
+        """Wrap each of `upgrades` in an authorization check."""
         return {name: self._guarded(name, upgrade) for name, upgrade in upgrades.items()}
 
     def _guarded(self, name: str, upgrade: Upgrade) -> Upgrade:
@@ -157,12 +156,12 @@ class Roles:
         return judged
 
     def _reason(self, caller: Caller, need: Need, *, is_here: bool) -> str:
-        if need == "nothing" or (need == "local or reader" and is_here):
+        if need == "nothing" or (need == "to be here" and is_here):
             return ""
         identity = caller.identity
         if identity is None:
             return caller.flaw or NO_CERTIFICATE
-        if need == "node":
+        if need == "to be a node":
             return "" if identity.kind == "node" else "a node certificate is required"
         if identity.role is None:
             if not self._is_member(identity.name):
@@ -180,10 +179,9 @@ def missing_role(role: Role, needed: Role) -> str:
 
 
 def is_here(request: Request) -> bool:
-    """Whether a person or program on this machine asks.
+    """Whether the request comes from this machine.
 
-    The name in the request must be this machine's, too. Otherwise any web page could have the
-    browser ask in its name. And a proxy may ask for somebody else.
+    The Host header must be local too, to prevent DNS rebinding. Proxied requests do not count.
     """
     headers = request.headers
     host = headers.get("host", "")

@@ -1,9 +1,8 @@
 """A session: one client's stream, with many requests in flight.
 
-The reader takes requests and starts them; nothing in that waits. Each is answered when it is done
-(`replog.node.services.reply_writer`), so in another order.
-
-A session that has reached a limit is not read from, which holds the client back.
+The reader starts requests without waiting for them. Replies are sent in order of completion
+(`replog.node.services.reply_writer`). A session at one of its limits is not read from
+(backpressure).
 """
 
 from __future__ import annotations
@@ -43,28 +42,30 @@ logger = named_logger("replog.client_service")
 _Read = TypeVar("_Read", pb.Query, pb.Follow)
 
 SESSION_REQUESTS_MAX: Final = 1_024
-"""Requests of one session under way."""
+"""Limit on requests in flight per session."""
 REQUEST_ITEMS_MAX: Final = 131_072
-"""Commands or queries of one request."""
+"""Limit on commands or queries per request."""
 SESSION_BYTES_MAX: Final = 32 * MIB
-"""Bytes of the requests and answers of one session under way; one request may go over it alone."""
+"""Limit on a session's bytes of requests and responses in flight. A single request may exceed
+it.
+"""
 _UNCOUNTED_READS_MAX: Final = 4
-"""A small read is not counted while its session has fewer requests open."""
+"""Small reads bypass the quota while the session has fewer requests in flight."""
 _TASK_BYTES: Final = 8 * KIB
-"""What it takes to keep such a request."""
+"""The memory charged for a read."""
 _ITEM_BYTES: Final = 32
-"""... and each query or name in it."""
+"""The memory charged for each query or name in it."""
 _BEGUN_AT_ONCE: Final = 64
-"""Requests. Then the session looks whether the loop has time for more."""
+"""Requests started between two checks of the loop's time budget."""
 _ALONE_BYTES_MAX: Final = 4 * KIB
-"""A message of more bytes is not looked at for a lone command."""
+"""Larger messages never take the fast path for a single command."""
 _UPGRADE_THE_CLIENT: Final = (
     "this request is in the key-value encoding of data format 1, and nothing was done: upgrade replog on the client. "
     f"A client that uses the current encoding sends hello.version = {PROTOCOL_VERSION}"
 )
 HELLO_SECONDS_MAX: Final = 5.0
 READ_SECONDS_MAX: Final = 30.0
-"""A read that nobody confirms ends after this time, also when the client named none."""
+"""The timeout of an unconfirmed read, even if the client set none."""
 
 
 class Shared:
@@ -85,11 +86,11 @@ class Shared:
         self.cluster_id = cluster.cluster_id
         self.entry_bytes_max = cluster.entry_bytes_max
         self.reply_bytes_max = limits.envelope_bytes_max - REPLIES_BYTES_TARGET - 64 * KIB
-        """Of one result. So it fits into a message behind others, which may reach the target."""
+        """Limit on one result, so that it fits in a message that is already at the target size."""
         self.query_bytes_max = limits.frames_bytes_max
         self.election_timeout_ms = cluster.election_timeout_ticks_max * cluster.tick_ms
         self.follow_age_max = 2 * self.election_timeout_ms / 1000
-        """Seconds. Who follows the log here is sent elsewhere if the state is older."""
+        """Seconds. If the state is older, readers of the change feed are sent to another node."""
 
 
 class Session:
@@ -112,7 +113,7 @@ class Session:
             self._until_bytes_free,
         )
         self._queries_bytes = 0
-        """Of queries under way. They are kept until a majority has confirmed them."""
+        """Bytes of queries in flight, which are held until a quorum confirms them."""
         self._is_bound = shared.roles.is_bound(stream.caller)
         self._always_allowed = shared.roles.always_allowed(stream.caller)
         self._is_greeted = False
@@ -122,10 +123,9 @@ class Session:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     async def run(self) -> None:
-        """Serve until the client ends its side, or the stream breaks.
+        """Serve until the client half-closes or the stream breaks. Raises `MalformedMessage`.
 
-        What is under way when the client ends its side is still answered. Raises
-        `MalformedMessage`.
+        Requests in flight at a half-close are still answered.
         """
         loop = asyncio.get_running_loop()
         reading = self._reading = loop.create_task(self._read_all())
@@ -147,7 +147,7 @@ class Session:
             for task in (reading, writing):
                 if not task.cancelled() and task.exception() is not None:
                     logger.debug("session of %s: %r", self._stream.peer, task.exception())
-            # These refer to the session or to this frame. Cycles would wait for the collector.
+            # Break reference cycles, which would otherwise wait for the garbage collector.
             self._reading = broken = None
             del self._queries, self._followers, reading, writing, leftover, task
 
@@ -207,9 +207,9 @@ class Session:
             self._begin(request, share)
 
     def _take_at_once(self, data: bytes) -> bool:
-        """Begin a lone command, without waking the reader. False: it is for the reader.
+        """Fast path: start a single command without waking the reader. Returns whether it did.
 
-        Many commands are better begun an iteration later: what comes meanwhile shares their sync.
+        Several commands are better started an iteration later, to share a sync with later ones.
         """
         if self._replies.requests_open or self._replies.ended or len(data) > _ALONE_BYTES_MAX:
             return False
@@ -219,11 +219,11 @@ class Session:
                 return False
             self._begin(requests[0])
         except MalformedMessage:
-            return False  # the reader finds it again, and ends the session
+            return False  # the reader will hit the same error, and end the session
         return True
 
     async def _until_bytes_free(self) -> bool:
-        """Wait for room for answers; False: it was there. Raises `Busy` when others take it all."""
+        """Wait for buffer space, and return whether it had to. Raises `Busy` over the quota."""
         has_waited = False
         while self._replies.bytes_open >= SESSION_BYTES_MAX:
             has_waited = True
@@ -321,9 +321,9 @@ class Session:
                 raise MalformedMessage(f"request {request.id} has an unknown type")
 
     def _admits(self, request_id: int, kept_bytes: int, *, waits: bool) -> bool:
-        """Whether there is room for a read. If not, it is refused here.
+        """Admit a read, or reply with `Busy` and return False.
 
-        One that `waits` for changes is no work, so it is not open before there is one.
+        A long poll (`waits`) does not count as in flight until it has something to answer.
         """
         try:
             self._shared.reads.check(self._client, kept_bytes)
@@ -358,10 +358,10 @@ class Session:
             await self._confirm(query)
             await self._answer(request_id, query)
         finally:
-            self._queries_bytes -= size  # before its last reply has left, which wakes the reader
+            self._queries_bytes -= size  # before the last reply is written, which wakes the reader
 
     async def _confirm(self, query: pb.Query) -> None:
-        """Wait until the state here is as new as the client wants it."""
+        """Wait until the local state satisfies the query's consistency level."""
         self._node._gate.admit()
         timeout = _read_seconds(query.timeout_ms)
         if query.consistency == pb.LINEARIZABLE:
@@ -373,7 +373,7 @@ class Session:
 
     async def _answer(self, request_id: int, query: pb.Query) -> None:
         async for answers, more in self._queries.answers(query):
-            if self._is_bound:  # only now: the state that has answered may be much newer than the request
+            if self._is_bound:  # checked now, against the state that produced the results
                 stream = self._stream
                 if refusal := self._shared.roles.refusal_by_state(stream.caller, stream.peer, "query"):
                     raise PermissionDenied(refusal)
@@ -414,7 +414,7 @@ def _count(items: Sized, name: str) -> int:
 
 
 def _apart(read: _Read) -> _Read:
-    """A copy of `read`, which itself keeps the whole message in memory that it came in."""
+    """Copy `read`, which would otherwise keep its whole enclosing message in memory."""
     read.DiscardUnknownFields()
     return read.FromString(read.SerializeToString())
 
