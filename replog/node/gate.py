@@ -26,19 +26,27 @@ from contextlib import asynccontextmanager
 from typing import Protocol
 
 from replog.errors import NodeStopped, ReplogError
-from replog.node.driver.inbox import Inbox
+from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica
 from replog.types import Index
+
+
+class _Inbox(Protocol):
+    inputs: Inputs
+
+    def wake(self) -> None: ...
 
 
 class _Owner(Protocol):
     """What the gate needs of `replog.node.driver.owner.Owner`."""
 
     replica: Replica
-    inbox: Inbox
     restored: asyncio.Event
     has_ended: bool
     failure: Exception | None
+
+    @property
+    def inbox(self) -> _Inbox: ...
 
 
 class Gate:

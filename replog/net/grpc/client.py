@@ -97,7 +97,7 @@ class GrpcConnection(asyncio.Protocol):
 
     async def call(self, path: str, request: bytes, seconds: float) -> bytes:
         """Send `request` and return the reply. Raises `Refused` with the call's status."""
-        if self._is_draining or self.is_closed:
+        if not self.is_usable:
             raise NotProcessed("connection closed")
         number, self._next_stream = self._next_stream, self._next_stream + 2
         headers = [
