@@ -1,7 +1,6 @@
-"""The command line of a checkout: `demo`, `chaos`, `bench`, and the nodes that they start.
+"""Development commands: `demo`, `chaos`, `bench`, and the node processes they start.
 
-A mistake in the arguments is one line on stderr, with what was found and what is allowed. The exit
-code is 2.
+A usage error is printed as one line on stderr, with exit code 2.
 """
 
 from __future__ import annotations
@@ -32,8 +31,8 @@ app = typer.Typer(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
-    help="Real clusters of replog's nodes: break them, and measure them.",
-    epilog="To run a cluster and use it there is `replog`.",
+    help="Fault injection and benchmarks on real replog processes.",
+    epilog="To run and use a cluster, see `replog --help`.",
 )
 
 _T = TypeVar("_T")
@@ -68,15 +67,15 @@ def _run(work: Awaitable[_T]) -> _T:
         return runner.run(waited())
 
 
-AsJson = Annotated[bool, typer.Option("--json", help="Print JSON for programs.")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 Plant = Annotated[
     str,
     typer.Option(
         "--plant",
         metavar="FAULT",
-        help="See that a fault is noticed: build one into the nodes, "
+        help="Inject a known bug into the nodes to test the checkers: "
         + ", ".join(node_process.FAULTS)
-        + "; @n2 behind it: into that one alone.",
+        + ". Append @n2 to affect only that node.",
         show_default=False,
     ),
 ]
@@ -93,13 +92,13 @@ def node(
     certificates: Annotated[
         str | None, typer.Option("--certificates", parser=values.path, help="Directory with the node's certificate.")
     ] = None,
-    insecure: Annotated[bool, typer.Option("--insecure", help="Plain text, on a loopback address.")] = False,
+    insecure: Annotated[bool, typer.Option("--insecure", help="Disable TLS; loopback addresses only.")] = False,
     insecure_anywhere: Annotated[
         bool, typer.Option("--insecure-anywhere", help="With --insecure: on any address.")
     ] = False,
     plant: Plant = "",
     switched_disk: Annotated[
-        bool, typer.Option("--switched-disk", help="A disk that can be made full, slow or failing.")
+        bool, typer.Option("--switched-disk", help="Use a disk that can be made full, slow or failing at run time.")
     ] = False,
 ) -> None:
     """Run one node. With --plant or --switched-disk it is a node for fault injection."""
@@ -111,19 +110,19 @@ def node(
 
 @app.command(name="bench-node", hidden=True)
 def bench_node(config: Annotated[str, typer.Option("--config", parser=values.path)]) -> None:
-    """A node that runs loads in its own process, asked on its standard input."""
+    """Run a node that generates load in its own process, controlled through standard input."""
     from cluster.bench.run import run_in_node
 
     raise SystemExit(run(load(config, os.environ), control=run_in_node))
 
 
-# --- What people call
+# --- User commands
 
 
-@app.command(short_help="Kill nodes under load; prove that nothing is lost.")
+@app.command(short_help="Kill nodes under load and check that no write is lost.")
 def demo(
     as_json: AsJson = False,
-    clients: Annotated[int, typer.Option("--clients", min=1, max=64, help="Clients that write all the while.")] = 4,
+    clients: Annotated[int, typer.Option("--clients", min=1, max=64, help="Number of concurrent writers.")] = 4,
     directory: Annotated[
         str | None,
         typer.Option(
@@ -132,9 +131,9 @@ def demo(
     ] = None,
     plant: Plant = "",
 ) -> None:
-    """Kill nodes under load, all at once too, and prove that no acknowledged write is lost.
+    """Kill nodes under load, singly and all together, and check that no acknowledged write is lost.
 
-    Exit code 0 only if all of it held.
+    Exits with 0 only if every check passes.
     """
     from cluster.demo import Demo
     from cluster.results import print_demo
@@ -161,7 +160,7 @@ def demo(
     raise SystemExit(0 if report.ok else 1)
 
 
-@app.command(short_help="Put real nodes under fire; judge every promise.")
+@app.command(short_help="Inject faults into real nodes and check the guarantees.")
 def chaos(
     minutes: Annotated[
         float,
@@ -169,21 +168,19 @@ def chaos(
             "--minutes",
             parser=values.duration(0.05, "min"),
             metavar="DURATION",
-            help="How long faults are put in; start, healing and checks come on top.",
+            help="Duration of fault injection, excluding startup, recovery and checks.",
         ),
     ] = 1.0,
     seed: Annotated[
-        int | None, typer.Option("--seed", min=0, help="Draws the faults; default: another one each time.")
+        int | None, typer.Option("--seed", min=0, help="Seed of the fault schedule; default: random.")
     ] = None,
-    nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="How many nodes.")] = 3,
-    clients: Annotated[
-        int, typer.Option("--clients", min=1, max=32, help="Clients that read and write all the while.")
-    ] = 5,
+    nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="Number of nodes.")] = 3,
+    clients: Annotated[int, typer.Option("--clients", min=1, max=32, help="Number of concurrent clients.")] = 5,
     rate: Annotated[
-        float, typer.Option("--rate", min=0.1, max=1000, help="Operations per second of each client, at most.")
+        float, typer.Option("--rate", min=0.1, max=1000, help="Maximum operations per second per client.")
     ] = 60.0,
     faults: Annotated[
-        str, typer.Option("--faults", help="Kinds of faults, separated by commas; default: all (see docs/chaos.md).")
+        str, typer.Option("--faults", help="Comma-separated fault kinds; default: all (see docs/chaos.md).")
     ] = "",
     directory: Annotated[
         str | None,
@@ -193,20 +190,20 @@ def chaos(
     ] = None,
     loopback: Annotated[
         bool,
-        typer.Option("--loopback", help="No networks of their own for the nodes, and so no faults of the network."),
+        typer.Option("--loopback", help="Do not use network namespaces. Disables network faults."),
     ] = False,
     report: Annotated[
-        str | None, typer.Option("--report", parser=values.path, help="Write the report as JSON into this file too.")
+        str | None, typer.Option("--report", parser=values.path, help="Also write the report to this file, as JSON.")
     ] = None,
     plant: Plant = "",
     as_json: AsJson = False,
 ) -> None:
-    """Kill, freeze, cut off and starve real nodes under load, then prove that every promise held.
+    """Kill, pause, partition and starve real nodes under load, then check every guarantee.
 
-    Exit code 0 only if all of it did.
+    Exits with 0 only if every check passes.
 
-    As root with iproute2, each node gets a network of its own, so that partitions, delay and loss
-    can be put in too.
+    When run as root with iproute2, each node gets its own network namespace, which enables
+    partitions, delay and packet loss.
     """
     import secrets
 
@@ -231,11 +228,11 @@ def chaos(
     )
 
 
-@app.command(short_help="Measure durable nodes on this machine.")
+@app.command(short_help="Benchmark a durable cluster on this machine.")
 def bench(
     in_flight: Annotated[
         list[int],
-        typer.Option("--in-flight", min=1, help="Operations in flight; give it several times for several runs."),
+        typer.Option("--in-flight", min=1, help="Operations in flight. Repeat the option for several runs."),
     ] = [1024],  # noqa: B006
     payload: Annotated[
         int, typer.Option("--payload", parser=values.size(), metavar="SIZE", help="Size of a value: 100, 4KiB.")
@@ -271,9 +268,9 @@ def bench(
     operation: Annotated[
         str, typer.Option("--op", parser=values.choice(("write", "read")), help="write, or read (linearizable).")
     ] = "write",
-    nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="How many nodes.")] = 3,
+    nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="Number of nodes.")] = 3,
     tls: Annotated[
-        bool, typer.Option("--tls", help="With certificates. Default: plain text, as in the tables.")
+        bool, typer.Option("--tls", help="Use mTLS. Default: plaintext, as in the published figures.")
     ] = False,
     directory: Annotated[
         str | None,
@@ -282,10 +279,11 @@ def bench(
         ),
     ] = None,
     compare: Annotated[
-        bool, typer.Option("--compare", help="Run the whole table, and the peers' in turn; prints Markdown.")
+        bool,
+        typer.Option("--compare", help="Run all benchmarks, interleaved with those of --peers, and print Markdown."),
     ] = False,
     rounds: Annotated[
-        int, typer.Option("--rounds", min=1, help="With --compare and --beside-etcd: how often each is run.")
+        int, typer.Option("--rounds", min=1, help="With --compare and --beside-etcd: number of rounds.")
     ] = 3,
     peers: Annotated[
         str | None,
@@ -294,17 +292,17 @@ def bench(
     beside_etcd: Annotated[
         bool,
         typer.Option(
-            "--beside-etcd", help="Ask three nodes and three of etcd through etcd's API, in turn; needs h2load."
+            "--beside-etcd", help="Compare three replog nodes with three etcd nodes over the etcd API; needs h2load."
         ),
     ] = False,
     etcd: Annotated[
-        str, typer.Option("--etcd", parser=values.path, help="With --beside-etcd: etcd's program.")
+        str, typer.Option("--etcd", parser=values.path, help="With --beside-etcd: path of the etcd binary.")
     ] = "etcd",
     lease_reads: Annotated[
-        bool, typer.Option("--lease-reads", help="With --beside-etcd: our leader answers reads by its lease.")
+        bool, typer.Option("--lease-reads", help="With --beside-etcd: enable lease reads on replog.")
     ] = False,
     svg: Annotated[
-        str | None, typer.Option("--svg", parser=values.path, help="With --compare: write the picture into this file.")
+        str | None, typer.Option("--svg", parser=values.path, help="With --compare: write the chart to this file.")
     ] = None,
     scale: Annotated[
         list[str] | None,
@@ -315,12 +313,15 @@ def bench(
         ),
     ] = None,
     entries: Annotated[
-        int, typer.Option("--entries", help="With --scale: entries of the longest log and of the memory's run.")
+        int,
+        typer.Option(
+            "--entries", help="With --scale: number of entries in the longest log and in the memory benchmark."
+        ),
     ] = 10_000_000,
-    times: Annotated[int, typer.Option("--times", help="With --scale failover: how many leaders are killed.")] = 20,
+    times: Annotated[int, typer.Option("--times", help="With --scale failover: number of leaders to kill.")] = 20,
     as_json: AsJson = False,
 ) -> None:
-    """Measure durable nodes on this machine: a majority syncs every write."""
+    """Benchmark a durable cluster on this machine. Every write is synced on a majority."""
     if scale:
         from cluster.bench.scale import ScaleOptions, run_scale
 

@@ -1,4 +1,4 @@
-"""The command line `replog`.
+"""The `replog` command line.
 
 Internal: not part of the public API.
 """

@@ -1,10 +1,10 @@
-"""`replog cert`: certificates, for whoever runs nodes on several machines.
+"""`replog cert`: a certificate authority (CA) for clusters that span several machines.
 
-All of them are kept in one place, beside the key that signs them::
+Certificates are stored next to the CA that issues them::
 
-    data/certificates/authority/    ca.key signs; it stays here
-    data/certificates/client/       yours, as an admin: commands in this directory use it
-    data/certificates/n1/           for node n1: copy the directory to its machine
+    data/certificates/authority/    the CA; ca.key never leaves this machine
+    data/certificates/client/       admin certificate, used by commands in this directory
+    data/certificates/n1/           certificate of node n1; copy the directory to its machine
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _CERTIFICATE: Final = "tls.crt"
 
 app = typer.Typer(
     name="cert",
-    help="Certificates: who is a node, and who may use the cluster.",
+    help="Issue, renew and revoke mTLS certificates.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -52,11 +52,11 @@ Out = Annotated[
     typer.Option(
         "--out",
         parser=values.path,
-        help="Directory to make it in. Default: certificates/NAME in --dir.",
+        help="Output directory. Default: certificates/NAME in --dir.",
         show_default=False,
     ),
 ]
-IfMissing = Annotated[bool, typer.Option("--if-missing", help="Do nothing if there is one already.")]
+IfMissing = Annotated[bool, typer.Option("--if-missing", help="Do nothing if the certificate already exists.")]
 
 
 def register(root: typer.Typer) -> None:
@@ -64,16 +64,16 @@ def register(root: typer.Typer) -> None:
     root.add_typer(app)
 
 
-@app.command(short_help="Make the authority of a new cluster.")
+@app.command(short_help="Create the certificate authority (CA) of a new cluster.")
 def ca(
     days: Days = AUTHORITY_DAYS,
     directory: Directory = DIRECTORY_DEFAULT,
     if_missing: IfMissing = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Make the authority of a new cluster, which signs all other certificates.
+    """Create the certificate authority (CA) of a new cluster.
 
-    You get one as an admin, which commands in this directory use by themselves.
+    Also issues an admin certificate, which commands in this directory use automatically.
     """
     where = _inside(directory, _AUTHORITY)
     if if_missing and Path(where, AUTHORITY_FILE).exists():
@@ -90,15 +90,15 @@ def ca(
     )
 
 
-@app.command(short_help="Make the certificate of a node.")
+@app.command(short_help="Issue a node certificate.")
 def node(
-    name: Annotated[str, typer.Argument(metavar="NODE", parser=values.word, help="The node's id.", show_default=False)],
+    name: Annotated[str, typer.Argument(metavar="NODE", parser=values.word, help="Node ID.", show_default=False)],
     host: Annotated[
         list[str] | None,
         typer.Option(
             "--host",
-            help="A name or address under which browsers, curl and etcd's clients reach it; may be given several "
-            "times. replog's own need none.",
+            help="Host name or IP address that browsers, curl and etcd clients connect to; replog's own clients need"
+            " none. Repeatable.",
             show_default=False,
         ),
     ] = None,
@@ -108,7 +108,7 @@ def node(
     if_missing: IfMissing = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Make the certificate of a node. Copy its directory to the node's machine."""
+    """Issue a node certificate. Copy its directory to the node's machine."""
     where = _new_directory(directory, name, out)
     if if_missing and Path(where, _CERTIFICATE).exists():
         _say(as_json, where, f"{where}: there is a certificate already")
@@ -123,23 +123,23 @@ def node(
     )
 
 
-@app.command(short_help="Make the certificate of a person or a program.")
+@app.command(short_help="Issue a client certificate.")
 def client(
-    user: Annotated[str, typer.Argument(metavar="USER", parser=values.word, help="Who it is for.", show_default=False)],
+    user: Annotated[str, typer.Argument(metavar="USER", parser=values.word, help="User name.", show_default=False)],
     role: Annotated[
         Role,
         typer.Option(
             "--role",
             parser=values.member_of(Role),
-            help="reader: queries and watches; writer: also commands; admin: also members, snapshots and leaders.",
+            help="reader: queries and watches; writer: also commands; admin: also membership changes, snapshots and "
+            "leadership transfer.",
         ),
     ] = Role.READER,
     host: Annotated[
         list[str] | None,
         typer.Option(
             "--host",
-            help="A name or address under which the program serves others with this certificate, as a database does; "
-            "may be given several times.",
+            help="Host name or IP address, if the application also uses this certificate as a server. Repeatable.",
             show_default=False,
         ),
     ] = None,
@@ -149,7 +149,7 @@ def client(
     if_missing: IfMissing = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Make the certificate of a person or a program that uses the cluster."""
+    """Issue a client certificate for a user or an application."""
     where = _new_directory(directory, user, out)
     if if_missing and Path(where, _CERTIFICATE).exists():
         _say(as_json, where, f"{where}: there is a certificate already")
@@ -164,24 +164,24 @@ def client(
     )
 
 
-@app.command(short_help="Renew certificates that end soon.")
+@app.command(short_help="Renew certificates that expire soon.")
 def renew(
     directories: Annotated[
         list[str] | None,
         typer.Argument(
             metavar="[DIR]...",
             parser=values.path,
-            help="Those in these directories. Default: all in --dir.",
+            help="Certificate directories. Default: all in --dir.",
             show_default=False,
         ),
     ] = None,
     directory: Directory = DIRECTORY_DEFAULT,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Renew certificates that end soon, or whose authority has changed.
+    """Renew certificates that expire soon, or whose CA has changed.
 
-    They count for as long as before, and keys stay as they are. A node uses the new files at once,
-    without a restart.
+    Each keeps its key and the length of its validity period. Nodes reload the new files without a
+    restart.
     """
     authority = _authority(directory)
     left = authority.valid_until - datetime.now(UTC)
@@ -192,7 +192,7 @@ def renew(
         try:
             with _keeping_owner(directory):
                 done = "renewed" if authority.renew_if_due(where) else "still good"
-        except ConfigError as error:  # the others are renewed all the same
+        except ConfigError as error:  # continue with the remaining directories
             has_failed, done = True, f"not renewed: {error}"
         if as_json:
             emit_one(Form.JSON, {"directory": where, "done": done})
@@ -239,11 +239,11 @@ def revoke(
     _say(as_json, done.path, f"{who} is shut out wherever {done.path} is: copy it beside the certificates of each node")
 
 
-@app.command(short_help="Replace the authority, in three steps.")
+@app.command(short_help="Rotate the CA, in three steps.")
 def rotate(directory: Directory = DIRECTORY_DEFAULT, as_json: bool = JSON_OPTION) -> None:
-    """Replace the authority without a pause: three times this command.
+    """Rotate the CA without downtime. Run this command three times, once per step.
 
-    After each time, run `replog cert renew` and copy the directories to their machines again.
+    After each step, run `replog cert renew` and copy the certificate directories to their machines.
     """
     where, authority = _inside(directory, _AUTHORITY), _authority(directory)
     for other in _all(directory):
@@ -258,23 +258,23 @@ def rotate(directory: Directory = DIRECTORY_DEFAULT, as_json: bool = JSON_OPTION
     _say(as_json, where, f"step {done}. Now `replog cert renew`, and copy the directories to their machines")
 
 
-@app.command(short_help="For whom certificates are, until when, and whether they fit.")
+@app.command(short_help="Show and validate certificates.")
 def show(
     directories: Annotated[
         list[str] | None,
         typer.Argument(
             metavar="[DIR]...",
             parser=values.path,
-            help="Those in these directories. Default: all in --dir.",
+            help="Certificate directories. Default: all in --dir.",
             show_default=False,
         ),
     ] = None,
     directory: Directory = DIRECTORY_DEFAULT,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """For whom certificates are, until when, and whether key and authority fit.
+    """Show each certificate's subject and expiry, and check it against its key and CA.
 
-    Exit code 1 when one of them cannot be used.
+    Exits with 1 if a certificate is unusable.
     """
     rows = [_described(where) for where in directories or _all(directory)]
     where = _inside(directory, _AUTHORITY)

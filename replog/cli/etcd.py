@@ -1,4 +1,4 @@
-"""`replog etcd`: copies a running etcd into a cluster of replog, and back."""
+"""`replog etcd`: live migration of data between etcd and replog."""
 
 from __future__ import annotations
 
@@ -32,34 +32,35 @@ from replog.validation import parsing
 
 app = typer.Typer(
     name="etcd",
-    help="Copy a running etcd into a cluster of replog, and back.",
+    help="Migrate data from or to a running etcd.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
 
 _MESSAGE_BYTES_MAX: Final = 2**31 - 1
 _SILENT_SECONDS: Final = 30.0
-"""Without any answer, a side is given up. A new leader may have to be found meanwhile."""
+"""How long either side may be unresponsive. Long enough for a leader election."""
 
 Follow = Annotated[
     bool,
     typer.Option(
-        "--follow", help="Go on with what is written meanwhile, until ctrl-C. Press it when the clients have stopped."
+        "--follow", help="Keep replicating new writes until Ctrl-C. Stop the source's clients before you press it."
     ),
 ]
 Replace = Annotated[
-    bool, typer.Option("--replace", help="Delete what else is at the target. All keys get new revisions.")
+    bool, typer.Option("--replace", help="Overwrite the target and delete its other keys. All keys get new revisions.")
 ]
 Authority = Annotated[
-    str, typer.Option("--cacert", parser=values.path, help="Who signs etcd's certificate: a PEM file.")
+    str, typer.Option("--cacert", parser=values.path, help="CA certificate to verify etcd with (PEM).")
 ]
-Certificate = Annotated[str, typer.Option("--cert", parser=values.path, help="Your certificate for etcd: a PEM file.")]
-Key = Annotated[str, typer.Option("--key", parser=values.path, help="Its key: a PEM file.")]
+Certificate = Annotated[str, typer.Option("--cert", parser=values.path, help="Client certificate for etcd (PEM).")]
+Key = Annotated[str, typer.Option("--key", parser=values.path, help="Private key of --cert (PEM).")]
 User = Annotated[
-    str, typer.Option("--user", envvar="REPLOG_ETCD_USER", help="NAME:PASSWORD at etcd, where it asks for that.")
+    str, typer.Option("--user", envvar="REPLOG_ETCD_USER", help="NAME:PASSWORD for etcd, if authentication is enabled.")
 ]
 ReplogUser = Annotated[
-    str, typer.Option("--replog-user", envvar="REPLOG_USER", help="NAME:PASSWORD at replog, where it asks for that.")
+    str,
+    typer.Option("--replog-user", envvar="REPLOG_USER", help="NAME:PASSWORD for replog, if authentication is enabled."),
 ]
 
 
@@ -68,9 +69,9 @@ def register(root: typer.Typer) -> None:
     root.add_typer(app)
 
 
-@app.command("import", short_help="Copy a running etcd into a cluster of replog.")
+@app.command("import", short_help="Copy a running etcd into a replog cluster.")
 def import_(
-    source: Annotated[str, typer.Option("--from", help="Where etcd is: http://host:2379, or several, by commas.")],
+    source: Annotated[str, typer.Option("--from", help="Comma-separated etcd endpoints, as http://host:2379.")],
     follow: Follow = False,
     replace: Replace = False,
     cacert: Authority = "",
@@ -83,11 +84,11 @@ def import_(
     certificates: ClientCertificates = None,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Copy all keys, leases, users and roles of a running etcd into a cluster of replog.
+    """Copy all keys, leases, users and roles from a running etcd into a replog cluster.
 
-    The keys keep their revisions and versions, so clients that remember them just go on. For that
-    the cluster has to be new, or to have nothing but an earlier copy. Both sides are compared in
-    the end; the exit code is 1 if they differ. If it is interrupted, begin again: it goes on.
+    Keys keep their revisions and versions, so clients that have cached them keep working. This
+    requires a target that is new or holds only an earlier copy. Both sides are compared at the end;
+    exits with 1 if they differ. Run the command again to resume after an interruption.
     """
     where = find_cluster(endpoints, directory, certificates)
 
@@ -103,9 +104,9 @@ def import_(
     _report(asyncio.run(copy()), as_json=as_json)
 
 
-@app.command(short_help="Copy a cluster of replog into a running etcd.")
+@app.command(short_help="Copy a replog cluster into a running etcd.")
 def export(
-    target: Annotated[str, typer.Option("--to", help="Where etcd is: http://host:2379, or several, by commas.")],
+    target: Annotated[str, typer.Option("--to", help="Comma-separated etcd endpoints, as http://host:2379.")],
     follow: Follow = False,
     replace: Replace = False,
     cacert: Authority = "",
@@ -118,10 +119,10 @@ def export(
     certificates: ClientCertificates = None,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Copy all keys, leases, users and roles of a cluster of replog into a running etcd.
+    """Copy all keys, leases, users and roles from a replog cluster into a running etcd.
 
-    etcd gives the keys new revisions. It has to be empty, unless --replace is given. Both sides are
-    compared in the end; the exit code is 1 if they differ. If it is interrupted, begin again with
+    etcd assigns new revisions, and must be empty unless --replace is given. Both sides are compared
+    at the end; exits with 1 if they differ. After an interruption, run the command again with
     --replace.
     """
     where = find_cluster(endpoints, directory, certificates)
@@ -176,14 +177,14 @@ def _report(result: tuple[Copied, Users | str], *, as_json: bool) -> None:
 
 
 def _say(step: str, done: int, total: int) -> None:
-    """On stderr: a line for each step, and on a terminal how far it is."""
+    """Report progress on stderr: one line per step, updated in place on a terminal."""
     is_over = done == total and step != FOLLOWING
     text = f"{step}: {done} of {total}" if total else step
     say_progress(text, is_last=is_over)
 
 
 def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: str) -> EtcdClient:
-    """A client of the other side. Raises `ConfigError`."""
+    """Create the client for the external etcd. Raises `ConfigError`."""
     needs_tls = parsing.endpoints(option, endpoints)
     if bool(cert) != bool(key):
         raise ConfigError("--cert, --key", cert or key, "both or neither")
@@ -201,7 +202,7 @@ def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: s
 
 @asynccontextmanager
 async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
-    """A client of etcd's API at our own nodes."""
+    """Open an etcd API client for the replog cluster."""
     login = _login_of("--replog-user", user)
     tls = where.tls or None
     certificates = Certificates(tls, listens=False, asks_for=HTTP2) if tls is not None else None
@@ -219,7 +220,7 @@ async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
 
 
 def _login_of(option: str, user: str) -> tuple[str, str] | None:
-    """Name and password, if there are any. Raises `ConfigError`."""
+    """Parse optional ``NAME:PASSWORD`` credentials. Raises `ConfigError`."""
     name, colon, password = user.rstrip("\r\n").partition(":")
     if user and not (name and colon):
         raise ConfigError(option, name, "NAME:PASSWORD")

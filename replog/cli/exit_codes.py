@@ -1,4 +1,4 @@
-"""How a command ends. Imports nothing of the extra `cli`."""
+"""Exit codes. Importable without the `cli` extra."""
 
 from __future__ import annotations
 
@@ -12,4 +12,4 @@ EXIT_INTERRUPTED: Final = 130
 
 
 class NegativeAnswer(ReplogError):
-    """The answer is no: the key is absent, the compare-and-set did not swap. Exit code 1."""
+    """An expected negative result, such as a missing key or a failed comparison. Exit code 1."""

@@ -1,4 +1,4 @@
-"""`replog kv`: the key-value store, which nodes serve by default."""
+"""`replog kv`: single-key commands and scans of the key-value store."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from replog.security.finding import DIRECTORY_DEFAULT
 
 app = typer.Typer(
     name="kv",
-    help="The key-value store: keys, transactions, watches, leases, locks.",
+    help="Use the key-value store: keys, transactions, watches, leases, locks.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
 
-ConsistencyName = Annotated[str, typer.Option("--consistency", help="linearizable, lease or stale.")]
+ConsistencyName = Annotated[str, typer.Option("--consistency", help="Read consistency: linearizable, lease or stale.")]
 Key = Annotated[str, typer.Argument(help="The key: 1 to 65535 bytes.", show_default=False)]
 Value = Annotated[str, typer.Argument(help="The value; '-' reads it from standard input.", show_default=False)]
 
@@ -38,12 +38,12 @@ def register(root: typer.Typer) -> None:
 # -- the commands --------------------------------------------------------------------------------
 
 
-@app.command(short_help="Set KEY to VALUE; prints the new revision.")
+@app.command(short_help="Set KEY to VALUE and print the new revision.")
 def put(
     key: Key,
     value: Value,
     lease: Annotated[
-        int, typer.Option("--lease", help="The key ends with this lease.", parser=lease_of, metavar="LEASE")
+        int, typer.Option("--lease", help="Attach the key to this lease.", parser=lease_of, metavar="LEASE")
     ] = 0,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
@@ -51,7 +51,7 @@ def put(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Set KEY to VALUE; prints the new revision once a majority holds it on disk."""
+    """Set KEY to VALUE, and print the new revision once the write is durable on a majority."""
     key_bytes, value_bytes = key_of(key), value_of(value)
     revision = ask(
         find_cluster(endpoints, directory, certificates),
@@ -73,7 +73,7 @@ def get(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Print the value of KEY. Exit code 1 when it is absent."""
+    """Print the value of KEY. Exits with 1 if it does not exist."""
     key_bytes, named = key_of(key), consistency_of(consistency)
     item = ask(
         find_cluster(endpoints, directory, certificates),
@@ -97,7 +97,7 @@ def delete(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Remove KEY; prints the new revision. Exit code 1 when there was no such key."""
+    """Delete KEY and print the new revision. Exits with 1 if the key does not exist."""
     key_bytes = key_of(key)
     revision = ask(
         find_cluster(endpoints, directory, certificates), lambda client: client.delete(key_bytes, timeout=timeout)
@@ -110,22 +110,24 @@ def delete(
         raise NegativeAnswer(f"{key}: no such key")
 
 
-@app.command(short_help="Set KEY to VALUE if it is as expected.")
+@app.command(short_help="Compare-and-set: set KEY to VALUE if a condition holds.")
 def cas(
     key: Key,
     value: Value,
-    absent: Annotated[bool, typer.Option("--absent", help="Expect that the key is absent.")] = False,
-    revision: Annotated[int | None, typer.Option("--revision", min=1, help="Expect this revision.")] = None,
-    expect: Annotated[str | None, typer.Option("--expect", help="Expect this value.")] = None,
+    absent: Annotated[bool, typer.Option("--absent", help="Require that the key does not exist.")] = False,
+    revision: Annotated[
+        int | None, typer.Option("--revision", min=1, help="Require that the key has this revision.")
+    ] = None,
+    expect: Annotated[str | None, typer.Option("--expect", help="Require that the key has this value.")] = None,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Set KEY to VALUE if it is as expected (exactly one of --absent, --revision, --expect).
+    """Compare-and-set: set KEY to VALUE if a condition holds.
 
-    Exit code 1 when it is not.
+    Give exactly one of --absent, --revision and --expect. Exits with 1 if the comparison fails.
     """
     if absent + (revision is not None) + (expect is not None) != 1:
         raise ConfigError("cas", "none or several expectations", "exactly one of --absent, --revision, --expect")
@@ -144,10 +146,10 @@ def cas(
         raise NegativeAnswer(f"{key}: not swapped, it {found}")
 
 
-@app.command(short_help="Print keys, revisions and values, by prefix.")
+@app.command(short_help="List the keys with a prefix.")
 def scan(
-    prefix: Annotated[str, typer.Argument(help="Keys that begin with this; empty: all.")] = "",
-    limit: Annotated[int, typer.Option("--limit", min=1, help="At most so many keys.")] = 1000,
+    prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
+    limit: Annotated[int, typer.Option("--limit", min=1, help="Maximum number of keys.")] = 1000,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
@@ -155,9 +157,9 @@ def scan(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Print keys, revisions and values, in the order of the keys' bytes.
+    """List the keys that start with PREFIX, in byte order.
 
-    They are separated by tabs. With --json it is one object a line.
+    Each line has the key, revision and value, separated by tabs, or one object with --json.
     """
     named = consistency_of(consistency)
 

@@ -1,4 +1,4 @@
-"""What the commands of `replog kv` share: how they ask, and how they show keys and values."""
+"""Argument parsing, client setup and output shared by the `replog kv` commands."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ SECONDS: Final = 10.0
 """Default timeout of a command."""
 
 
-def ask(where: Where, question: Callable[[KeyValueClient], Awaitable[_T]]) -> _T:
-    """The answer of the cluster to `question`."""
+def ask(where: Where, request: Callable[[KeyValueClient], Awaitable[_T]]) -> _T:
+    """Connect to the cluster, run `request` with the client and return its result."""
 
-    async def asked() -> _T:
+    async def run() -> _T:
         async with KeyValueClient(ReplogClient(where.addresses, cluster_id=where.cluster_id, tls=where.tls)) as client:
-            return await question(client)
+            return await request(client)
 
-    return asyncio.run(asked())
+    return asyncio.run(run())
 
 
 def key_of(text: str) -> bytes:

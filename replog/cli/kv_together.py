@@ -1,4 +1,4 @@
-"""`replog kv`, for what several programs do together: transactions, watches, leases and locks."""
+"""`replog kv`: transactions, watches, compaction, leases and locks."""
 
 from __future__ import annotations
 
@@ -35,18 +35,23 @@ from replog.kv.lock import KeyValueLock
 from replog.security.finding import DIRECTORY_DEFAULT
 
 app = typer.Typer(rich_markup_mode=None)
-lease_app = typer.Typer(name="lease", help="Leases: keys end with them.", no_args_is_help=True, rich_markup_mode=None)
+lease_app = typer.Typer(
+    name="lease", help="Grant, renew and revoke leases.", no_args_is_help=True, rich_markup_mode=None
+)
 app.add_typer(lease_app)
 Lease = Annotated[
     int,
     typer.Argument(
-        help="Number of the lease; etcdctl's with 0x in front.", parser=lease_of, metavar="LEASE", show_default=False
+        help="Lease ID. Prefix a hexadecimal ID from etcdctl with 0x.",
+        parser=lease_of,
+        metavar="LEASE",
+        show_default=False,
     ),
 ]
 Texts = list[str]
 _NOTHING: Final[Texts] = []
 _GRACE_SHARE: Final = 0.05
-"""Of the time of a lock that is lost: half of what is left until another one may have it."""
+"""Delay before SIGKILL as a fraction of the TTL: half the time until a lost lock can be taken."""
 
 
 def _pair(option: str, text: str) -> tuple[bytes, bytes]:
@@ -64,26 +69,26 @@ def _operations(puts: Texts, deletes: Texts, gets: Texts, put_option: str) -> li
     ]
 
 
-@app.command(short_help="Do several things at once, if the keys are as expected.")
+@app.command(short_help="Run a conditional transaction.")
 def txn(
-    expect: Annotated[Texts, typer.Option("--if", help="KEY=VALUE: the key has this value.")] = _NOTHING,
-    absent: Annotated[Texts, typer.Option("--if-absent", help="KEY: there is no such key.")] = _NOTHING,
-    puts: Annotated[Texts, typer.Option("--put", help="KEY=VALUE")] = _NOTHING,
-    deletes: Annotated[Texts, typer.Option("--delete", help="KEY")] = _NOTHING,
-    gets: Annotated[Texts, typer.Option("--get", help="KEY")] = _NOTHING,
-    else_puts: Annotated[Texts, typer.Option("--else-put", help="KEY=VALUE")] = _NOTHING,
-    else_deletes: Annotated[Texts, typer.Option("--else-delete", help="KEY")] = _NOTHING,
-    else_gets: Annotated[Texts, typer.Option("--else-get", help="KEY")] = _NOTHING,
+    expect: Annotated[Texts, typer.Option("--if", help="KEY=VALUE: require that the key has this value.")] = _NOTHING,
+    absent: Annotated[Texts, typer.Option("--if-absent", help="KEY: require that the key does not exist.")] = _NOTHING,
+    puts: Annotated[Texts, typer.Option("--put", help="KEY=VALUE to set on success.")] = _NOTHING,
+    deletes: Annotated[Texts, typer.Option("--delete", help="KEY to delete on success.")] = _NOTHING,
+    gets: Annotated[Texts, typer.Option("--get", help="KEY to read on success.")] = _NOTHING,
+    else_puts: Annotated[Texts, typer.Option("--else-put", help="KEY=VALUE to set on failure.")] = _NOTHING,
+    else_deletes: Annotated[Texts, typer.Option("--else-delete", help="KEY to delete on failure.")] = _NOTHING,
+    else_gets: Annotated[Texts, typer.Option("--else-get", help="KEY to read on failure.")] = _NOTHING,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Do all of --put, --delete and --get if every --if and --if-absent holds.
+    """Atomically run --put, --delete and --get if every --if and --if-absent condition holds.
 
-    Otherwise do all of --else-put, --else-delete and --else-get; the exit code is 1 then. Each
-    option may be given several times. What --get finds is printed as `scan` does.
+    Otherwise run --else-put, --else-delete and --else-get, and exit with 1. Conditions and
+    operations are repeatable. Keys that are read are printed in the format of `scan`.
     """
     compare = [
         *(Compare(key, Relation.EQUAL, Field.VALUE, value) for key, value in (_pair("--if", text) for text in expect)),
@@ -109,20 +114,20 @@ def txn(
         raise NegativeAnswer("the keys were not as expected")
 
 
-@app.command(short_help="Print changes as they happen, by prefix.")
+@app.command(short_help="Stream changes to the keys with a prefix.")
 def watch(
-    prefix: Annotated[str, typer.Argument(help="Keys that begin with this; empty: all.")] = "",
-    since: Annotated[int, typer.Option("--since", min=0, help="From this revision on; 0: from now on.")] = 0,
-    count: Annotated[int, typer.Option("--count", min=0, help="Stop after so many; 0: never.")] = 0,
+    prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
+    since: Annotated[int, typer.Option("--since", min=0, help="Start at this revision; 0: only new changes.")] = 0,
+    count: Annotated[int, typer.Option("--count", min=0, help="Exit after this many events; 0: no limit.")] = 0,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Print every change of keys that begin with PREFIX, until interrupted.
+    """Stream changes to the keys that start with PREFIX, until interrupted.
 
-    A line has `put` or `delete`, the key, the revision and the value, separated by tabs. With
-    --json it is one object a line.
+    Each line has `put` or `delete`, the key, the revision and the value, separated by tabs, or one
+    object with --json.
     """
 
     async def follow(client: KeyValueClient) -> None:
@@ -151,7 +156,7 @@ def compact(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Forget what was replaced or deleted before REVISION."""
+    """Discard the history before REVISION."""
     ask(
         find_cluster(endpoints, directory, certificates),
         lambda client: client.compact(revision, timeout=timeout),
@@ -160,13 +165,15 @@ def compact(
         emit_one(Form.JSON, {"revision": revision})
 
 
-@app.command(short_help="Set how much history the store keeps.")
+@app.command(short_help="Configure automatic compaction.")
 def keep(
-    revisions: Annotated[int, typer.Argument(min=0, help="So many revisions; 0: no limit.", show_default=False)],
+    revisions: Annotated[
+        int, typer.Argument(min=0, help="Maximum number of revisions; 0: no limit.", show_default=False)
+    ],
     size_bytes: Annotated[
         int,
         typer.Option(
-            "--bytes", parser=values.size(), metavar="SIZE", help="So much written data, as 64MiB; 0: no limit."
+            "--bytes", parser=values.size(), metavar="SIZE", help="Maximum size of the history, as 64MiB; 0: no limit."
         ),
     ] = HISTORY_BYTES_MAX,
     endpoints: Endpoints = None,
@@ -175,9 +182,9 @@ def keep(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Set both limits at which the store compacts by itself, for all nodes.
+    """Set both limits for automatic compaction, for the whole cluster.
 
-    It forgets the older half of its history when one of them is reached.
+    When either limit is reached, the store discards the older half of its history.
     """
     ask(
         find_cluster(endpoints, directory, certificates),
@@ -200,18 +207,18 @@ def lock(
             "--ttl",
             parser=values.whole_seconds(1),
             metavar="DURATION",
-            help="When a dead holder loses it: 10, 30s, 2m.",
+            help="Time after which a crashed holder loses the lock: 10, 30s, 2m.",
         ),
     ] = 10,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
 ) -> None:
-    """Wait for the lock NAME, run the program that follows, and give the lock back.
+    """Acquire the lock NAME, run the program that follows, and release the lock.
 
-    Options go in front of NAME. The program gets REPLOG_LOCK_TOKEN, which grows with each holder.
-    If the lock is lost, it gets SIGTERM, and SIGKILL a twentieth of --ttl later. SIGTERM and SIGHUP
-    are passed on to it. Its exit code is ours.
+    Options must precede NAME. The program gets a fencing token in REPLOG_LOCK_TOKEN, which
+    increases with each holder. If the lock is lost, the program receives SIGTERM, then SIGKILL
+    after 5% of --ttl. SIGTERM and SIGHUP are forwarded to it. Exits with the program's exit code.
     """
     command = context.args[1:] if context.args[:1] == ["--"] else context.args
     if not command:
@@ -224,11 +231,11 @@ def lock(
             return await _run_program(command, held)
 
     code = ask(find_cluster(endpoints, directory, certificates), run)
-    raise typer.Exit(code if code >= 0 else 128 - code)  # for a signal, as shells have it
+    raise typer.Exit(code if code >= 0 else 128 - code)  # 128 + signal number, as in shells
 
 
 async def _run_program(command: Texts, held: KeyValueLock) -> int:
-    """Returns its exit code. It has ended afterwards, also if this is cancelled."""
+    """Run `command` and return its exit code. The process is reaped even on cancellation."""
     process: asyncio.subprocess.Process | None = None
     loop = asyncio.get_running_loop()
 
@@ -247,7 +254,7 @@ async def _run_program(command: Texts, held: KeyValueLock) -> int:
         return await process.wait()
     except asyncio.CancelledError:
         send(signal.SIGTERM)
-        # After ctrl-C it may take its time. A loss of the lock cancels this wait, too.
+        # After Ctrl-C there is no deadline, but losing the lock cancels this wait too.
         with suppress(TimeoutError):
             await asyncio.wait_for(process.wait(), held.ttl * _GRACE_SHARE if held.is_lost else None)
         raise
@@ -263,9 +270,7 @@ async def _run_program(command: Texts, held: KeyValueLock) -> int:
 def grant(
     ttl: Annotated[
         int,
-        typer.Argument(
-            parser=values.whole_seconds(1), help="How long it lasts without a renewal: 60, 5m.", show_default=False
-        ),
+        typer.Argument(parser=values.whole_seconds(1), help="Time to live: 60, 5m.", show_default=False),
     ],
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
@@ -273,7 +278,7 @@ def grant(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Make a lease; prints its number."""
+    """Grant a lease and print its ID."""
     lease = ask(find_cluster(endpoints, directory, certificates), lambda client: client.grant(ttl, timeout=timeout))
     if as_json:
         emit_one(Form.JSON, {"lease": lease})
@@ -290,7 +295,7 @@ def renew(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Give a lease its full time again. Exit code 1 when it has ended."""
+    """Reset a lease's TTL. Exits with 1 if the lease has expired."""
     if not ask(find_cluster(endpoints, directory, certificates), lambda client: client.renew(lease, timeout=timeout)):
         raise NegativeAnswer(f"lease {lease} has ended, or there was never one")
     if as_json:
@@ -306,7 +311,7 @@ def revoke(
     timeout: Timeout = SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """End a lease, and its keys with it."""
+    """Revoke a lease and delete its keys."""
     ask(find_cluster(endpoints, directory, certificates), lambda client: client.revoke(lease, timeout=timeout))
     if as_json:
         emit_one(Form.JSON, {"lease": lease})

@@ -1,13 +1,13 @@
-"""The commands of `replog`, and their exit codes. The program begins in `replog_program`.
+"""Command dispatch and exit codes of `replog`. The entry point is in `replog_program`.
 
 ::
 
-    0    done; all is well
-    1    it could not be done, the answer is no, or damage was found
-    2    wrong usage or input: nothing was done
-    130  ended by ctrl-C
+    0    success
+    1    the operation failed, its result is negative, or corruption was found
+    2    invalid usage or input; nothing was changed
+    130  interrupted by Ctrl-C
 
-Each module of commands has a function ``register(app)`` that adds them. `MODULES` lists them.
+Each module in `MODULES` adds its commands through ``register(app)``.
 """
 
 from __future__ import annotations
@@ -38,22 +38,22 @@ MODULES: Final = (
 )
 """Modules with a ``register(app: typer.Typer) -> None``."""
 
-_ABOUT: Final = "A replicated log: its nodes, its key-value store, its write-ahead log."
+_ABOUT: Final = "Run and operate a Raft cluster, its key-value store and its write-ahead log."
 
 
 def make_app(word: str = "") -> typer.Typer:
-    """The command line.
+    """Build the command tree.
 
-    `word`: the first argument. If a module has its name, only that one is imported, so that a node
-    starts sooner.
+    `word` is the first argument. If it names a module, only that module is imported, which shortens
+    startup.
     """
     app = typer.Typer(
         name="replog",
         help=_ABOUT,
         no_args_is_help=True,
         rich_markup_mode=None,
-        epilog="Start with `replog up`. In another terminal, in the same directory, `replog kv put`, "
-        "`replog status` and the others find that cluster.",
+        epilog="Start a local cluster with `replog up`. Other commands, such as `replog kv put` and `replog "
+        "status`, find it when you run them in the same directory.",
     )
 
     def show_version(asked: bool) -> None:
@@ -64,7 +64,7 @@ def make_app(word: str = "") -> typer.Typer:
     @app.callback()  # without it, an app of one command would not expect its name
     def _options(
         _version: bool = typer.Option(
-            False, "--version", callback=show_version, is_eager=True, help="Print the version and end."
+            False, "--version", callback=show_version, is_eager=True, help="Print the version and exit."
         ),
     ) -> None:
         pass
@@ -75,11 +75,11 @@ def make_app(word: str = "") -> typer.Typer:
 
 
 def run(arguments: Sequence[str], *, imported: Callable[[], None] = lambda: None) -> int:
-    """Run one command line; returns the exit code. Errors are one line on stderr.
+    """Run a command line and return its exit code. Errors are printed as one line on stderr.
 
-    `imported` is called once all modules are there, before the command begins.
+    `imported` is called after all imports, before the command runs.
     """
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its own lines; what went wrong is in our error
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's own log would duplicate our errors
     app = make_app(arguments[0] if arguments else "")
 
     command = typer.main.get_command(app)
@@ -94,7 +94,7 @@ def run(arguments: Sequence[str], *, imported: Callable[[], None] = lambda: None
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_DAMAGE
     except KeyboardInterrupt:
-        return EXIT_INTERRUPTED  # who pressed ctrl-C knows it
+        return EXIT_INTERRUPTED  # needs no message
     except NegativeAnswer as error:
         return _say(str(error), EXIT_DAMAGE)
     except (CallerError, WrongArgument, WalMissing, WalExists, DirectoryLocked, DirectoryExposed) as error:
@@ -111,12 +111,12 @@ def run(arguments: Sequence[str], *, imported: Callable[[], None] = lambda: None
 
 
 def is_usage_error(error: Exception) -> bool:
-    """Whether typer raised it for the arguments. Its versions keep the class in other modules."""
+    """Whether `error` is a typer usage error. The class's module differs between typer versions."""
     return isinstance(error, next(base for base in typer.BadParameter.__mro__ if base.__name__ == "ClickException"))
 
 
 def say_usage_error(error: Exception) -> int:
-    """One line for what typer found wrong with the arguments; its help where none were given."""
+    """Print a usage error as one line, or the help if there were no arguments."""
     context = getattr(error, "ctx", None)
     message = str(getattr(error, "format_message", error.__str__)())
     if type(error).__name__ == "NoArgsIsHelpError":

@@ -1,4 +1,4 @@
-"""The options that every command for a running cluster has, and what they mean together."""
+"""Connection options shared by the commands that talk to a running cluster."""
 
 from __future__ import annotations
 
@@ -26,15 +26,14 @@ Endpoints = Annotated[
         "--endpoints",
         "-e",
         envvar="REPLOG_ENDPOINTS",
-        help="Addresses of nodes: host:port, separated by commas. One that answers is enough. "
-        "Default: the cluster in --dir.",
+        help="Comma-separated node addresses (host:port). One reachable node is enough. Default: the cluster in --dir.",
         show_default=False,
     ),
 ]
 Directory = Annotated[
     str,
     typer.Option(
-        "--dir", envvar="REPLOG_DIR", parser=values.path, help="Directory of the cluster that `replog up` started."
+        "--dir", envvar="REPLOG_DIR", parser=values.path, help="Directory of the local cluster and its certificates."
     ),
 ]
 ClientCertificates = Annotated[
@@ -43,39 +42,39 @@ ClientCertificates = Annotated[
         "--certificates",
         envvar="REPLOG_CERTIFICATES",
         parser=values.path,
-        help="Directory with your certificate, as `replog cert client` makes it; '' for plain text. "
-        "Default: that of the cluster in --dir.",
+        help="Client certificate directory, from `replog cert client`; '' for plaintext. Default: that of the "
+        "cluster in --dir.",
         show_default=False,
     ),
 ]
 NODES_DEFAULT: Final = 3
-"""How many `replog up` starts."""
+"""Default cluster size of `replog up`."""
 Timeout = Annotated[
     float,
     typer.Option(
         "--timeout",
         parser=values.duration(0.1),
         metavar="DURATION",
-        help="How long to wait, also for an election: 5, 500ms, 2m.",
+        help="Timeout, including any wait for a leader: 5, 500ms, 2m.",
     ),
 ]
 
 
 class Where(NamedTuple):
-    """Where a cluster is, and how to speak with it."""
+    """The addresses, ID and TLS settings needed to connect to a cluster."""
 
     addresses: list[str]
     cluster_id: str = ""
-    """Empty: whichever they belong to."""
+    """Empty accepts any cluster."""
     tls: CertificateFiles | Literal[""] = ""
-    """Empty: plain text."""
+    """Empty means plaintext."""
 
 
 def find_cluster(endpoints: str | None, directory: str, certificates: str | None) -> Where:
-    """The nodes that `endpoints` names; without it those that `replog up` started in `directory`.
+    """Resolve `endpoints`, or else the local cluster in `directory`, to connection settings.
 
-    `certificates`: None for those in `directory`, if they are for these nodes. Raises
-    `ConfigError`, and `NegativeAnswer` when none of the started nodes runs.
+    If `certificates` is None, those in `directory` are used if they belong to these nodes. Raises
+    `ConfigError`, or `NegativeAnswer` if the local cluster is not running.
     """
     named = chosen(certificates, ()) if certificates is not None else None
     if endpoints is not None:
@@ -98,7 +97,7 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
 
 
 def _warned(found: CertificateFiles | None) -> CertificateFiles | Literal[""]:
-    """`found`, and a line on stderr if it ends soon. Raises `ConfigError`."""
+    """Return `found`, with a warning on stderr if it expires soon. Raises `ConfigError`."""
     if found is None:
         return ""
     left = valid_until(found) - datetime.now(UTC)

@@ -36,26 +36,26 @@ Json = Mapping[str, object]
 
 
 class Form(Enum):
-    """How a command prints."""
+    """Output format."""
 
     TABLE = "table"
     JSON = "json"
     YAML = "yaml"
 
 
-JSON_OPTION: Final = typer.Option(False, "--json", help="One JSON object a line, for programs.")
-YAML_OPTION: Final = typer.Option(False, "--yaml", help="YAML, for programs.")
+JSON_OPTION: Final = typer.Option(False, "--json", help="Print JSON, one object per line.")
+YAML_OPTION: Final = typer.Option(False, "--yaml", help="Print YAML.")
 
 
 def form_of(as_json: bool, as_yaml: bool) -> Form:
-    """The form that the two options ask for."""
+    """The output format selected by `--json` and `--yaml`."""
     if as_json and as_yaml:
         raise typer.BadParameter("--json and --yaml exclude each other")
     return Form.JSON if as_json else Form.YAML if as_yaml else Form.TABLE
 
 
 def say(line: object, *, stderr: bool = False) -> None:
-    """Print one line for people."""
+    """Print one escaped, human-readable line."""
     stream = sys.stderr if stderr else sys.stdout
     encoding = stream.encoding or "utf-8"
     stream.write(escape(str(line)).encode(encoding, "backslashreplace").decode(encoding) + "\n")
@@ -84,7 +84,7 @@ def write_data(*fields: bytes) -> None:
 
 
 def emit(form: Form, objects: Iterable[Json]) -> None:
-    """Print objects for programs: one JSON object a line, or the items of one YAML list."""
+    """Print `objects` as JSON Lines or as one YAML list."""
     write = sys.stdout.write
     if form is Form.JSON:
         readable = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -109,7 +109,7 @@ def _yaml(document: object) -> str:
 
 
 def _can_show(document: str) -> bool:
-    """False: it needs the ASCII form of its format, in which everything else is escaped."""
+    """Whether `document` is safe to print as is, rather than in its ASCII-escaped form."""
     if document.isascii() and "\x7f" not in document:
         return True
     is_utf8 = (sys.stdout.encoding or "utf-8").lower().replace("-", "") == "utf8"
@@ -117,7 +117,7 @@ def _can_show(document: str) -> bool:
 
 
 def console(*, stderr: bool = False) -> Console:
-    """Where tables go: as wide as the terminal, or wide enough for a file."""
+    """A console for tables, with a fixed width if the output is not a terminal."""
     from replog.cli.rendering import TextConsole
 
     made = TextConsole(stderr=stderr, highlight=False, markup=False, emoji=False, soft_wrap=False)
@@ -127,7 +127,7 @@ def console(*, stderr: bool = False) -> Console:
 
 
 def format_size(count: int) -> str:
-    """Bytes for people: three digits and a unit of 1,024."""
+    """Format a byte count with a binary unit."""
     value, unit = float(count), "B"
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if value < 1024 or unit == "TiB":
@@ -138,9 +138,9 @@ def format_size(count: int) -> str:
 
 @contextmanager
 def progress(what: str, bytes_total: int) -> Iterator[Callable[[int], None] | None]:
-    """A bar on stderr for work over so many bytes; gives what to call with each batch of bytes.
+    """Show a progress bar on stderr, and yield a callback that advances it by a byte count.
 
-    None where nobody would see or need it.
+    Yields None if the job is small or stderr is not a terminal.
     """
     if bytes_total < _PROGRESS_BYTES_MIN or not sys.stderr.isatty():
         yield None
@@ -164,7 +164,7 @@ def progress(what: str, bytes_total: int) -> Iterator[Callable[[int], None] | No
 
 
 def emit_one(form: Form, item: Json) -> None:
-    """Print one object for programs: one line of JSON, or one YAML mapping."""
+    """Print `item` as one line of JSON or one YAML mapping."""
     if form is Form.JSON:
         emit(form, (item,))
     else:

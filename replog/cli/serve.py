@@ -1,4 +1,4 @@
-"""`replog serve`: one node as a process."""
+"""`replog serve`: run one node as a process."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from replog.system.ownership import keeping_owner
 
 def register(root: typer.Typer) -> None:
     """Add `serve` to the command line."""
-    root.command(short_help="Run one node until SIGTERM or ctrl-C.")(serve)
+    root.command(short_help="Run one node until SIGTERM or Ctrl-C.")(serve)
 
 
 def serve(
@@ -26,8 +26,8 @@ def serve(
         typer.Argument(
             metavar="MACHINE",
             parser=values.word,
-            help="Your state machine as module:Class, also from the current directory. "
-            "Default: kv, the key-value store.",
+            help="State machine as module:Class; the current directory is on the import path. Default: kv, the "
+            "key-value store.",
             show_default=False,
         ),
     ] = None,
@@ -36,7 +36,7 @@ def serve(
         typer.Option(
             "--config",
             parser=values.path,
-            help="TOML file. Variables REPLOG_... override it, or replace it.",
+            help="TOML configuration file. REPLOG_* environment variables override it, or can be used instead.",
             show_default=False,
         ),
     ] = None,
@@ -45,25 +45,25 @@ def serve(
         typer.Option(
             "--certificates",
             metavar="PATH",
-            help="Directory with this node's certificate, as `replog cert node` makes it.",
+            help="Node certificate directory, from `replog cert node`.",
             show_default=False,
         ),
     ] = None,
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Speak plain text, on an address that only this machine reaches.")
+        bool, typer.Option("--insecure", help="Disable TLS. Allowed only on a loopback address.")
     ] = False,
     insecure_anywhere: Annotated[
         bool,
         typer.Option(
             "--insecure-anywhere",
-            help="With --insecure: also where other machines reach it. Whoever does can read and change everything.",
+            help="Allow --insecure on any address. Anyone who can connect can read and change everything.",
         ),
     ] = False,
 ) -> None:
-    """Run one node until SIGTERM or ctrl-C.
+    """Run one node until SIGTERM or Ctrl-C.
 
-    Exit code 0: it was stopped. 1: it failed while it ran. 2: it could not start, and nothing was
-    changed.
+    Exits with 0 after a clean shutdown, 1 after a failure at run time, and 2 if the node could not
+    start, in which case nothing was changed.
     """
     if machine is not None:
         check_machine("MACHINE", machine)

@@ -1,4 +1,4 @@
-"""`replog up`: a cluster of local processes, and a table that shows what they do."""
+"""`replog up`: run a local cluster, one process per node, with a live status table."""
 
 from __future__ import annotations
 
@@ -47,32 +47,34 @@ _ROLE_STYLES = {
 
 def register(root: typer.Typer) -> None:
     """Add `up` to the command line."""
-    root.command(short_help="Run a cluster of local processes, shown live.")(up)
+    root.command(short_help="Run a local cluster and show its status.")(up)
 
 
 def up(
-    nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="How many nodes.")] = NODES_DEFAULT,
+    nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="Number of nodes.")] = NODES_DEFAULT,
     directory: Directory = DIRECTORY_DEFAULT,
-    port: Annotated[int, typer.Option("--port", min=0, max=64000, help="The first port. 0: any free ports.")] = 0,
+    port: Annotated[
+        int, typer.Option("--port", min=0, max=64000, help="Port of the first node; 0: any free ports.")
+    ] = 0,
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Plain text, without certificates; it stays on this machine.")
+        bool, typer.Option("--insecure", help="Disable TLS. The nodes listen on loopback only.")
     ] = False,
 ) -> None:
-    """Run a cluster of local processes and show it live. Ctrl-C stops all of them cleanly.
+    """Run a local cluster, one process per node, and show its status. Ctrl-C shuts it down.
 
-    The next `up` finds its data again. The first one makes certificates, and commands in this
-    directory use them by themselves.
+    Data persists between runs. The first run creates certificates, which commands in this directory
+    use automatically.
     """
     with keeping_owner(directory), asyncio.Runner(loop_factory=loop_factory()) as runner:
         raise typer.Exit(runner.run(run_up(directory, nodes, port, insecure=insecure)))
 
 
 async def run_up(directory: str, count: int, port: int, *, insecure: bool = False) -> int:
-    """Start the cluster of `directory`, and show it until SIGINT or SIGTERM. Returns the exit code.
+    """Run the cluster in `directory` until SIGINT or SIGTERM, and return the exit code.
 
-    The cluster is made where there is none. If a node does not come up, the others serve, and the
-    output says what to do. Raises `ConfigError` when the directory has another number of nodes,
-    `ClusterRuns` when they run already, `NodeNotStarted` when less than a majority comes up.
+    The cluster is created if necessary. If a minority of nodes fails to start, the rest keep
+    serving. Raises `ConfigError` if the directory has a different number of nodes, `ClusterRuns` if
+    the cluster is already running, and `NodeNotStarted` if no majority starts.
     """
     if unused := known_variables(os.environ):
         say(f"not used, as these are for `replog serve`: {', '.join(unused)}", stderr=True)
@@ -87,9 +89,9 @@ async def run_up(directory: str, count: int, port: int, *, insecure: bool = Fals
 
 
 def _known_cluster(directory: str, count: int, port: int, *, insecure: bool) -> LocalCluster | None:
-    """The cluster that `directory` has; None: one can be made as asked.
+    """The existing cluster in `directory`, or None if a new one should be created.
 
-    One of which no node ever had data binds nobody. Raises `ConfigError`.
+    A cluster in which no node has data yet may be replaced. Raises `ConfigError`.
     """
     cluster = LocalCluster.open(directory) if (Path(directory) / CLUSTER_FILE).exists() else None
     if insecure and cluster is not None and cluster.certificate_files is not None:
@@ -127,8 +129,8 @@ async def _run(cluster: LocalCluster, directory: str) -> int:
             raise NodeNotStarted("; ".join(failures.values()))
         await cluster.wait_leader(among=[node_id for node_id in cluster.nodes if node_id not in failures])
         for node_id, failure in failures.items():
-            _say_how_to_bring_it_back(cluster, node_id, failure)
-        _say_how_to_talk_to_it(cluster, directory)
+            _print_restart_hint(cluster, node_id, failure)
+        _print_usage_hints(cluster, directory)
         renewing = loop.create_task(_renew_certificates(cluster))
         await _show(cluster, stop)
         renewing.cancel()
@@ -140,7 +142,7 @@ async def _run(cluster: LocalCluster, directory: str) -> int:
     return 1 if unclean else 0
 
 
-def _say_how_to_talk_to_it(cluster: LocalCluster, directory: str) -> None:
+def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
     where = "" if directory == DIRECTORY_DEFAULT else f" --dir {quote(directory)}"
     running = [node for node in cluster.nodes.values() if cluster.is_running(node.node_id)]
     first = running[0]
@@ -161,7 +163,7 @@ def _say_how_to_talk_to_it(cluster: LocalCluster, directory: str) -> None:
 
 
 def etcdctl_variables(addresses: Sequence[str], tls: CertificateFiles | None) -> str:
-    """What etcd's own command line needs to find the cluster, for a shell."""
+    """Shell variable assignments that point etcdctl at the cluster."""
     variables = {"API": "3", "ENDPOINTS": ",".join(addresses)}
     if tls is not None:
         scheme = "https://"
@@ -171,13 +173,13 @@ def etcdctl_variables(addresses: Sequence[str], tls: CertificateFiles | None) ->
 
 
 def _program() -> str:
-    """How people call `replog` here: by its path where the shell would not find it."""
+    """The command to print for `replog`: its path if it is not on PATH."""
     called = sys.argv[0]
     return "replog" if shutil.which("replog") or Path(called).name != "replog" else quote(called)
 
 
-def _say_how_to_bring_it_back(cluster: LocalCluster, node_id: NodeId, failure: str) -> None:
-    """Say how to start a node again that was not started. Its own error says what is wrong."""
+def _print_restart_hint(cluster: LocalCluster, node_id: NodeId, failure: str) -> None:
+    """Print why a node failed to start, and the command that starts it."""
     say(f"! {node_id} was not started: {failure}")
     say(f"  to start it again: {_program()} serve --config {quote(cluster.node(node_id).config_path)}")
     say(f"  commands of replog need: --dir {quote(cluster.directory)}")
@@ -213,9 +215,9 @@ def status_table(
     rates: Mapping[str, float] | None = None,
     title: str | None = None,
 ) -> Table:
-    """One row a node, by the key of `statuses`; None: it does not answer.
+    """Build a table with one row per node. A status of None means the node is unreachable.
 
-    `rates`: applied entries per second.
+    `rates` gives applied entries per second.
     """
     table = Table(title=title, title_justify="left", box=None, pad_edge=False, padding=(0, 1, 0, 0))
     for name in ("node", "role", "term", "leader", "commit", "applied", "log", "log size"):
@@ -242,7 +244,7 @@ def status_table(
 
 
 async def _renew_certificates(cluster: LocalCluster) -> None:
-    """Once a day, for a cluster that is up for years."""
+    """Renew due certificates daily, so that a long-running cluster outlives them."""
     while True:
         await asyncio.sleep(_RENEW_SECONDS)
         try:
@@ -257,7 +259,7 @@ async def _pause(stop: asyncio.Event) -> None:
 
 
 class _Rates:
-    """Applied entries per second, from one look to the next."""
+    """Applied entries per second between consecutive polls."""
 
     def __init__(self) -> None:
         self._last: dict[NodeId, tuple[float, int]] = {}

@@ -1,6 +1,6 @@
-"""Calls to the nodes of a cluster: to every one for its status, and to the leader, wherever it is.
+"""Admin calls to a cluster: status from every node, and requests routed to the leader.
 
-The addresses given need not be those of all nodes. Whoever answers knows the others.
+The endpoints may be a subset of the nodes; the rest are discovered from the responses.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from replog.security.finding import Tls
 
 _T = TypeVar("_T")
 STATUS_SECONDS_MAX: Final = 2.0
-"""A node that has not answered after this time counts as not reachable."""
+"""A node that does not respond within this time is reported as unreachable."""
 _POLL_SECONDS: Final = 0.1
 
 
@@ -56,9 +56,9 @@ class ClusterCalls:
     # -- every node -------------------------------------------------------------------------------
 
     async def statuses(self) -> dict[str, Status | str]:
-        """The status of each node by its address, or a string that says why there is none.
+        """Each node's status, or an error message, by address.
 
-        Members that become known by the answers are asked as well.
+        Members discovered in the responses are queried too.
         """
         found: dict[str, Status | str] = {}
         pending = list(self._endpoints)
@@ -82,10 +82,10 @@ class ClusterCalls:
     # -- the leader -------------------------------------------------------------------------------
 
     async def at_leader(self, call: Callable[[AdminClient], Awaitable[_T]], *, repeatable: bool = False) -> _T:
-        """The answer of the leader to `call`, whoever leads when it gets there.
+        """Run `call` on the leader, following redirects, and return its result.
 
-        `repeatable`: the call is made again when its answer was lost. Raises what the leader
-        raises, and `Unavailable` when there is no leader before the deadline.
+        If `repeatable`, the call is retried when its outcome is unknown. Raises the leader's error,
+        or `Unavailable` if no leader responds before the deadline.
         """
         untried = list(self._endpoints)
         refused: set[str] = set()
@@ -98,7 +98,7 @@ class ClusterCalls:
                 why = f"{address} is {elsewhere}"
                 if elsewhere.address and elsewhere.address != address:
                     untried.insert(0, elsewhere.address)
-            except PeerRefused as error:  # one that has a wrong certificate may be alone with it
+            except PeerRefused as error:  # perhaps only this node has a bad certificate
                 refused.add(address)
                 if refused.issuperset(self._endpoints):
                     raise
@@ -117,7 +117,7 @@ class ClusterCalls:
     # -- one node ---------------------------------------------------------------------------------
 
     async def at_each(self, call: Callable[[AdminClient], Awaitable[_T]]) -> dict[str, _T | ReplogError]:
-        """The answer of every endpoint, or its error."""
+        """Run `call` on every endpoint, and return each result or error by address."""
 
         async def asked(address: str) -> _T | ReplogError:
             try:

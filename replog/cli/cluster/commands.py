@@ -1,7 +1,7 @@
 """`replog status`, `transfer-leader` and `snapshot take`, for a running cluster.
 
-Exit codes: 0 done; 1 it could not be done (nobody leads, a deadline passed); 2 wrong usage, or the
-cluster refused it and nothing was changed.
+Exit codes: 0 success; 1 failure (no leader, or a timeout); 2 invalid usage, or the cluster rejected
+the request and nothing was changed.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from replog.security.finding import DIRECTORY_DEFAULT
 
 snapshot = typer.Typer(
     name="snapshot",
-    help="Take, check and move snapshots.",
+    help="Take, verify, export and import snapshots.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -48,7 +48,10 @@ def status(
     timeout: Timeout = 5.0,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Every node, its role, and how far it is. Exit code 1 when nobody leads."""
+    """Show each node's role and replication progress.
+
+    Exits with 1 if there is no leader.
+    """
     show_report(find_cluster(endpoints, directory, certificates), timeout, as_json, print_status)
 
 
@@ -62,7 +65,7 @@ def transfer_leader(
     timeout: Timeout = 10.0,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Hand leadership to another voter."""
+    """Transfer leadership to another voter."""
     target = checked_name(node) if node else None
     do_at_leader(
         find_cluster(endpoints, directory, certificates),
@@ -83,7 +86,7 @@ def take(
     timeout: Timeout = 300.0,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Have each of the nodes named write a snapshot now. Exit code 1 when one of them could not."""
+    """Take a snapshot on each endpoint. Exits with 1 if any of them fails."""
     answers = ask(
         find_cluster(endpoints, directory, certificates),
         timeout,

@@ -1,4 +1,4 @@
-"""`replog member`: who belongs to a running cluster."""
+"""`replog member`: list and change the membership of a running cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from replog.validation import parsing
 
 member = typer.Typer(
     name="member",
-    help="Who belongs to a running cluster.",
+    help="List and change cluster membership.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -30,15 +30,15 @@ CatchUpTimeout = Annotated[
         "--timeout",
         parser=values.duration(0.1),
         metavar="DURATION",
-        help="How long to wait. After an interruption the same command goes on.",
+        help="Timeout. Run the command again to resume.",
     ),
 ]
 Force = Annotated[
-    bool, typer.Option("--force", help="Also when too few of the voters can be reached, or a learner is behind.")
+    bool, typer.Option("--force", help="Proceed even if too few voters are reachable or a learner is behind.")
 ]
-NodeName = Annotated[str, typer.Argument(metavar="NODE", help="The node's name.", show_default=False)]
+NodeName = Annotated[str, typer.Argument(metavar="NODE", help="Node ID.", show_default=False)]
 Address = Annotated[
-    str, typer.Argument(metavar="ADDRESS", help="host:port at which the others reach it.", show_default=False)
+    str, typer.Argument(metavar="ADDRESS", help="The host:port that peers connect to.", show_default=False)
 ]
 CATCH_UP_SECONDS: Final = 3_600.0
 
@@ -51,7 +51,7 @@ def list_members(
     timeout: Timeout = 5.0,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Voters, learners, addresses, directories."""
+    """List voters and learners, with addresses and incarnations."""
     show_report(find_cluster(endpoints, directory, certificates), timeout, as_json, print_members)
 
 
@@ -62,15 +62,17 @@ def add_learner_command(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    stays: Annotated[bool, typer.Option("--read-replica", help="It stays a learner when it has caught up.")] = False,
+    stays: Annotated[
+        bool, typer.Option("--read-replica", help="Do not promote the node when it has caught up.")
+    ] = False,
     force: Force = False,
     timeout: Timeout = 30.0,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Give a new node the log.
+    """Add a node as a learner.
 
-    Start it without initial members. It waits for the cluster, and becomes a voter when it has
-    caught up.
+    Start the node without initial members. It waits for the leader to contact it, and is promoted
+    to voter when it has caught up.
     """
     _change(
         find_cluster(endpoints, directory, certificates),
@@ -82,7 +84,7 @@ def add_learner_command(
 
 
 def _add_command(name: str, change: Callable[[str], pb.MemberChange], text: str) -> None:
-    """A command that needs only the node's name; `text` is its help."""
+    """Register a command that takes only a node ID. `text` is its help."""
 
     @member.command(name=name, help=text)
     def command(
@@ -98,12 +100,12 @@ def _add_command(name: str, change: Callable[[str], pb.MemberChange], text: str)
         _change(where, timeout, as_json, [change(checked_name(node))], force)
 
 
-_add_command("promote", promote, "Make a learner a voter, when it has caught up.")
-_add_command("demote", demote, "Make a voter a learner, until it is promoted.")
+_add_command("promote", promote, "Promote a learner that has caught up to voter.")
+_add_command("demote", demote, "Demote a voter to learner, until it is promoted again.")
 _add_command(
     "remove",
     remove,
-    "Take a node out of the cluster.\n\nIt learns of it, and serves no more. A leader hands over first.",
+    "Remove a node from the cluster.\n\nThe node is notified and stops serving. A leader first transfers leadership.",
 )
 
 
@@ -118,7 +120,7 @@ def update_command(
     timeout: Timeout = 30.0,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Record another address of a member."""
+    """Change a member's address."""
     _change(
         find_cluster(endpoints, directory, certificates),
         timeout,
@@ -146,7 +148,7 @@ def change_command(
     timeout: Timeout = 30.0,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Make several changes as one step."""
+    """Apply several membership changes atomically."""
     _change(
         find_cluster(endpoints, directory, certificates),
         timeout,
@@ -158,11 +160,11 @@ def change_command(
 
 @member.command(name="replace")
 def replace_command(
-    old: Annotated[str, typer.Argument(metavar="OLD", help="The member that goes.", show_default=False)],
+    old: Annotated[str, typer.Argument(metavar="OLD", help="The member to remove.", show_default=False)],
     new: Annotated[
         str,
         typer.Argument(
-            metavar="NEW", help="The node that comes. The same name as OLD: as `readmit`.", show_default=False
+            metavar="NEW", help="Its replacement. The same ID as OLD acts like `readmit`.", show_default=False
         ),
     ],
     address: Annotated[
@@ -175,10 +177,10 @@ def replace_command(
     timeout: CatchUpTimeout = CATCH_UP_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Put NEW in the place of OLD.
+    """Replace member OLD with NEW.
 
-    NEW becomes a learner and catches up. OLD hands over if it leads. Then one change swaps the two.
-    The command may be interrupted and run again.
+    NEW joins as a learner and catches up. If OLD is the leader, it transfers leadership. One
+    membership change then swaps the two. It is safe to interrupt the command and run it again.
     """
     outgoing, incoming = checked_name(old), checked_name(new)
     where = _checked_address(address) if address else ""
@@ -195,7 +197,7 @@ def replace_command(
 @member.command(name="readmit")
 def readmit_command(
     node: NodeName,
-    address: Annotated[str, typer.Argument(metavar="ADDRESS", help="host:port, if that is another one now.")] = "",
+    address: Annotated[str, typer.Argument(metavar="ADDRESS", help="New host:port, if the address has changed.")] = "",
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
@@ -203,9 +205,9 @@ def readmit_command(
     timeout: CatchUpTimeout = CATCH_UP_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Take a wiped or restored node back.
+    """Readmit a node whose data was wiped or restored.
 
-    It is a learner at first. The command may be interrupted and run again.
+    The node rejoins as a learner first. It is safe to interrupt the command and run it again.
     """
     name, where = checked_name(node), _checked_address(address) if address else ""
     do_at_leader(

@@ -1,7 +1,6 @@
-"""`replog snapshot list | verify | export | import`, `recover` and `moved`: for stopped nodes.
+"""Commands for stopped nodes: `snapshot list | verify | export | import`, `recover`, `moved`.
 
-They work on a data directory, and take its lock. The error for a running node has its process id.
-Looking changes nothing.
+Each takes the lock of the data directory. If the node is running, the error names its process ID.
 """
 
 from __future__ import annotations
@@ -59,10 +58,10 @@ def register(root: typer.Typer, snapshot: typer.Typer) -> None:
 
 @contextmanager
 def _stopped(directory: str) -> Iterator[str]:
-    """Hold the lock of an existing data directory. Gives the directory of its snapshots.
+    """Lock an existing data directory and yield the path of its snapshot directory.
 
-    Snapshots can be saved also where the hard state is lost. Raises `ConfigError`,
-    `DirectoryLocked`.
+    Works without the hard state file, so that snapshots can still be salvaged. Raises `ConfigError`
+    or `DirectoryLocked`.
     """
     if not hard_state_file.exists(_FS, directory) and not _FS.exists(join(directory, SNAPSHOT_DIRECTORY)):
         raise ConfigError(
@@ -81,12 +80,12 @@ def _stopped(directory: str) -> Iterator[str]:
 
 
 def list_snapshots(directory: Directory, as_json: bool = JSON_OPTION) -> None:
-    """The snapshots in a data directory, by their headers."""
+    """List the snapshots in a data directory. Reads only headers."""
     _look(directory, as_json, whole=False)
 
 
 def verify(directory: Directory, as_json: bool = JSON_OPTION) -> None:
-    """Read every snapshot to its end and check it. Exit code 1 when one is damaged."""
+    """Verify the checksums of all snapshots. Exits with 1 if one is corrupt."""
     _look(directory, as_json, whole=True)
 
 
@@ -165,11 +164,13 @@ def _print_rows(rows: list[Json], *, whole: bool) -> None:
 
 def export(
     directory: Directory,
-    file: Annotated[str, typer.Argument(metavar="FILE", parser=values.path, help="New file.", show_default=False)],
+    file: Annotated[
+        str, typer.Argument(metavar="FILE", parser=values.path, help="Output file; must not exist.", show_default=False)
+    ],
     index: IndexOption = None,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Copy a snapshot, verified, into a file."""
+    """Verify a snapshot and copy it to a file."""
     if os.path.lexists(file):
         raise ConfigError("FILE", file, "a name that is not taken")
     with _stopped(directory) as snapshots:
@@ -199,27 +200,28 @@ def import_(
     file: Annotated[
         str,
         typer.Argument(
-            metavar="FILE", parser=values.path, help="What `replog snapshot export` wrote.", show_default=False
+            metavar="FILE", parser=values.path, help="A file from `replog snapshot export`.", show_default=False
         ),
     ],
     node_id: Annotated[
         str,
         typer.Option(
-            "--node-id", parser=values.word, help="For a new directory: the node it is for.", show_default=False
+            "--node-id", parser=values.word, help="Node ID; required for a new directory.", show_default=False
         ),
     ] = "",
     cluster_id: Annotated[
         str,
         typer.Option(
-            "--cluster-id", parser=values.word, help="For a new directory: the cluster's name.", show_default=False
+            "--cluster-id", parser=values.word, help="Cluster ID; required for a new directory.", show_default=False
         ),
     ] = "",
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Make an exported snapshot a directory's state.
+    """Install an exported snapshot in a data directory.
 
-    It is as if the leader had sent it. A new node then needs only the entries after it. The only
-    voter of a cluster has no leader to send them, so its directory is also recovered.
+    This has the same effect as receiving it from the leader: a new node then needs only the later
+    entries. A cluster's only voter has no leader to send those, so its directory is also recovered,
+    as by `replog recover`.
     """
     if not Path(file).is_file():
         raise ConfigError("FILE", file, "a file that can be read")
@@ -246,7 +248,7 @@ def import_(
 
 
 def _identity(directory: str, node_id: str, cluster_id: str) -> tuple[ClusterConfig, NodeConfig]:
-    """Whose directory it is, as its files say, or the options for a new one."""
+    """The cluster and node config of `directory`: from its files, or from the options if new."""
     if not hard_state_file.exists(_FS, directory):
         if not node_id or not cluster_id:
             raise ConfigError(
@@ -283,19 +285,20 @@ def recover(
         typer.Option(
             "--address",
             parser=values.address,
-            help="host:port at which this node will be reached. Default: as it was.",
+            help="New host:port of this node. Default: unchanged.",
             show_default=False,
         ),
     ] = "",
-    yes: Annotated[bool, typer.Option("--yes", help="Do it. Without this nothing is changed.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Apply the recovery. Without it, only print the plan.")] = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Lost quorum: make a survivor a cluster of one.
+    """Recover from quorum loss as a single-node cluster.
 
-    Use it when a majority is gone for good. It says what may be lost, and does it only with --yes.
+    Use this only when a majority is permanently lost. It prints which writes may be lost, and
+    changes nothing without --yes.
 
-    Stop every node first. Of several survivors take the one whose log ends with the highest term,
-    and of these the one with the highest index.
+    Stop every node first. If several nodes survive, choose the one whose last log entry has the
+    highest term, and then the highest index.
     """
     if not hard_state_file.exists(_FS, directory):
         raise ConfigError("DIR", directory, "the data directory of a node (it has a file hard_state)")
@@ -326,14 +329,14 @@ def recover(
 
 def moved(
     directory: Directory,
-    yes: Annotated[bool, typer.Option("--yes", help="It is the newest copy. Without this nothing is changed.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Confirm. Without it, nothing is changed.")] = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Confirm that a copied data directory is the newest copy.
 
-    The node then takes part again as the one it was. Do this only if the node was stopped while you
-    copied, and has not run on any other copy since. An older copy lacks what the node has promised.
-    Leave it as it is, and use `replog member readmit`.
+    The node then rejoins under its previous identity. Do this only if the node was stopped during
+    the copy and has not run on any other copy since. An older copy may lack votes and entries that
+    the node acknowledged: do not confirm it, and use `replog member readmit` instead.
     """
     with _stopped(directory):
         stored, is_format_1 = migration.load_hard_state(_FS, directory), migration.is_format_1(_FS, directory)

@@ -1,4 +1,4 @@
-"""What the commands for a running cluster share."""
+"""Helpers shared by the admin commands for a running cluster."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _T = TypeVar("_T")
 _PROGRESS_SECONDS: Final = 1.0
 
 
-def ask(where: Where, timeout: float, question: Callable[[ClusterCalls], Awaitable[_T]]) -> _T:
-    """The answer of the cluster to `question`."""
+def ask(where: Where, timeout: float, request: Callable[[ClusterCalls], Awaitable[_T]]) -> _T:
+    """Connect to the cluster, run `request` and return its result."""
 
-    async def asked() -> _T:
+    async def run() -> _T:
         async with ClusterCalls(where.addresses, timeout, tls=where.tls) as calls:
-            return await question(calls)
+            return await request(calls)
 
-    return asyncio.run(asked())
+    return asyncio.run(run())
 
 
 def do_at_leader(
@@ -41,9 +41,10 @@ def do_at_leader(
     watch: str = "",
     repeatable: bool = False,
 ) -> None:
-    """Have the leader do it, and print what was done.
+    """Run `call` on the leader and print the result.
 
-    `watch`: a node whose progress people see meanwhile. `repeatable`: see `ClusterCalls.at_leader`.
+    `watch` names a node whose catch-up progress is shown meanwhile. For `repeatable`, see
+    `ClusterCalls.at_leader`.
     """
 
     async def done(calls: ClusterCalls) -> str:
@@ -62,7 +63,7 @@ def do_at_leader(
 
 
 def show_report(where: Where, timeout: float, as_json: bool, show: Callable[..., None]) -> None:
-    """Ask every node for its status, and print them with `show`. Exit code 1 when nobody leads."""
+    """Query every node's status and print it with `show`. Exits with 1 if there is no leader."""
 
     async def statuses(calls: ClusterCalls) -> ClusterReport:
         return report_of(await calls.statuses())
@@ -77,7 +78,7 @@ def show_report(where: Where, timeout: float, as_json: bool, show: Callable[...,
 
 
 def checked_name(name: str) -> str:
-    """`name`, if it may be a node's. Raises `ConfigError`."""
+    """Trim and validate a node ID. Raises `ConfigError`."""
     name = parsing.trim(name)
     check_name("NODE", name)
     return name

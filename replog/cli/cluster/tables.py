@@ -1,4 +1,4 @@
-"""What `replog status` and `replog member list` print: tables that fit 80 columns, and notes."""
+"""The tables of `replog status` and `replog member list`. They fit in 80 columns."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def print_status(console: Console, report: ClusterReport) -> None:
 
 
 def print_members(console: Console, report: ClusterReport) -> None:
-    """Who is a member, where, and with which data directory."""
+    """Print each member's kind, address, incarnation and lag."""
     console.print(_headline(report), soft_wrap=True)
     table = _table("node", "member", "address", "incarnation", "lag", "now", left=("node", "member", "address", "now"))
     for row in report.nodes:
@@ -91,7 +91,7 @@ def _print_notes(console: Console, report: ClusterReport) -> None:
 
 
 def _table(*names: str, left: tuple[str, ...], narrow: bool = False) -> Table:
-    """Only names of nodes may be broken; they can be long."""
+    """A table in which only the node column wraps, since IDs can be long."""
     table = Table(box=None, pad_edge=False, padding=(0, 1 if narrow else 2, 0, 0), header_style="bold")
     for name in names:
         table.add_column(name, justify="left" if name in left else "right", no_wrap=name != "node", overflow="fold")

@@ -1,4 +1,4 @@
-"""`replog wal bench`: this machine's figures, their targets, and those of a Go library."""
+"""`replog wal bench`: results on this machine, with targets and a Go library's figures."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Row:
     name: str
     unit: str
     base: str | None = None
-    """The bare measurement that the ratio is taken to."""
+    """The baseline row for the ratio."""
     ratio_max: float | None = None
     ratio_min: float | None = None
     value_min: float | None = None
@@ -107,7 +107,7 @@ class Figure:
 
     @property
     def target(self) -> str:
-        """For people."""
+        """The target, formatted for the table."""
         row = self.row
         if row.ratio_max is not None:
             return f"<= {row.ratio_max:g} x"
@@ -118,7 +118,7 @@ class Figure:
         return f"<= {row.value_max:,.0f}" if row.value_max is not None else ""
 
     def as_json(self) -> Json:
-        """For programs."""
+        """The row as a JSON object."""
         return {
             "work": self.row.name,
             "value": round(self.value, 4),
@@ -137,23 +137,21 @@ def bench(
         "--directory",
         "-d",
         parser=parsers.path,
-        help="Where the disk to measure is mounted; a temporary directory in it is used.",
+        help="A directory on the disk to measure. A temporary directory is created in it.",
     ),
-    rounds: int = typer.Option(
-        5, "--rounds", min=1, help="Everything is measured so often; the table has the medians."
-    ),
+    rounds: int = typer.Option(5, "--rounds", min=1, help="Number of rounds. The table shows medians."),
     size: int = typer.Option(
         _OPEN_MIB,
         "--open-mib",
         parser=parsers.size(MIB, "mib"),
         metavar="SIZE",
-        help="MiB of the log that is opened and verified.",
+        help="Log size for the open-and-verify benchmark; a bare number is in MiB.",
     ),
     full: bool = typer.Option(False, "--full", help=f"Open and verify {_FULL_MIB} MiB."),
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
-    """Measure the log on this machine, beside bare writes and syncs of the same run."""
+    """Benchmark the log on this machine against raw writes and syncs from the same run."""
     form = form_of(as_json, as_yaml)
     figures = measure(directory, rounds, _FULL_MIB * MIB if full else size)
     if form is Form.TABLE:

@@ -1,8 +1,7 @@
-"""`replog wal`: make, inspect, check, repair and rewrite a log on disk, and measure this machine.
+"""`replog wal`: create, inspect, verify, repair, rewrite and benchmark a write-ahead log.
 
-A command that only looks needs no lock and changes nothing. It also works while the log is being
-written. The last entries may then look torn. Exit codes: 0 all is well; 1 something is wrong with
-the log; 2 wrong usage or input.
+Read-only commands take no lock, so they also work on a log that is being written; its last entries
+may then appear torn. Exit codes: 0 success; 1 a problem with the log; 2 invalid usage or input.
 """
 
 from __future__ import annotations
@@ -35,7 +34,10 @@ from replog.wal.segment import segment_name
 _FS: Final = OS_FILE_SYSTEM
 
 app = typer.Typer(
-    name="wal", help="The write-ahead log: make, check, repair, measure.", no_args_is_help=True, rich_markup_mode=None
+    name="wal",
+    help="Create, inspect, repair and benchmark write-ahead logs.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
 )
 
 
@@ -62,7 +64,11 @@ class Checksum(StrEnum):
 
 DIRECTORY = typer.Argument(..., help="The log's directory.", show_default=False, parser=values.path)
 LIMIT = typer.Option(
-    "64MiB", "--entry-limit", parser=values.size(), metavar="SIZE", help="A longer length in a file counts as damage."
+    "64MiB",
+    "--entry-limit",
+    parser=values.size(),
+    metavar="SIZE",
+    help="Maximum entry size. A larger length field is treated as corruption.",
 )
 
 
@@ -70,21 +76,21 @@ LIMIT = typer.Option(
 def init(
     directory: str = DIRECTORY,
     length_encoding: Encoding = typer.Option(
-        Encoding.UINT32, "--length-encoding", "-e", parser=values.member_of(Encoding), help="How lengths are written."
+        Encoding.UINT32, "--length-encoding", "-e", parser=values.member_of(Encoding), help="Encoding of entry lengths."
     ),
     checksum: Checksum = typer.Option(
         Checksum.CRC32,
         "--checksum",
         "-c",
         parser=values.member_of(Checksum),
-        help="Which checksum stands behind each entry.",
+        help="Checksum of each entry.",
     ),
     preallocate: int = typer.Option(
         "64MiB",
         "--preallocate",
         parser=values.size(),
         metavar="SIZE",
-        help="Blocks given to the first segment at once; 0 for none.",
+        help="Disk space to preallocate for the first segment; 0 for none.",
     ),
     first_sequence: int = typer.Option(
         0, "--first-sequence", min=0, max=SEQUENCE_MAX - 1, help="Sequence number of the first entry."
@@ -92,7 +98,7 @@ def init(
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
-    """Make an empty log (and its directory)."""
+    """Create an empty log and its directory."""
     form = form_of(as_json, as_yaml)
     options = WalOptions(
         length_encoding=LengthEncoding[length_encoding.name],
@@ -112,11 +118,11 @@ def init(
         emit_one(form, report.as_json())
 
 
-@app.command(short_help="Segments, settings, ranges and sizes.")
+@app.command(short_help="Show segments, settings, ranges and sizes.")
 def describe(
     directory: str = DIRECTORY, limit: int = LIMIT, as_json: bool = JSON_OPTION, as_yaml: bool = YAML_OPTION
 ) -> None:
-    """Segments, settings, ranges and sizes, from the headers and the last segment."""
+    """Show segments, settings, ranges and sizes. Reads only the headers and the last segment."""
     form = form_of(as_json, as_yaml)
     _finish(form, wal_report.describe(_FS, directory, WalOptions(entry_bytes_max=limit)))
 
@@ -125,7 +131,7 @@ def describe(
 def verify(
     directory: str = DIRECTORY, limit: int = LIMIT, as_json: bool = JSON_OPTION, as_yaml: bool = YAML_OPTION
 ) -> None:
-    """Read everything, and say what is wrong and where."""
+    """Verify every entry and report the location of any corruption."""
     form = form_of(as_json, as_yaml)
     options = WalOptions(entry_bytes_max=limit)
     with progress("verifying", _size(directory)) as on_bytes:
@@ -136,14 +142,16 @@ def verify(
 @app.command()
 def dump(
     directory: str = DIRECTORY,
-    data: bool = typer.Option(False, "--data", help="With the data: base64 for programs, its beginning for people."),
+    data: bool = typer.Option(
+        False, "--data", help="Include entry data: a preview in the table, base64 in JSON and YAML."
+    ),
     first: int = typer.Option(0, "--from", min=0, help="First sequence number."),
     last: int | None = typer.Option(None, "--to", min=0, help="Last sequence number.", show_default=False),
     limit: int = LIMIT,
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
-    """Every entry: sequence, segment, offset, length."""
+    """List entries with their sequence, segment, offset and length."""
     form = form_of(as_json, as_yaml)
     walk = Walk(_FS, directory, limit)
     batches = walk.batches(first, last)
@@ -156,15 +164,15 @@ def dump(
         raise typer.Exit(EXIT_DAMAGE)
 
 
-@app.command(short_help="Cut a damaged log; keep what is cut.")
+@app.command(short_help="Truncate a corrupt log, keeping what is removed.")
 def repair(
     directory: str = DIRECTORY,
-    yes: bool = typer.Option(False, "--yes", help="Do it. Without this, only say what would be done."),
+    yes: bool = typer.Option(False, "--yes", help="Apply the repair. Without it, only print the plan."),
     limit: int = LIMIT,
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
-    """Cut a damaged log at the damage; what is cut is kept in files named `broken-...`."""
+    """Truncate a log at the first corruption. Removed data is saved in `broken-...` files."""
     form = form_of(as_json, as_yaml)
     name, options = directory, WalOptions(entry_bytes_max=limit)
     segment_firsts_or_reset(name)
@@ -190,7 +198,7 @@ def repair(
         raise typer.Exit(EXIT_DAMAGE)
 
 
-@app.command(short_help="Write a log again with other settings.")
+@app.command(short_help="Copy a log with different settings.")
 def rewrite(
     source: str = typer.Argument(
         ..., parser=values.path, help="The log to read; it is not changed.", show_default=False
@@ -203,11 +211,16 @@ def rewrite(
         "--length-encoding",
         "-e",
         parser=values.member_of(Encoding),
-        help="Default: the source's.",
+        help="Encoding of entry lengths. Default: the source's.",
         show_default=False,
     ),
     checksum: Checksum | None = typer.Option(
-        None, "--checksum", "-c", parser=values.member_of(Checksum), help="Default: the source's.", show_default=False
+        None,
+        "--checksum",
+        "-c",
+        parser=values.member_of(Checksum),
+        help="Checksum of each entry. Default: the source's.",
+        show_default=False,
     ),
     segment_size: int = typer.Option(
         "64MiB",
@@ -215,16 +228,16 @@ def rewrite(
         "-s",
         parser=values.size(),
         metavar="SIZE",
-        help="Segments end at the first entry that reaches it.",
+        help="Start a new segment after the entry that reaches this size.",
     ),
     preallocate: int = typer.Option(
-        "0", "--preallocate", parser=values.size(), metavar="SIZE", help="Blocks given to a segment at once."
+        "0", "--preallocate", parser=values.size(), metavar="SIZE", help="Disk space to preallocate for each segment."
     ),
     limit: int = LIMIT,
     as_json: bool = JSON_OPTION,
     as_yaml: bool = YAML_OPTION,
 ) -> None:
-    """Copy a log to another directory, with other settings and the same entries."""
+    """Copy a log's entries to a new directory with different settings."""
     form = form_of(as_json, as_yaml)
     firsts = segment_firsts(_FS, source)
     described = wal_report.describe(_FS, source, WalOptions(entry_bytes_max=limit)).segments[-1]
@@ -247,7 +260,7 @@ def rewrite(
         emit_one(form, result.as_json())
 
 
-app.command(short_help="Measure the log beside bare writes and syncs.")(wal_bench.bench)
+app.command(short_help="Benchmark the log against raw writes and syncs.")(wal_bench.bench)
 
 
 def _finish(form: Form, report: wal_report.LogReport) -> None:
