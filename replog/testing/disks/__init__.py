@@ -1,5 +1,6 @@
-"""Disks in memory that lose, tear and fail, and checks of what a program makes of that.
+"""Fake disks, and tests of what a program recovers from them.
 
-Begin with `enumerator`: it crashes a program at every operation on its disk. `virtual` is the disk
-of the simulator. `storage_suite` is what every storage must pass.
+`memory_files` is the one in-memory filesystem. `virtual` adds random crashes and faults for
+simulated clusters, and `enumerator` every crash of one recorded run. `storage_suite` is the
+conformance suite for implementations of `Storage`.
 """

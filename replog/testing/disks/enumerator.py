@@ -10,9 +10,9 @@
 
     print(enumerate_crashes(run, check))
 
-The program runs once, over a filesystem that records its operations
-(`replog.testing.disks.recording`). An operation is *pending* until a sync makes it durable. For
-every prefix of the record, these directories are built and checked:
+The program runs once, over a filesystem that records its operations. An operation is *pending*
+until a sync makes it durable. For every prefix of the record, these directories are built and
+checked:
 
 - All pending operations reached the disk; none did; only those on contents did; only those on names
   did.
@@ -29,35 +29,119 @@ assumes leaves no garbage, no zeros over data, and no torn sectors. Images with 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from random import Random
 from typing import Final, NamedTuple
 
 from replog.errors import ReplogError
 from replog.filesystem import FileSystem
-from replog.testing.disks.memory_files import Inode, MemoryFileSystem
-from replog.testing.disks.recording import (
+from replog.testing.disks.memory_files import (
+    Allocated,
     ContentOperation,
-    DiskState,
-    Marked,
+    Created,
+    DirectorySynced,
+    Inode,
+    MemoryFileSystem,
     NameOperation,
     Operation,
-    RecordingFileSystem,
-    Tear,
+    Removed,
+    Renamed,
+    Synced,
+    Truncated,
     Written,
-    pending_operations,
-    pieces_of,
-    sectors_of,
-    thirds_of,
+    apply_to_names,
+    directory_of,
 )
 
+Tear = Callable[[Inode, Written], None]
+"""Puts what is left of a torn write into the file."""
 Mark = Callable[[object], None]
 Run = Callable[[FileSystem, Mark], None]
 
 BLOCK_BYTES: Final = 4096
 """The unit in which operating systems write their cache back."""
 _DESCRIPTION_CHARS_MAX: Final = 140
+
+
+@dataclass(frozen=True, slots=True)
+class Marked:
+    """A note of the program in the record: that something begins, or is acknowledged."""
+
+    value: object
+
+
+Recorded = Operation | Marked
+
+
+class RecordingFileSystem(MemoryFileSystem):
+    """Records every operation. A crash is a prefix of `record`, applied to the files `base`."""
+
+    def __init__(self, files: Mapping[str, bytes] | None = None, directories: Sequence[str] = ()) -> None:
+        super().__init__(files, directories)
+        self.record: list[Recorded] = []
+        self.base: Final = {path: Inode(inode.number, inode.content) for path, inode in self.inodes.items()}
+        self.observe = lambda operation, _: self.record.append(operation)
+
+    def mark(self, value: object) -> None:
+        self.record.append(Marked(value))
+
+
+def pending_operations(record: Sequence[Recorded], at: int) -> list[int]:
+    """The positions in ``record[:at]`` of the operations that are still pending, ascending."""
+    pending: list[int] = []
+    synced_inodes: set[int] = set()
+    synced_directories: set[str] = set()
+    for position in range(at - 1, -1, -1):
+        match record[position]:
+            case Synced(inode=inode):
+                synced_inodes.add(inode)
+            case DirectorySynced(path=path):
+                synced_directories.add(path)
+            case Written(inode=inode) | Truncated(inode=inode) | Allocated(inode=inode):
+                if inode not in synced_inodes:
+                    pending.append(position)
+            case Created(path=path) | Removed(path=path):
+                if directory_of(path) not in synced_directories:
+                    pending.append(position)
+            case Renamed(source=source, target=target):
+                if not {directory_of(source), directory_of(target)} <= synced_directories:
+                    pending.append(position)
+            case Marked():
+                pass
+    pending.reverse()
+    return pending
+
+
+class _DiskState:
+    """The names and contents of a disk while a record is applied to them."""
+
+    __slots__ = ("inodes", "names")
+
+    def __init__(self, base: Mapping[str, Inode]) -> None:
+        self.names = {path: inode.number for path, inode in base.items()}
+        self.inodes = {inode.number: Inode(inode.number, inode.content) for inode in base.values()}
+
+    def copy(self) -> _DiskState:
+        other = _DiskState({})
+        other.names = dict(self.names)
+        other.inodes = {number: Inode(number, inode.content) for number, inode in self.inodes.items()}
+        return other
+
+    def apply(self, operation: Recorded, tear: Tear | None = None) -> None:
+        if tear is not None and isinstance(operation, Written):
+            tear(self.inode(operation.inode), operation)
+        elif isinstance(operation, ContentOperation):
+            self.inode(operation.inode).apply(operation)
+        elif isinstance(operation, NameOperation):
+            apply_to_names(self.names, operation, 0 if isinstance(operation, Removed) else operation.inode)
+
+    def inode(self, number: int) -> Inode:
+        return self.inodes.setdefault(number, Inode(number))
+
+    def files(self) -> dict[str, bytes]:
+        return {path: bytes(self.inode(number).content) for path, number in sorted(self.names.items())}
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +173,7 @@ only if the image is not possible. Raises AssertionError for a broken promise.
 class CrashFault(AssertionError):
     """A crash that breaks a promise. The message has the image and the operations before it."""
 
-    def __init__(self, image: Image, record: Sequence[Operation], reason: str) -> None:
+    def __init__(self, image: Image, record: Sequence[Recorded], reason: str) -> None:
         self.image = image
         lines = [f"crash behind operation {image.at}, {image.label}: {reason}"]
         start = max(0, image.at - 30)
@@ -139,7 +223,7 @@ class Variant(NamedTuple):
     """
 
 
-def describe(operation: Operation) -> str:
+def describe(operation: Recorded) -> str:
     """One operation as a line."""
     if isinstance(operation, Written):
         return (
@@ -220,7 +304,7 @@ def crash_images(
     record = tuple(recording.record)
     directories = frozenset(recording.directories)
     seen: dict[tuple[int, bytes], bool] = {}
-    settled, settled_at, marks = DiskState(recording.base), 0, 0
+    settled, settled_at, marks = _DiskState(recording.base), 0, 0
     for at in range(len(record) + 1):
         if at and isinstance(record[at - 1], Marked):
             marks += 1
@@ -243,7 +327,7 @@ def crash_images(
                 yield image
 
 
-def _check_image(image: Image, record: Sequence[Operation], check: Check, coverage: Coverage) -> None:
+def _check_image(image: Image, record: Sequence[Recorded], check: Check, coverage: Coverage) -> None:
     marks = [operation.value for operation in record[: image.at] if isinstance(operation, Marked)]
     coverage.checked += 1
     try:
@@ -269,7 +353,7 @@ def _digest(image: Image) -> bytes:
 
 
 def _build(
-    settled: DiskState, settled_at: int, record: Sequence[Operation], variant: Variant, directories: frozenset[str]
+    settled: _DiskState, settled_at: int, record: Sequence[Recorded], variant: Variant, directories: frozenset[str]
 ) -> Image:
     state = settled.copy()
     possible = variant.possible
@@ -287,7 +371,7 @@ def _build(
 
 
 def _variants(
-    record: Sequence[Operation], at: int, pending: Sequence[int], random_count: int, chance: Random | None
+    record: Sequence[Recorded], at: int, pending: Sequence[int], random_count: int, chance: Random | None
 ) -> Iterator[Variant]:
     yield Variant(at, "all reached the disk")
     if not pending:
@@ -312,13 +396,23 @@ def _variants(
             yield _random_variant(record, at, pending, chance, number)
 
 
+def thirds_of(write: Written) -> list[tuple[int, int]]:
+    """Three parts of a write that do not end where sectors end.
+
+    No disk tears a write like this, but a filesystem in between may.
+    """
+    length = len(write.data)
+    cuts = sorted({0, length // 3, 2 * length // 3, length})
+    return list(pairwise(cuts))
+
+
 def _splits(at: int, position: int, write: Written) -> Iterator[Variant]:
-    sectors = sectors_of(write)
+    sectors = write.pieces()
     for start, stop in sectors:
         what = f"operation {position}"
         yield Variant(at, f"{what} only before its byte {start}", tears={position: _keeping([(0, start)])})
         yield Variant(at, f"{what} only from its byte {stop} on", tears={position: _keeping([(stop, len(write.data))])})
-    for unit, pieces in (("sector", sectors), ("block", pieces_of(write, BLOCK_BYTES)), ("third", thirds_of(write))):
+    for unit, pieces in (("sector", sectors), ("block", write.pieces(BLOCK_BYTES)), ("third", thirds_of(write))):
         possible = unit != "third"
         for start, stop in pieces:
             what = f"operation {position}, {unit} at its bytes {start} to {stop}"
@@ -337,7 +431,7 @@ def _splits(at: int, position: int, write: Written) -> Iterator[Variant]:
 
 
 def _random_variant(
-    record: Sequence[Operation], at: int, pending: Sequence[int], chance: Random, number: int
+    record: Sequence[Recorded], at: int, pending: Sequence[int], chance: Random, number: int
 ) -> Variant:
     left_out: set[int] = set()
     tears: dict[int, Tear] = {}
@@ -347,7 +441,7 @@ def _random_variant(
         if choice < 0.3:
             left_out.add(position)
         elif isinstance(operation, Written) and choice < 0.7:
-            tears[position] = _keeping([piece for piece in sectors_of(operation) if chance.random() < 0.5])
+            tears[position] = _keeping([piece for piece in operation.pieces() if chance.random() < 0.5])
     return Variant(
         at, f"random subset {number}: without {sorted(left_out)}, torn {sorted(tears)}", frozenset(left_out), tears
     )

@@ -1,385 +1,257 @@
-"""The disk of the simulator. It loses what was not synced, tears writes, fills up, fails and rots.
+"""The disk of a virtual machine. It loses unsynced data, tears writes, fills up and fails.
 
-It implements `replog.filesystem.FileSystem`, and does exactly what that module assumes of a disk. A
-file has two contents: `content` is what the operating system shows, `durable` is what is on the
-platter. Between them are the pending operations, in order. Names are kept in the same way::
+It does exactly what `replog.filesystem` assumes of a disk. Reads see the page cache; a power cut
+leaves what was synced, and a random part of what is pending::
 
-    pwrite ──> content ──────────────── reads
+    pwrite ──> page cache ───────────── reads
        └─────> pending ── sync ──> durable
-                  └── power cut: some pending sectors, sizes and names become durable,
-                      the others are gone
+                  └── power cut: some pending sectors, sizes and names become durable
 
-A sync that fails makes some pending operations durable, and forgets them all. What it lost still
-shows until the next power cut, but a later sync does not bring it back. (Linux does this since
-4.13. It is known as fsyncgate.)
+A failed sync makes some pending operations durable and forgets them all. The lost data stays
+readable until the next power cut, but a later sync does not save it. Linux behaves like this
+(fsyncgate).
 
-All chance comes from the `random` that is given, so the same seed does the same damage.
+All randomness comes from the given `random`, so the same seed loses the same data.
 """
 
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
 from random import Random
+from weakref import WeakKeyDictionary
 
-from replog.filesystem import SECTOR_BYTES, Bytes, File, Lock
-from replog.testing.disks.names import Names, directory_of, normal
-
-Paths = list[str]
+from replog.filesystem import Bytes, File
+from replog.replica.replica import ReplicaConfig
+from replog.storage.data_directory import DiskStorage
+from replog.storage.interface import Storage
+from replog.testing.disks.memory_files import (
+    Allocated,
+    ContentOperation,
+    Created,
+    DirectorySynced,
+    Inode,
+    MemoryFile,
+    MemoryFileSystem,
+    NameOperation,
+    Operation,
+    Removed,
+    Renamed,
+    Synced,
+    Truncated,
+    Written,
+    apply_to_names,
+    directory_of,
+)
 
 
 class PowerCut(BaseException):
-    """The machine lost power during a call to the disk.
-
-    It is not an `Exception`, so that production code does not catch it.
-    """
+    """The machine lost power. It is no `Exception`, so that production code does not catch it."""
 
 
-class _Inode:
-    """The contents of a file, whatever its names are."""
+class _Durable(Inode):
+    """What the device holds of a file, and the operations that are pending on it."""
 
-    __slots__ = ("content", "durable", "pending")
+    __slots__ = ("pending",)
 
-    def __init__(self, content: bytes = b"") -> None:
-        self.content = bytearray(content)
-        self.durable = bytearray(content)
-        self.pending: list[tuple[int, bytes | None]] = []
+    def __init__(self) -> None:
+        super().__init__(0)
+        self.pending: list[ContentOperation] = []
 
     def settle(self) -> None:
-        """Make all pending operations durable."""
-        for offset, data in self.pending:
-            _put(self.durable, offset, data)
+        for operation in self.pending:
+            self.apply(operation)
         self.pending.clear()
 
-    def lose(self, random: Random, keep: float) -> int:
-        """Make each pending sector and size durable with probability `keep`, and forget the others.
-
-        Returns how many were lost.
-        """
+    def tear(self, random: Random, keep: float) -> int:
+        """Keep each pending sector and size with probability `keep`. Returns how many are lost."""
         lost = 0
-        for offset, data in self.pending:
-            if data is None:
-                if random.random() < keep:
-                    _put(self.durable, offset, None)
-                else:
+        for operation in self.pending:
+            for start, stop in operation.pieces() if isinstance(operation, Written) else [(0, 0)]:
+                if random.random() >= keep:
                     lost += 1
-                continue
-            start = 0
-            while start < len(data):
-                end = min(len(data), SECTOR_BYTES - (offset + start) % SECTOR_BYTES + start)
-                if random.random() < keep:
-                    _put(self.durable, offset + start, data[start:end])
+                elif isinstance(operation, Written):
+                    self.write(operation.data[start:stop], operation.offset + start)
                 else:
-                    lost += 1
-                start = end
+                    self.apply(operation)
         self.pending.clear()
         return lost
 
 
-def _put(content: bytearray, offset: int, data: bytes | None) -> None:
-    """Write `data` at `offset`, or make `offset` the size if `data` is None. Holes become zeros."""
-    size = len(content)
-    if data is None:
-        if offset < size:
-            del content[offset:]
-        else:
-            content.extend(bytes(offset - size))
-        return
-    if offset > size:
-        content.extend(bytes(offset - size))
-    content[offset : offset + len(data)] = data
+class _VirtualFile(MemoryFile):
+    """It is unusable once its process has ended."""
 
+    __slots__ = ("_boot", "_disk")
 
-class VirtualFile:
-    """An open file of a `VirtualDisk`. After a power cut it is dead."""
-
-    __slots__ = ("_boot", "_closed", "_disk", "_inode", "_path", "_writable")
-
-    def __init__(self, disk: VirtualDisk, path: str, inode: _Inode, *, writable: bool) -> None:
-        self._disk, self._path, self._inode, self._writable = disk, path, inode, writable
-        self._boot = disk.boots
-        self._closed = False
-
-    @property
-    def path(self) -> str:
-        return self._path
-
-    def pread(self, length: int, offset: int, /) -> bytes:
-        self._check()
-        return bytes(self._inode.content[offset : offset + length])
+    def __init__(self, disk: VirtualDisk, path: str, inode: Inode, *, writable: bool) -> None:
+        super().__init__(disk, path, inode, writable=writable)
+        self._disk, self._boot = disk, disk.boots
 
     def pwrite(self, data: Bytes, offset: int, /) -> int:
-        self._check(writing=True)
-        disk, inode = self._disk, self._inode
-        disk.step("write", self._path)
-        written = len(data)
-        growth = offset + written - len(inode.content)
-        if growth > 0 and disk.room_bytes is not None:
-            if growth > disk.room_bytes:
-                written -= growth - max(0, disk.room_bytes)
-                if written <= 0:
-                    raise OSError(errno.ENOSPC, "no space left on the virtual disk", self._path)
-                growth = offset + written - len(inode.content)
-            disk.room_bytes -= max(0, growth)
-        copied = bytes(data[:written])
-        _put(inode.content, offset, copied)
-        inode.pending.append((offset, copied))
-        return written
-
-    def sync(self) -> None:
-        self._check()
-        disk = self._disk
-        disk.step("sync", self._path)
-        disk.syncs += 1
-        if disk.fail_syncs > 0:
-            disk.fail_syncs -= 1
-            disk.sync_errors += 1
-            self._inode.lose(disk.random, 0.5)
-            raise OSError(errno.EIO, "the virtual disk failed this sync", self._path)
-        self._inode.settle()
-
-    def truncate(self, size: int) -> None:
-        self._check(writing=True)
-        self._disk.step("truncate", self._path)
-        self._resize(size)
-
-    def allocate(self, size: int) -> None:
-        self._check(writing=True)
-        disk = self._disk
-        disk.step("allocate", self._path)
-        growth = size - len(self._inode.content)
-        if growth <= 0:
-            return
-        if disk.room_bytes is not None and growth > disk.room_bytes:
-            raise OSError(errno.ENOSPC, "no space left on the virtual disk", self._path)
-        self._resize(size)
+        room_bytes = self._disk.room_bytes
+        if room_bytes is not None and (fitting := len(self.inode.content) + max(0, room_bytes) - offset) > 0:
+            data = data[:fitting]  # a short write; only the next one fails
+        return super().pwrite(data, offset)
 
     def drop_cache(self) -> None:
-        """Read from the platter again. What a failed sync lost does not show any more."""
+        """Read from the device again, without what a failed sync has lost."""
         self._check()
-        inode = self._inode
-        inode.content = bytearray(inode.durable)
-        for offset, data in inode.pending:
-            _put(inode.content, offset, data)
-
-    def _resize(self, size: int) -> None:
-        if self._disk.room_bytes is not None:
-            self._disk.room_bytes -= size - len(self._inode.content)
-        _put(self._inode.content, size, None)
-        self._inode.pending.append((size, None))
-
-    def size(self) -> int:
-        self._check()
-        return len(self._inode.content)
-
-    def close(self) -> None:
-        self._closed = True
+        durable = self._disk._durable[self.inode]
+        self.inode.content = bytearray(durable.content)
+        for operation in durable.pending:
+            self.inode.apply(operation)
 
     def _check(self, *, writing: bool = False) -> None:
         if self._boot != self._disk.boots:
             raise PowerCut
-        if self._closed:
-            raise OSError(errno.EBADF, "the file is closed", self._path)
-        if writing and not self._writable:
-            raise OSError(errno.EBADF, "the file is open for reading only", self._path)
+        super()._check(writing=writing)
 
 
-class _VirtualLock:
-    __slots__ = ("_boot", "_disk", "_name")
-
-    def __init__(self, disk: VirtualDisk, name: str) -> None:
-        self._disk, self._name, self._boot = disk, name, disk.boots
-
-    def release(self) -> None:
-        if self._boot == self._disk.boots:
-            self._disk.locks.discard(self._name)
-
-
-class VirtualDisk(Names[_Inode]):
-    """One machine's disk.
-
-    Set a fault by assigning to a public field. It stays until you change it.
-    """
+class VirtualDisk(MemoryFileSystem):
+    """One machine's disk. Inject a fault by assigning to a public attribute."""
 
     def __init__(self, random: Random) -> None:
         super().__init__()
+        self.observe = self._observe
         self.random = random
         self.boots = 0
-        """Power cuts and process ends so far. Files opened before the last one are dead."""
+        """Power cuts and process exits so far."""
         self.room_bytes: int | None = None
-        """Bytes until the disk is full. None: no limit."""
+        """Free space. None: unlimited."""
         self.fail_syncs = 0
         """How many of the next syncs fail. Each loses some pending operations."""
         self.fail_writes = 0
-        """How many of the next writes and creates fail with EIO. They do nothing."""
+        """How many of the next writes and creates fail with EIO, without effect."""
         self.fail_opens = 0
-        """How many of the next opens of a file fail with EMFILE: the process has no descriptor
-        left.
-        """
+        """How many of the next opens fail with EMFILE."""
         self.fuse: int | None = None
-        """Operations until the power is cut. 0 cuts it at the next one."""
-        self.on_step: Callable[[str, str], None] | None = None
+        """Operations until `PowerCut` is raised. 0: the next one raises it."""
         self.syncs = self.sync_errors = self.write_errors = 0
         self.sectors_lost = self.names_lost = 0
-        self._durable_names: dict[str, _Inode] = {}
-        self._pending_names: list[tuple[str, str, str, _Inode]] = []
-        """(directory, source, target, inode).
-
-        A create has no source (""), a remove has no target.
-        """
-
-    # --- The protocol of replog.filesystem
-
-    def create(self, path: str) -> File:
-        name = self._new_name(path)
-        self.step("create", path)
-        if self.room_bytes is not None and self.room_bytes <= 0:
-            raise OSError(errno.ENOSPC, "no space left on the virtual disk", path)
-        inode = self.inodes[name] = _Inode()
-        self._pending_names.append((directory_of(name), "", name, inode))
-        return VirtualFile(self, path, inode, writable=True)
+        self._durable: WeakKeyDictionary[Inode, _Durable] = WeakKeyDictionary()
+        self._durable_names: dict[str, Inode] = {}
+        self._pending_names: list[tuple[str, NameOperation, Inode]] = []
+        """Each with the directory whose sync makes it durable."""
 
     def open(self, path: str, *, writable: bool = False) -> File:
         if self.fail_opens > 0:
             self.fail_opens -= 1
             raise OSError(errno.EMFILE, "too many open files", path)
-        return VirtualFile(self, path, self._inode(path), writable=writable)
+        return super().open(path, writable=writable)
 
-    def size(self, path: str) -> int:
-        return len(self._inode(path).content)
+    def paths(self) -> list[str]:
+        """The paths of all files, sorted."""
+        return sorted(self.inodes)
 
-    def make_dirs(self, path: str) -> None:
-        self._add_directories(normal(path))
+    def power_cut(self, keep: float | None = None) -> int:
+        """Cut the power. Returns how many pending sectors, sizes and names were lost.
 
-    def sync_dir(self, path: str) -> None:
-        name = normal(path)
-        self._check_directory(name)
-        self.step("sync_dir", path)
-        kept = []
-        for change in self._pending_names:
-            if change[0] == name:
-                self._settle_name(change)
+        Each survives with probability `keep`. None: a random probability, which may be 0 or 1.
+        """
+        if keep is None:
+            keep = self.random.choice((0.0, 0.2, 0.5, 0.8, 1.0))
+        before = self.names_lost + self.sectors_lost
+        for _, operation, inode in self._pending_names:
+            if self.random.random() < keep:
+                apply_to_names(self._durable_names, operation, inode)
             else:
-                kept.append(change)
-        self._pending_names = kept
+                self.names_lost += 1
+        self._pending_names.clear()
+        for inode in dict.fromkeys((*self.inodes.values(), *self._durable_names.values())):
+            self.sectors_lost += self._durable[inode].tear(self.random, keep)
+            inode.content = bytearray(self._durable[inode].content)
+        self.inodes = dict(self._durable_names)
+        self.fail_syncs = self.fail_writes = self.fail_opens = 0
+        self.process_exit()
+        return self.names_lost + self.sectors_lost - before
 
-    def rename(self, source: str, target: str) -> None:
-        old, new = normal(source), normal(target)
-        inode = self._inode(source)
-        self._check_directory(directory_of(new))
-        self.step("rename", source)
-        del self.inodes[old]
-        self._free(self.inodes.get(new))
-        self.inodes[new] = inode
-        self._pending_names.append((directory_of(new), old, new, inode))
+    def process_exit(self) -> None:
+        """End the process: its files and locks are released, and no data is lost."""
+        self.boots += 1
+        self.locks = set()
+        self.fuse = None
 
-    def remove(self, path: str) -> None:
-        name = normal(path)
+    def rot(self, path: str, offset: int, flip: int) -> None:
+        """Flip the bits `flip` of one byte, on the device and in the page cache."""
         inode = self._inode(path)
-        self.step("remove", path)
-        del self.inodes[name]
-        self._free(inode)
-        self._pending_names.append((directory_of(name), name, "", inode))
+        for content in (inode.content, self._durable[inode].content):
+            if offset < len(content):
+                content[offset] ^= flip
 
-    def exposure(self, directory: str) -> str:  # noqa: ARG002 - a virtual disk has one user
-        return ""
+    def wipe(self) -> None:
+        """Replace the disk with an empty one."""
+        self.inodes, self._durable_names, self._pending_names, self.directories = {}, {}, [], {""}
+        self.room_bytes = None
+        self.fail_syncs = self.fail_writes = self.fail_opens = 0
+        self.process_exit()
 
-    def lock(self, path: str) -> Lock:
-        return _VirtualLock(self, self._take_lock(path, _Inode))
+    def _file(self, path: str, inode: Inode, *, writable: bool) -> File:
+        return _VirtualFile(self, path, inode, writable=writable)
 
-    # --- Faults
-
-    def step(self, operation: str, path: str) -> None:
-        """Begin an operation that changes the disk. Here the power is cut, or the disk fails."""
+    def _observe(self, operation: Operation, inode: Inode) -> None:
         if self.fuse is not None:
             if self.fuse <= 0:
                 self.fuse = None
                 raise PowerCut
             self.fuse -= 1
-        if self.on_step is not None:
-            self.on_step(operation, path)
-        if self.fail_writes > 0 and operation in ("write", "create", "allocate"):
+        if self.fail_writes > 0 and isinstance(operation, (Written, Created, Allocated)):
             self.fail_writes -= 1
             self.write_errors += 1
-            raise OSError(errno.EIO, "the virtual disk failed this operation", path)
+            raise OSError(errno.EIO, "the virtual disk failed this operation", operation.path)
+        if self.room_bytes is not None:
+            self.room_bytes = self._room_after(operation, inode, self.room_bytes)
+        if isinstance(operation, ContentOperation):
+            self._durable[inode].pending.append(operation)
+        elif isinstance(operation, Synced):
+            self._sync(self._durable[inode], operation.path)
+        elif isinstance(operation, DirectorySynced):
+            for directory, change, named in self._pending_names:
+                if directory == operation.path:
+                    apply_to_names(self._durable_names, change, named)
+            self._pending_names = [each for each in self._pending_names if each[0] != operation.path]
+        else:
+            self._durable.setdefault(inode, _Durable())
+            path = operation.target if isinstance(operation, Renamed) else operation.path
+            self._pending_names.append((directory_of(path), operation, inode))
 
-    def power_cut(self, keep: float | None = None) -> int:
-        """Cut the power. Returns how many pending sectors, sizes and names were lost.
+    def _sync(self, durable: _Durable, path: str) -> None:
+        self.syncs += 1
+        if self.fail_syncs > 0:
+            self.fail_syncs -= 1
+            self.sync_errors += 1
+            durable.tear(self.random, 0.5)
+            raise OSError(errno.EIO, "the virtual disk failed this sync", path)
+        durable.settle()
 
-        Each one survives with probability `keep`. None: all, none or some, as drawn.
-        """
-        if keep is None:
-            keep = self.random.choice((0.0, 0.2, 0.5, 0.8, 1.0))
-        lost = 0
-        for change in self._pending_names:
-            if self.random.random() < keep:
-                self._settle_name(change)
-            else:
-                self.names_lost += 1
-                lost += 1
-        self._pending_names.clear()
-        inodes = {id(inode): inode for inode in (*self.inodes.values(), *self._durable_names.values())}
-        for inode in inodes.values():
-            if inode.pending:
-                sectors = inode.lose(self.random, keep)
-                self.sectors_lost += sectors
-                lost += sectors
-        self.inodes = dict(self._durable_names)
-        for inode in self.inodes.values():
-            if inode.content != inode.durable:
-                inode.content = bytearray(inode.durable)
-        self.boots += 1
-        self.locks.clear()
-        self.fuse = None
-        self.fail_syncs = self.fail_writes = self.fail_opens = 0
-        return lost
+    def _room_after(self, operation: Operation, inode: Inode, room_bytes: int) -> int:
+        size = len(inode.content)
+        match operation:
+            case Removed():
+                return room_bytes + size
+            case Renamed(target=target) if target in self.inodes:
+                return room_bytes + len(self.inodes[target].content)
+            case Truncated():
+                return room_bytes + size - operation.size
+            case Written():
+                growth = operation.offset + len(operation.data) - size
+            case Allocated():
+                growth = operation.size - size
+            case Created() if room_bytes <= 0:
+                growth = 1
+            case _:
+                return room_bytes
+        if growth > max(0, room_bytes):
+            raise OSError(errno.ENOSPC, "no space left on the virtual disk", operation.path)
+        return room_bytes - max(0, growth)
 
-    def process_exit(self) -> None:
-        """End the process, but not the machine.
 
-        Nothing is lost. Its open files are dead, its locks free.
-        """
-        self.boots += 1
-        self.locks.clear()
-        self.fuse = None
-
-    def rot(self, path: str, offset: int, flip: int) -> None:
-        """Flip bits of one byte, on the platter and in what is shown."""
-        inode = self._inode(path)
-        for content in (inode.content, inode.durable):
-            if offset < len(content):
-                content[offset] ^= flip
-
-    def wipe(self) -> None:
-        """Put a new, empty disk in its place."""
-        self.boots += 1
-        self.inodes.clear()
-        self._durable_names.clear()
-        self._pending_names.clear()
-        self.directories = {""}
-        self.locks.clear()
-        self.room_bytes = self.fuse = None
-        self.fail_syncs = self.fail_writes = self.fail_opens = 0
-
-    # --- Looking at it
-
-    def paths(self) -> Paths:
-        """Every file that is shown, sorted."""
-        return sorted(self.inodes)
-
-    def files(self) -> dict[str, bytes]:
-        """Content of every file as shown, by path."""
-        return {path: bytes(self.inodes[path].content) for path in self.paths()}
-
-    # --- Inside
-
-    def _settle_name(self, change: tuple[str, str, str, _Inode]) -> None:
-        _, source, target, inode = change
-        if source:
-            self._durable_names.pop(source, None)
-        if target:
-            self._durable_names[target] = inode
-
-    def _free(self, inode: _Inode | None) -> None:
-        if inode is not None and self.room_bytes is not None:
-            self.room_bytes += len(inode.content)
+def open_virtual_storage(disk: VirtualDisk, config: ReplicaConfig) -> Storage:
+    """Open the storage as a node does, but deterministically: no threads, and seeded ids."""
+    return DiskStorage.open(
+        config.node.directory,
+        config.cluster,
+        config.node,
+        disk,
+        draw_incarnation=lambda: disk.random.randint(1, 2**63 - 1),
+        draw_run_key=lambda: 0,
+        prepare_segments=False,
+    )

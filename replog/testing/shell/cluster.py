@@ -37,8 +37,7 @@ from replog.objects.machine import Objects
 from replog.replica.replica import ReplicaConfig
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage
-from replog.testing.disks.opening import open_virtual_storage
-from replog.testing.disks.virtual import VirtualDisk
+from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.testing.shell.hosts import HOST, Host
 from replog.testing.shell.running import virtual_loop
 from replog.types import NodeId

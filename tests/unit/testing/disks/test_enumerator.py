@@ -7,8 +7,17 @@ from collections.abc import Sequence
 import pytest
 
 from replog.filesystem import FileSystem
-from replog.testing.disks.enumerator import CrashFault, Image, Mark, crash_images, enumerate_crashes, record_run
-from replog.testing.disks.recording import Created, Written, pending_operations, pieces_of, sectors_of, thirds_of
+from replog.testing.disks.enumerator import (
+    CrashFault,
+    Image,
+    Mark,
+    crash_images,
+    enumerate_crashes,
+    pending_operations,
+    record_run,
+    thirds_of,
+)
+from replog.testing.disks.memory_files import Created, Written
 
 DATA = bytes(range(1, 256)) * 5
 
@@ -98,8 +107,8 @@ def test_a_rename_that_reached_the_disk_brings_the_file_whose_create_did_not() -
 def test_a_pending_write_is_split_at_the_sectors_of_the_file_and_not_of_the_write() -> None:
     write = Written("a", 1, 500, bytes(1100))
 
-    assert sectors_of(write) == [(0, 12), (12, 524), (524, 1036), (1036, 1100)]
-    assert pieces_of(write, 4096) == [(0, 1100)]
+    assert write.pieces() == [(0, 12), (12, 524), (524, 1036), (1036, 1100)]
+    assert write.pieces(4096) == [(0, 1100)]
     assert thirds_of(write) == [(0, 366), (366, 733), (733, 1100)]
 
 

@@ -14,10 +14,9 @@ import pytest
 
 from replog import wal
 from replog.errors import DiskFull, StorageError, WalError
-from replog.testing.disks.enumerator import Image, Mark, check_record, record_run
+from replog.testing.disks.enumerator import Image, Mark, Marked, RecordingFileSystem, check_record, record_run
 from replog.testing.disks.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
 from replog.testing.disks.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
-from replog.testing.disks.recording import Marked, RecordingFileSystem
 from replog.wal import ChecksumType, LengthEncoding
 from tests.hunting import sweep
 

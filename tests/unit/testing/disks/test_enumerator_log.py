@@ -14,7 +14,7 @@ import pytest
 
 from replog import wal
 from replog.filesystem import FileSystem
-from replog.testing.disks.enumerator import Coverage, Image, Mark, crash_images, enumerate_crashes, record_run
+from replog.testing.disks.enumerator import Coverage, Image, Mark, Marked, crash_images, enumerate_crashes, record_run
 from replog.testing.disks.log_workloads import (
     DIRECTORY,
     WORKS,
@@ -24,7 +24,6 @@ from replog.testing.disks.log_workloads import (
     small_options,
 )
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.recording import Marked
 from replog.wal import ChecksumType, LengthEncoding
 from tests.hunting import sweep
 

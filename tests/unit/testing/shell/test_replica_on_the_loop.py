@@ -15,8 +15,7 @@ from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage
-from replog.testing.disks.opening import open_virtual_storage
-from replog.testing.disks.virtual import VirtualDisk
+from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.testing.shell import run
 from tests.unit.replica.harness import Register
 
