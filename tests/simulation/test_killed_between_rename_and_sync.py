@@ -24,7 +24,7 @@ def open_storage(disk: VirtualDisk) -> DiskStorage:
     return DiskStorage.open(
         "/n1",
         cluster,
-        NodeConfig(node_id="n1", data_dir="/n1"),
+        NodeConfig(node_id="n1", data_dir="/n1", segment_bytes_max=4096),
         disk,
         draw_incarnation=lambda: 1,
         prepare_segments=False,

@@ -1,66 +1,173 @@
-"""Every bug that the simulator has found stays found: its seed runs again with each change."""
+"""Bugs that seed sweeps have found, each with a directed test that fails when the bug is put back.
+
+A seed reproduces a run only with the same code, so the seeds that found them are not kept.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from pathlib import Path
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from random import Random
 
 import pytest
 
-from replog.testing.mutants import ALL, planted
-from replog.testing.simulator.run import run
-from replog.testing.simulator.simulator import Plan
-from replog.testing.simulator.world.faults import ALL_PROFILES
-from tests.hunting import sweep
+from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.errors import WalDamaged
+from replog.raft.rules.membership import AddLearner
+from replog.replica.sessions.format import Change, Operation
+from replog.replica.sessions.table import CLIENT_SESSION_MIN, Limits, Sessions
+from replog.storage.interface import Write
+from replog.testing.disks.virtual import PowerCut, VirtualDisk
+from replog.testing.mutants import Edit, Mutant, log_scenarios, planted
+from replog.testing.simulator import liveness
+from replog.testing.simulator.clients import AdminRequest
+from replog.testing.simulator.simulator import Plan, Simulator
+from replog.testing.simulator.world.faults import Weather
+from replog.types import HardState
+from replog.wal.options import LengthEncoding
+from tests.simulation import test_killed_between_rename_and_sync as rename
+from tests.simulation import test_length_across_sectors as length
+from tests.simulation import test_snapshot_of_a_node_that_joins as joining
+from tests.unit.replica.sessions import test_session_limits as session_limits
+from tests.unit.replica.sessions import test_sessions as sessions
+
+TABLE = "replog.replica.sessions.table"
 
 
-@dataclass(frozen=True, slots=True)
-class Regression:
-    plan: Plan
-    sentence: str
+def kills_around_the_rename_of_the_hard_state() -> None:
+    """The disk is full at the restart, which otherwise rewrites and syncs the hard state anyway."""
+    for operations in range(8):
+        disk = VirtualDisk(Random(operations))
+        storage = rename.open_storage(disk)
+        disk.fuse = operations
+        with suppress(PowerCut):
+            storage.persist(Write(hard_state=HardState(term=5, vote="n1")))
+        disk.process_exit()
+        disk.room_bytes = -10_000
+        seen = rename.open_storage(disk).recovered.hard_state
+        disk.power_cut(0.0)
+
+        assert rename.open_storage(disk).recovered.hard_state == seen
 
 
-def regressions(text: str) -> list[Regression]:
-    """The lines without comments."""
-    found: list[Regression] = []
-    for line in text.splitlines():
-        if line.strip() and not line.startswith("#"):
-            profile, seed, storm_seconds, sentence = line.split(maxsplit=3)
-            found.append(
-                Regression(Plan(seed=int(seed), profile=profile, storm_seconds=float(storm_seconds)), sentence)
-            )
-    return found
+def torn_writes_with_a_length_across_sectors() -> None:
+    for seed in range(1, 20):
+        length.test_a_torn_write_is_recovered_wherever_its_length_lies(LengthEncoding.UINT32, 1, seed)
 
 
-LINES = regressions((Path(__file__).parent / "regressions.txt").read_text(encoding="utf-8"))
+def session_dated_ahead_expires() -> None:
+    table = Sessions(Limits(idle_ms=100, idle_ms_min=50))
+    opening = [Change(Operation.OPEN, CLIENT_SESSION_MIN, 40)]
+    table.change(opening)
+    table.advance(100)
+    table.change(opening)
+
+    assert CLIENT_SESSION_MIN not in table
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "regression", sweep(LINES, always=LINES[:1]), ids=lambda one: f"{one.plan.profile}-{one.plan.seed}"
-)
-def test_the_seed_of_a_bug_is_clean(regression: Regression) -> None:
-    report = run(regression.plan)
+def snapshot_in_the_turn_that_commits_a_membership() -> None:
+    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=1)))
+    node = simulator.add_node("n1")
+    node.config = replace(node.config, node=replace(node.config.node, snapshot_entries=1))
+    simulator.add_node("n2", joins=True)
+    simulator.start_node("n1")
+    simulator.seconds(1)
+    node.change(partial(node.replica.core.change_membership, [AddLearner(node="n2", address="n2:1")]), AdminRequest(""))
+    simulator.seconds(0.2)
 
-    assert report.broken is None, f"{regression.sentence}\n{report.describe()}"
-    assert report.operations > 0
-
-
-def test_every_line_has_a_profile_that_there_is_and_a_sentence() -> None:
-    assert len(LINES) >= 5
-    for line in LINES:
-        assert line.plan.profile in ALL_PROFILES
-        assert line.sentence.endswith(".")
-        assert line.sentence[0].isupper()
+    assert "n2" in node.replica.snapshot_meta.membership.nodes
 
 
-def test_a_line_that_fails_is_reported_with_its_sentence() -> None:
-    """The canary: with a bug planted the same test fails, and says why the line is there."""
-    mutant = next(one for one in ALL if one.name == "vote reply before sync")
+def one_node_is_lost_and_another_has_a_torn_write() -> None:
+    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3), without=("S14",)))
+    simulator.session_limits = Limits()
+    for name in ("n1", "n2", "n3"):
+        simulator.add_node(name)
+        simulator.start_node(name)
+    simulator.seconds(1)
+    leader = simulator.leader
+    torn = next(node for node in simulator.nodes.values() if node is not leader)
+    log_scenarios._commit_batch(simulator, leader)
+    leader.stop(power=False)
+    torn.stop(power=False)
+    log_scenarios._lose_sector(torn)
+    assert simulator.start_node(torn.node)
+    simulator.seconds(0.01)
 
-    with planted(mutant), pytest.raises(AssertionError, match="A bug came back") as failure:
-        test_the_seed_of_a_bug_is_clean(
-            Regression(Plan(seed=1, profile="crash-loop", storm_seconds=2.0), "A bug came back.")
-        )
+    assert not liveness.has_quorum(simulator)
 
-    assert "seed 1, profile crash-loop: BROKEN S8" in str(failure.value)
+
+def single_voter_loses_its_first_write() -> None:
+    """It restarts with another release, and so writes other entries in the same term."""
+    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=1)))
+    node = simulator.add_node("n1")
+
+    def lose_the_write() -> None:
+        node._storage.writing = None
+        node.stop(power=True)
+
+    node.doomed = lose_the_write
+    for version in (NEWEST_VERSION, VERSION_2):
+        node.install(version)
+        simulator.start_node("n1")
+        simulator.seconds(0.5)
+
+    assert node.doomed is None
+    assert node.replica.applied_index
+
+
+REGRESSIONS = {
+    "a restart trusts a hard state whose rename is not synced": (
+        Edit("replog.storage.opening", "open_directory", "fs.sync_dir(directory)", "pass"),
+        kills_around_the_rename_of_the_hard_state,
+    ),
+    "a torn length across two sectors counts as corruption": (
+        Edit("replog.wal.recovery.torn_write", "_may_be_lost", "return _in_zero", "return False and _in_zero"),
+        torn_writes_with_a_length_across_sectors,
+    ),
+    "a joining node takes a snapshot without a membership": (
+        Edit("replog.replica.snapshots.policy", "Snapshots.take", " or not self._applier.membership.voters", ""),
+        joining.test_no_snapshot_is_taken_before_a_membership_is_known,
+    ),
+    "a session that is dated ahead opens again after it has expired": (
+        Edit(TABLE, "Sessions._end", ", held.drawn + 1", ""),
+        session_dated_ahead_expires,
+    ),
+    "the retained results depend on the batches": (
+        Edit("replog.replica.sessions.session", "Session.acknowledge", "first + len(results) > number + 1", "False"),
+        sessions.test_what_is_kept_does_not_depend_on_how_the_commands_were_cut_into_batches,
+    ),
+    "a temporary refusal makes the client take a new session": (
+        Edit(TABLE, "Sessions.refusal", "drawn < self._drawn_min", "not self._drawn_min <= drawn <= now + 60_000"),
+        session_limits.test_a_client_that_names_a_time_to_come_has_to_wait_for_it,
+    ),
+    # False alarms of the checkers
+    "S15 checks a snapshot in the middle of a turn": (
+        Edit(
+            "replog.testing.simulator.node",
+            "SimulatedNode._observed_turn",
+            "self._storage.snapshots.append(effect)",
+            "world.properties.snapshot(record, effect.meta)",
+        ),
+        snapshot_in_the_turn_that_commits_a_membership,
+    ),
+    "L1 counts a node whose torn write may have been acknowledged": (
+        Edit("replog.testing.simulator.liveness", "has_quorum", " if core._s.promised == NOTHING", ""),
+        one_node_is_lost_and_another_has_a_torn_write,
+    ),
+    "S3 remembers the lost term of a single voter": (
+        Edit("replog.testing.properties.watch", "Watch.write", "in self._term_anew", "in ()"),
+        single_voter_loses_its_first_write,
+    ),
+}
+
+
+@pytest.mark.parametrize("bug", REGRESSIONS, ids=lambda bug: bug.replace(" ", "_"))
+def test_the_directed_test_passes_and_fails_with_the_bug_put_back(bug: str) -> None:
+    edit, scenario = REGRESSIONS[bug]
+
+    scenario()
+
+    with planted(Mutant(name=bug, breaks=bug, edits=(edit,), kills=())), pytest.raises((AssertionError, WalDamaged)):
+        scenario()

@@ -9,17 +9,19 @@ from __future__ import annotations
 from replog.testing.mutants.core_mutants import CORE
 from replog.testing.mutants.judging import Verdict, judge
 from replog.testing.mutants.log_mutants import LOG
+from replog.testing.mutants.owner_mutants import OWNER
 from replog.testing.mutants.planting import CannotPlant, Edit, Mutant, planted
 from replog.testing.mutants.read_mutants import READS
 from replog.testing.mutants.session_mutants import SESSIONS
 from replog.testing.mutants.version_mutants import VERSIONS
 
-ALL: tuple[Mutant, ...] = (*CORE, *SESSIONS, *READS, *VERSIONS, *LOG)
+ALL: tuple[Mutant, ...] = (*CORE, *SESSIONS, *READS, *VERSIONS, *OWNER, *LOG)
 
 __all__ = [
     "ALL",
     "CORE",
     "LOG",
+    "OWNER",
     "READS",
     "SESSIONS",
     "VERSIONS",

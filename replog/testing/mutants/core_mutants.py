@@ -6,6 +6,7 @@ from replog.testing.mutants.core_scenarios import (
     append_matches_before_old_entries,
     commit_is_announced_behind_what_matched,
     leader_that_was_replaced_is_asked_for_a_read,
+    new_leader_is_asked_for_a_read_before_it_commits,
     old_leader_with_the_longest_log_campaigns,
     one_acknowledgement_comes_before_the_leaders_own_sync,
     probe_lands_in_old_entries,
@@ -152,7 +153,7 @@ CORE: tuple[Mutant, ...] = (
                 "needed = max(1, len(voters) // 2)",
             ),
         ),
-        kills=(Seed(profile="crash-loop", seed=2, breaks=("S1", "S4")),),
+        kills=(Seed(profile="crash-loop", seed=3, breaks=("S1", "S4")),),
     ),
     Mutant(
         name="prev term ignored",
@@ -243,7 +244,7 @@ CORE: tuple[Mutant, ...] = (
                 "if reads.waiting:",
             ),
         ),
-        kills=(Seed(profile="quick-restarts", seed=26, breaks=("S12", "S16")),),
+        kills=(Scenario(new_leader_is_asked_for_a_read_before_it_commits, ("S12",)),),
     ),
     Mutant(
         name="read index without a round",

@@ -42,6 +42,20 @@ def leader_that_was_replaced_is_asked_for_a_read() -> None:
         assert index is None or index >= committed, f"S12: a read at {index}, but {committed} was acknowledged before"
 
 
+def new_leader_is_asked_for_a_read_before_it_commits() -> None:
+    """Node 1 commits an entry and is cut off. Node 2 has the entry, but not the commit index."""
+    runner = play(
+        """
+        nodes 1 2 3 pre_vote=false check_quorum=false;
+        campaign 1; stabilize; propose 1 x; ready 1; drop 1->3; deliver 1->2; ready 2; deliver 2->1; ready 1; cut 1;
+        campaign 2; ready 2; deliver 2->3; ready 3; deliver 3->2; read 2 5; stabilize 2 3
+        """
+    )
+    committed = runner.node("1").core.committed_index
+    ((_, index),) = runner.node("2").reads
+    assert index is None or index >= committed, f"S12: a read at {index}, but {committed} was acknowledged before"
+
+
 def one_acknowledgement_comes_before_the_leaders_own_sync() -> None:
     """The leader's disk is still writing entry 2 when the first follower acknowledges it.
 

@@ -53,6 +53,6 @@ def judge(mutant: Mutant) -> Verdict:
             with planted(mutant):
                 found = kill.play()
             if found is not None and found.name in kill.breaks:
-                return Verdict(mutant=mutant, kill=kill, found=found, clean=kill.play(), tried=tuple(tried))
+                return Verdict(mutant=mutant, kill=kill, found=found, clean=kill.control(found), tried=tuple(tried))
             tried.append(f"{kill.describe()} ({'nothing' if found is None else found.name})")
     return Verdict(mutant=mutant, tried=tuple(tried))

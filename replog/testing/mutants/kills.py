@@ -16,8 +16,10 @@ from replog.testing.disks.enumerator import CrashFault
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
+from replog.testing.simulator.world.clock import SECOND
 
 STORM_SECONDS: Final = 3.0
+_CONTROL_MARGIN_SECONDS: Final = 0.25
 CRASHES: Final = "crashes"
 """The name for what the crash enumerator finds."""
 _NAMED: Final = re.compile(r"([SL]\d+): (.*)", re.DOTALL)
@@ -29,6 +31,8 @@ class Found:
 
     name: str
     text: str
+    seconds: float = 0.0
+    """The virtual time at which a simulated run failed."""
 
 
 class Kill(Protocol):
@@ -41,6 +45,10 @@ class Kill(Protocol):
 
     def play(self) -> Found | None:
         """Run it. None: nothing was broken. The same code always gives the same result."""
+        ...
+
+    def control(self, found: Found) -> Found | None:
+        """Run it again, at least as far as where `found` was broken."""
         ...
 
     def spares(self) -> Iterator[Kill]:
@@ -64,8 +72,13 @@ class Seed:
     """How many of the next seeds are spare ones."""
 
     def play(self) -> Found | None:
-        broken = run(self.plan()).broken
-        return Found(broken.name, broken.text) if broken is not None else None
+        return _outcome(self.plan())
+
+    def control(self, found: Found) -> Found | None:
+        seconds = found.seconds + _CONTROL_MARGIN_SECONDS
+        if seconds >= self.storm_seconds:
+            return self.play()
+        return _outcome(replace(self.plan(), storm_seconds=seconds, heals=False))
 
     def plan(self) -> Plan:
         return Plan(seed=self.seed, profile=self.profile, storm_seconds=self.storm_seconds)
@@ -92,11 +105,20 @@ class Scenario:
             return found_in(error)
         return None
 
+    def control(self, found: Found) -> Found | None:  # noqa: ARG002 - a scenario always runs to its end
+        return self.play()
+
     def spares(self) -> Iterator[Scenario]:
         yield from ()
 
     def describe(self) -> str:
         return f"scenario {self.steps.__name__}"
+
+
+def _outcome(plan: Plan) -> Found | None:
+    report = run(plan)
+    broken = report.broken
+    return Found(broken.name, broken.text, report.virtual_us / SECOND) if broken is not None else None
 
 
 def found_in(error: AssertionError) -> Found:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from replog.replica.sessions.format import Change, Operation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
+from replog.testing.mutants.cluster_scenarios import lock_expires_in_an_idle_cluster, replaced_leader_leads_again
 from replog.testing.mutants.kills import Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
 from replog.types import Origin
@@ -77,12 +78,12 @@ SESSIONS: tuple[Mutant, ...] = (
         name="clock goes on from replaced entries",
         breaks="a leader that was cut off brings its own time back with it, and the cluster's jumps",
         edits=(Edit(_CLOCK, "Clock.ends_with", "max(time, self._restored)", "max(time, self._newest)"),),
-        kills=(Seed(profile="stale-messages", seed=36, breaks=("S17",)),),
+        kills=(Scenario(replaced_leader_leads_again, ("S17",)),),
     ),
     Mutant(
         name="nobody lets the time pass",
         breaks="what expires waits for the next command",
         edits=(Edit("replog.replica.proposals", "Proposals._wake", "wakes_at is None", "True"),),
-        kills=(Seed(profile="calm", seed=3, breaks=("L3",)),),
+        kills=(Scenario(lock_expires_in_an_idle_cluster, ("L3",)),),
     ),
 )

@@ -39,8 +39,12 @@ class VirtualExecutors:
         if getattr(executor, "_shutdown", False):
             raise RuntimeError("cannot schedule new futures after shutdown")
         future: asyncio.Future[_T] = self._loop.create_future()
-        earliest = max(self._loop.time(), self._last_start.get(executor, 0.0))
-        start = self._last_start[executor] = earliest + self._delay()
+        host = HOST.get()
+        if host is not None and host.job_seconds is not None:
+            start = self._loop.time() + host.job_seconds(executor)
+        else:
+            earliest = max(self._loop.time(), self._last_start.get(executor, 0.0))
+            start = self._last_start[executor] = earliest + self._delay()
         self._loop.call_at(start, self._run, future, function, arguments)
         return future
 

@@ -6,6 +6,8 @@ inherits it from whoever started the task, and a callback from whoever scheduled
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from concurrent.futures import Executor
 from contextvars import ContextVar, Token
 from types import TracebackType
 from typing import Final, Self
@@ -30,6 +32,8 @@ class Host:
         """Its ends of connections."""
         self.connections_max: int | None = None
         """With so many, it has no descriptors left: it can neither connect nor accept."""
+        self.job_seconds: Callable[[Executor | None], float] | None = None
+        """Draws how long a job waits in an executor. None: a moment, in order of submission."""
         self._entered: list[Token[Host | None]] = []
 
     def __enter__(self) -> Self:

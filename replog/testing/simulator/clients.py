@@ -13,7 +13,6 @@ from random import Random
 from typing import Any, Protocol
 
 from replog.errors import CallerError, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, TryElsewhere, TryLater
-from replog.replica.sessions.interrupted import Interrupted
 from replog.statemachine import CommandError
 from replog.testing.histories.history import NEVER, Operation, Outcome
 from replog.testing.properties.ledger import PropertyBroken
@@ -249,12 +248,18 @@ class SimulatedClients:
     def answered_group(self, waiter: Any, results: Sequence[bytes | CommandError]) -> None:
         self.answered(waiter, results[0])
 
-    def released(self, node: ClientsNode, waiter: Any, value: Any) -> None:
-        """A read may happen now, at the index `value`. Or an admin request has its value."""
+    def released(self, node: ClientsNode, waiter: Any, value: Any, refusal: Exception | None = None) -> None:
+        """A read has its index `value`, or an admin request its result.
+
+        `refusal`: why the node's gate does not let the read see the state now.
+        """
         if isinstance(waiter, AdminRequest):
             waiter.end("ok", value)
         elif isinstance(waiter, Request) and not waiter.done:
             self._world.properties.read(node.node, value, waiter.acknowledged_before)
+            if refusal is not None:
+                self.failed(waiter, refusal)
+                return
             assert node.machine is not None
             answer = node.machine.query(waiter.step.query)
             self._answer(waiter, self._world.workload.result(waiter.step, answer), value)
@@ -275,27 +280,25 @@ class SimulatedClients:
             self.completed += 1
             self._end(request, "ok", result, elsewhere=False)
 
-    def failed(self, waiters: Sequence[Any], error: Exception) -> None:
-        for waiter in waiters:
-            if isinstance(waiter, AdminRequest):
-                waiter.end(
-                    "unknown" if not isinstance(error, (TryElsewhere, TryLater, CallerError)) else "refused", error
-                )
-            elif isinstance(waiter, Attempt):
-                self._attempt_failed(waiter, error)
-            elif isinstance(waiter, Request) and not waiter.done:
-                if isinstance(error, Interrupted):
-                    waiter.numbered = self._resending.take_over(waiter.client, error, waiter)
-                if waiter.numbered is not None:
-                    self._attempt(waiter)
-                elif isinstance(error, NotLeader) and error.leader is not None:
-                    self._target[waiter.client] = error.leader
-                    self._end(waiter, "refused", None, elsewhere=False)
-                elif isinstance(error, (TryElsewhere, TryLater)) or waiter.step.payload is None:
-                    self._end(waiter, "refused", None, elsewhere=True)
-                else:
-                    self._world.coverage.add("operations of unknown outcome")
-                    self._end(waiter, "unknown", None, elsewhere=True)
+    def failed(self, waiter: Any, error: Exception, numbers: Numbers | None = None) -> None:
+        """`numbers`: those that the node gave to the command before it lost its leadership."""
+        if isinstance(waiter, AdminRequest):
+            waiter.end("refused" if isinstance(error, (TryElsewhere, TryLater, CallerError)) else "unknown", error)
+        elif isinstance(waiter, Attempt):
+            self._attempt_failed(waiter, error)
+        elif isinstance(waiter, Request) and not waiter.done:
+            if numbers is not None:
+                waiter.numbered = self._resending.take_over(waiter.client, numbers)
+            if waiter.numbered is not None:
+                self._attempt(waiter)
+            elif isinstance(error, NotLeader) and error.leader is not None:
+                self._target[waiter.client] = error.leader
+                self._end(waiter, "refused", None, elsewhere=False)
+            elif isinstance(error, (TryElsewhere, TryLater)) or waiter.step.payload is None:
+                self._end(waiter, "refused", None, elsewhere=True)
+            else:
+                self._world.coverage.add("operations of unknown outcome")
+                self._end(waiter, "unknown", None, elsewhere=True)
 
     def _end(self, request: Request, outcome: Outcome, result: Any, *, elsewhere: bool) -> None:
         request.done = True

@@ -1,153 +1,485 @@
-"""One node of the simulator: replica, log and storage as shipped, over a virtual disk.
+"""One simulated machine. It runs the production `Group` and `Owner` on a virtual disk.
 
-If a node crashes during a write, the write goes on for a random number of disk operations, and then
-the power is cut. So every step of the log, the hard state and the snapshots is a place to crash.
+The simulator supplies what `Host` supplies in production: the transport and the ticker. It observes
+the node where effects take place: messages at the transport, durability at the storage, and results
+at the callers' futures. So the properties also check the order in which the owner carries them out.
+
+If a node crashes during a write, the write continues for a random number of disk operations before
+the power is cut. So every step of the log, the hard state and the snapshots is a crash point.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Executor
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Protocol
+from types import SimpleNamespace
+from typing import Any, Protocol, cast
 
 from replog.cluster_version import VERSION_2
-from replog.errors import NodeStopped, StorageError
+from replog.config import ClusterConfig, NodeConfig
+from replog.errors import CommandFailed, DiskFull, ReplogError, SessionExpired, StorageError
+from replog.node.driver.owner import Owner
+from replog.node.driver.persist_thread import OneThread
+from replog.node.driver.ticker import Ticker
+from replog.node.driver.waiters import fail
+from replog.node.group import Group
+from replog.raft.messages import AppendEntriesReply
+from replog.replica.announcer import Announcer
 from replog.replica.application import Application
+from replog.replica.effects import Effect, Observe, Persist, RestoreState, TakeSnapshot
+from replog.replica.inputs import Inputs
+from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
-from replog.replica.start import initial_applied_index, restore_state
-from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Storage
+from replog.replica.sessions.interrupted import Interrupted
+from replog.storage.interface import Storage, Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
-from replog.testing.simulator.owner import OwnerTask, OwnerWorld
+from replog.testing.properties.ledger import NodeRecord
+from replog.testing.shell.hosts import HOST, Host
+from replog.testing.simulator.clients import SimulatedClients
 from replog.testing.simulator.watched_machine import WatchedMachine
-from replog.types import NodeId
+from replog.testing.simulator.world.clock import SECOND
+from replog.testing.simulator.world.world import World
+from replog.types import CommandError, Index, NodeId, Numbers, Refusal, SnapshotMeta, SnapshotWriter, Time
 
 OpenStorage = Callable[[VirtualDisk, ReplicaConfig], Storage]
 
+_SYNC_US_MIN = 60
+_SNAPSHOT_SECONDS_MAX = 0.05
 
-class NodeWorld(OwnerWorld, Protocol):
-    """What a node needs of the world around it."""
 
+class NodeWorld(World, Protocol):
+    """What a node needs from the simulator."""
+
+    clients: SimulatedClients
     open_storage: OpenStorage
+    check_core: bool
 
     def application(self, machine: WatchedMachine) -> Application: ...
+
+    def send(self, node: SimulatedNode, messages: Sequence[Message]) -> None: ...
+
+    def observe(self, node: SimulatedNode, effect: Observe) -> None: ...
+
+    def check_restored(self, node: NodeId, index: Index, application: Application) -> None: ...
 
     def disconnect(self, node: NodeId) -> None: ...
 
     def on_node_failed(self, node: SimulatedNode, error: Exception) -> None: ...
 
 
-class SimulatedNode(OwnerTask):
-    """A machine with a disk, and perhaps a running node on it.
+class _Group(Group):
+    """A group that recovers in zero virtual time, with the simulator's session limits."""
 
-    Scenarios use `start`, `stop`, `replica`, `disk` and `machine`.
-    """
+    def __init__(self, config: ReplicaConfig, application: Application, clock: Callable[[], float]) -> None:
+        super().__init__(config.cluster, config.node, application.state_machine, clock)
+        self.application = application
 
-    world: NodeWorld
+    def _new_application(self) -> Application:
+        return self.application
+
+    async def _in_thread(self, work: Callable[..., None], *arguments: Any) -> None:
+        work(*arguments)
+
+    def recover(self, storage: Storage, draw_timeout: Callable[[], int]) -> Replica:
+        def opened(_: ClusterConfig, __: NodeConfig) -> Storage:
+            return storage
+
+        try:
+            self.open(opened, draw_timeout).send(None)
+        except StopIteration as done:
+            return cast("Replica", done.value[0])
+        raise AssertionError("Group.open waits for something other than a thread")
+
+
+class _ObservedStorage:
+    """The storage of one process. It records in the ledger what has become durable."""
+
+    def __init__(self, node: SimulatedNode, storage: Storage) -> None:
+        self._node, self._storage = node, storage
+        self.writing: Write | None = None
+        """Requested by the replica, and not durable yet."""
+        self.snapshots: list[TakeSnapshot] = []
+        """Likewise."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._storage, name)
+
+    def persist(self, write: Write) -> None:
+        node, world = self._node, self._node.world
+        if asyncio._get_running_loop() is not None:  # inline; in a thread the time has passed already
+            world.clock.loop.block(node.sync_seconds())
+        self._storage.persist(write)
+        self.writing = None
+        world.ledger.end_write(node.record, write)
+        if write.discard_from is not None:
+            world.coverage.add("conflicts truncated")
+
+    def write_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter) -> SnapshotMeta:
+        world, record = self._node.world, self._node.record
+        self.snapshots = [each for each in self.snapshots if each.meta is not meta]
+        try:
+            # Not when the snapshot begins: that turn may not have written all it has committed.
+            world.properties.snapshot(record, meta)
+            meta = self._storage.write_snapshot(meta, writer)
+        except StorageError:
+            world.coverage.add("snapshots failed")
+            raise
+        except Exception as error:
+            world.clock.abort(error)
+            raise
+        record.snapshot_index = max(record.snapshot_index, meta.index)
+        world.coverage.add("snapshots written")
+        return meta
+
+    def in_flight(self) -> list[Callable[[], object]]:
+        """The writes that a crash would interrupt, unobserved."""
+        storage = self._storage
+        jobs: list[Callable[[], object]] = [partial(storage.persist, self.writing)] if self.writing is not None else []
+        return jobs + [partial(storage.write_snapshot, each.meta, each.writer) for each in self.snapshots]
+
+
+class SimulatedNode:
+    """A machine with a disk and, while it is `up`, a node process. It is that node's transport."""
 
     def __init__(
         self, world: NodeWorld, node: NodeId, config: ReplicaConfig, random: Random, disk_random: Random
     ) -> None:
-        super().__init__(world, node, config.cluster.tick_ms, random)
+        self.world = world
+        self.node = node
         self.config = config
+        self.record = NodeRecord(node)
         self.disk = VirtualDisk(disk_random)
+        self.replica: Replica | None = None
+        self.machine: WatchedMachine | None = None
+        self.clock_rate = 1.0
+        self.sync_us_max = world.weather.sync_us_max
+        self.apply_us = 0
+        """For how long a turn that applies entries blocks the event loop."""
+        self.doomed: Callable[[], None] | None = None
+        """Crashes this node in the middle of its next write."""
         self.damaged = False
-        """Whether the disk was damaged on purpose, so that the node may refuse to start."""
+        """The disk was corrupted on purpose, so the node may refuse to start."""
         self.retired = False
-        """Whether the node never starts again: it was replaced, or it refused to start."""
+        """The node never starts again: it was replaced, or it refused to start."""
+        self._random = random
+        self._loop = world.clock.loop
+
+    @property
+    def up(self) -> bool:
+        return self.replica is not None
+
+    @property
+    def cluster_time(self) -> Time:
+        return self.replica.cluster_time if self.replica is not None else 0
+
+    @property
+    def busy(self) -> bool:
+        """Whether a write is in flight."""
+        return self.up and self._storage.writing is not None
+
+    # --- The process
 
     def start(self) -> None:
-        """Open the disk and run.
-
-        Raises `StorageError`, and `PowerCut` if the power is cut during recovery.
-        """
+        """Recover from the disk and run. Raises `StorageError`, or `PowerCut` during recovery."""
         assert self.replica is None
-        world = self.world
+        self._host = self._loop.network.host(self.node)
+        self._host.job_seconds = self._job_seconds
+        self._context = Context()
+        self._context.run(HOST.set, self._host)
+        self._met: set[tuple[NodeId, int]] = set()
+        self._unread: list[Message] = []
+        with self.world.clock.entered(self._loop):
+            self._context.run(self._start)
+
+    def _start(self) -> None:
+        world, record, cluster = self.world, self.record, self.config.cluster
         storage = world.open_storage(self.disk, self.config)
         found = storage.recovered
         frames, index = [], found.first_index
         while index <= found.last_index:
-            batch = storage.read_frames(index, found.last_index, 1 << 20)
-            frames.append(batch)
-            index = batch.last_index + 1
-        ledger, record = world.ledger, self.record
-        mirror = ledger.recovered(record, found, frames)
+            frames.append(storage.read_frames(index, found.last_index, 1 << 20))
+            index = frames[-1].last_index + 1
+        mirror = world.ledger.recovered(record, found, frames)
         world.properties.restart(record, found, mirror)
         record.machine_version = VERSION_2
         machine = WatchedMachine(world.workload, self.node, world.properties)
-        application = world.application(machine)
-        restore_state(storage, application)
+        self._storage = _ObservedStorage(self, storage)
+        self._group = group = _Group(self.config, world.application(machine), self._seconds)
+        group.loop_affinity.begin()
+        replica = group.recover(
+            cast("Storage", self._storage),
+            partial(self._random.randint, cluster.election_timeout_ticks_min, cluster.election_timeout_ticks_max),
+        )
         if found.snapshot is not None:
-            world.check_restored(self.node, found.snapshot.index, application)
-        election_min, election_max = (
-            self.config.cluster.election_timeout_ticks_min,
-            self.config.cluster.election_timeout_ticks_max,
-        )
-        replica = Replica(
-            self.config,
-            storage=storage,
-            state_machine=machine,
-            frame_codec=EntryFrameCodec.of(self.config.cluster),
-            draw_timeout=lambda: self._random.randint(election_min, election_max),
-            application=application,
-        )
+            world.check_restored(self.node, found.snapshot.index, replica.application)
         record.log, record.durable_state, record.writing_state = mirror, found.hard_state, None
         record.snapshot_index = found.snapshot.index if found.snapshot is not None else 0
         record.alive, record.is_leader, record.term = True, False, found.hard_state.term
-        record.committed_index, record.applied_index = (
-            replica.core.committed_index,
-            initial_applied_index(storage, machine),
-        )
+        record.committed_index, record.applied_index = replica.core.committed_index, replica.applied_index
         record.incarnation = found.incarnation
         record.match_seen = {}
         record.supported_version = replica.announcer.supported_version()
         world.disconnect(self.node)
-        self._begin(replica, machine)
+        self.replica, self.machine = replica, machine
+        vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
+
+        ticker = Ticker(cluster.tick_ms, self._seconds)
+        host: Any = SimpleNamespace(
+            transport=self,
+            ticker=ticker,
+            observe=partial(world.observe, self),
+            collector=SimpleNamespace(observe_persist=None),
+        )
+        self._owner = owner = group.connect(replica, host, ())
+        # There is no client port to forward commands to, so the simulated clients retry instead.
+        owner.propose_again = lambda waiters, _, error: fail(waiters, error)
+        ticker.start(owner.on_tick)
+        group.start()
+        assert group._task is not None
+        group._task.add_done_callback(self._owner_ended)
+
+    def _seconds(self) -> float:
+        return self._loop.time() * self.clock_rate
+
+    def sync_seconds(self) -> float:
+        """Draw the latency of one sync."""
+        return self._random.uniform(_SYNC_US_MIN, self.sync_us_max) / SECOND
+
+    def _job_seconds(self, executor: Executor | None) -> float:
+        return self.sync_seconds() if isinstance(executor, OneThread) else self._random.random() * _SNAPSHOT_SECONDS_MAX
 
     def install(self, cluster_version: int) -> None:
         """From its next start on, the node runs a release that supports up to this version."""
         self.config = replace(self.config, node=replace(self.config.node, cluster_version_max=cluster_version))
 
+    def pause(self, duration_us: int) -> None:
+        """Freeze the process, as SIGSTOP does."""
+        self._loop.pause(self.node)
+        self.world.clock.after(duration_us, self._resume, self._host)
+
+    def _resume(self, host: Host) -> None:
+        if not host.crashed:
+            self._loop.resume(self.node)
+
     def stop(self, *, power: bool) -> None:
-        """End the process at once. With `power`, the disk loses what was not synced."""
+        """Kill the process. With `power`, the disk loses what was not synced."""
         if self.replica is None:
             return
-        self._let_disk_go_on()
-        if power:
-            lost = self.disk.power_cut()
-            if lost:
-                self.world.coverage.add("torn or lost on power cut")
-        else:
-            self.disk.process_exit()
-        self._end()
-        self.world.disconnect(self.node)
-        self.record.alive = self.record.is_leader = False
-
-    def _let_disk_go_on(self) -> None:
-        """Let writes that are under way go on, up to a random operation of the disk."""
-        replica = self.replica
-        assert replica is not None
-        jobs: list[Callable[[], object]] = []
-        if self._writing is not None:
-            write = self._writing
-            jobs.append(lambda: replica.storage.persist(write))
-        jobs += [partial(replica.storage.write_snapshot, effect.meta, effect.writer) for effect in self._snapshotting]
-        for job in jobs:
+        failure = self._owner.failure
+        if failure is not None and not isinstance(failure, StorageError):
+            self.world.clock.abort(failure)
+        for job in self._storage.in_flight():
             if self._random.random() < 0.8:
                 self.disk.fuse = int(self._random.random() * self._random.choice((3, 12)))
                 self.world.coverage.add("crashes inside a write")
                 with suppress(PowerCut, StorageError):
                     job()
                 self.disk.fuse = None
+        if not power:
+            self.disk.process_exit()
+        elif self.disk.power_cut():
+            self.world.coverage.add("torn or lost on power cut")
+        self._loop.crash(self.node)
+        self.replica = self.machine = None
+        self.world.disconnect(self.node)
+        self.record.alive = self.record.is_leader = False
 
-    def fail(self, error: Exception) -> None:
-        """The storage failed. The node stops, as in production, and comes back later."""
-        assert self.replica is not None
-        for effect in self.replica.close(NodeStopped(str(error))):
-            self.world.clients.failed(effect.waiters, effect.error)
-        self._writing, self._effects = None, None
+    def _owner_ended(self, _: asyncio.Task[None]) -> None:
+        """After a storage failure the process exits. Any other failure ends the run, in `stop`."""
+        error = self._owner.failure or AssertionError(f"the owner of {self.node} ended without a failure")
+        self._owner.failure, self._storage.writing = error, None
         self.stop(power=False)
-        self.world.on_node_failed(self, error)
+        if isinstance(error, StorageError):
+            self.world.coverage.add("full disks" if isinstance(error, DiskFull) else "storage failures")
+            self.world.on_node_failed(self, error)
+
+    # --- Observing turns
+
+    def _observed_turn(self, replica: Replica, machine: WatchedMachine, inputs: Inputs) -> Iterator[Effect]:
+        """Pass the replica's effects on to the owner unchanged, and check the properties."""
+        world, record = self.world, self.record
+        replies = [message for message in inputs.messages if type(message) is AppendEntriesReply]
+        applied_index = record.applied_index
+        try:
+            for effect in Replica.turn(replica, inputs):
+                if machine.broken is not None:
+                    break
+                if type(effect) is Persist:
+                    self._begin_write(replica, effect.write)
+                elif type(effect) is TakeSnapshot:
+                    self._storage.snapshots.append(effect)
+                yield effect
+                if type(effect) is RestoreState:
+                    self._restored(replica, effect.meta)
+            if machine.broken is not None:
+                raise machine.broken
+            world.properties.watch(record, replica)
+            if world.check_core:
+                replica.core.check()
+            if replies and replica.core.is_leader:
+                world.properties.acknowledged(record, replica, replies)
+        except AssertionError as error:
+            world.clock.abort(error)
+            raise
+        if self.apply_us and record.applied_index != applied_index:
+            self._loop.block(self.apply_us / SECOND)
+
+    def _begin_write(self, replica: Replica, write: Write) -> None:
+        world, record = self.world, self.record
+        world.properties.write(record, replica, write)
+        kept = record.log.last_index
+        if write.discard_from is not None:
+            kept = min(kept, write.discard_from - 1)
+        world.ledger.begin_write(record, write)
+        world.properties.written(record, replica, max(record.log.base, kept if write.install is None else 0) + 1)
+        world.properties.watch(record, replica)
+        self._storage.writing = write
+        if self.doomed is not None:
+            crash, self.doomed = self.doomed, None
+            crash()
+            raise PowerCut
+
+    def _restored(self, replica: Replica, meta: SnapshotMeta) -> None:
+        error = replica.quarantine.restore_error
+        if error is None:
+            self.world.check_restored(self.node, meta.index, replica.application)
+            self.world.coverage.add("snapshots installed")
+        elif not isinstance(error, (StorageError, OSError)):  # the node would retry for ever
+            raise error
+
+    # --- The transport
+
+    def send(self, messages: Sequence[Message]) -> None:
+        try:
+            self.world.send(self, messages)
+        except AssertionError as error:
+            self.world.clock.abort(error)
+            raise
+
+    def set_peers(self, addresses: Mapping[NodeId, str]) -> None:
+        """Nothing to do: the simulated network routes by node name."""
+
+    def receive(self, message: Message, incarnation: int, sender: Announcer | None = None) -> None:
+        """Deliver a message from a node whose data directory has this `incarnation`.
+
+        Like the handshake, refuse it if the membership knows another incarnation, or if one side
+        lacks the other's cluster version. `sender` is None if its process has ended since.
+        """
+        replica = self.replica
+        if replica is None:
+            return
+        meeting = (message.source, incarnation)
+        if meeting not in self._met:
+            expected = replica.incarnations.expected(message.source)
+            if expected and expected != incarnation:
+                self.world.coverage.add("refused incarnations")
+                return
+            replica.incarnations.seen(message.source, incarnation)
+            if sender is not None:
+                own = replica.announcer
+                if any(
+                    one.supported_version() < other.required_version() for one, other in ((own, sender), (sender, own))
+                ):
+                    self.world.coverage.add("refused cluster versions")
+                    return
+                own.version_seen(message.source, sender.supported_version())
+                self._met.add(meeting)
+        self._unread.append(message)
+        if len(self._unread) == 1:
+            self._in_process(self._read_messages)
+
+    def _read_messages(self) -> None:
+        """What arrived while the process did not run is one batch, as it is on a socket."""
+        messages, self._unread = self._unread, []
+        self._owner.receive(messages)
+
+    def disconnected(self, peer: NodeId) -> None:
+        """The process of `peer` has ended, and its connection with it."""
+        if self.replica is not None:
+            self._met = {meeting for meeting in self._met if meeting[0] != peer}
+            self.replica.announcer.disconnected(peer)
+
+    def peer_lost(self, peer: NodeId) -> None:
+        if self.replica is not None:
+            self._loop.call_soon(self._owner.peer_lost, peer, context=self._context)
+
+    def _in_process(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Call `function` in the node's process, as soon as that runs."""
+        if self._host.paused or self._host.blocked or not self._loop.is_running():
+            self._loop.call_soon(function, *arguments, context=self._context)
+        else:
+            self._context.run(function, *arguments)
+
+    # --- Requests. Each outcome goes to `SimulatedClients`, with the given `waiter`.
+
+    def propose(self, payload: bytes, waiter: Any) -> None:
+        """Propose one command, as `Node.propose` does."""
+
+        def add() -> asyncio.Future[bytes]:
+            return self._group.writable().inbox.add(payload)
+
+        self._in_process(self._submit, add, waiter, self.world.clients.answered)
+
+    def propose_group(self, payloads: list[bytes], waiter: Any, numbers: Numbers | None = None) -> None:
+        """Propose commands together, as the client service does."""
+        add = partial(self._group.propose_local, payloads, numbers)
+        self._in_process(self._submit, add, waiter, self.world.clients.answered_group)
+
+    def read(self, waiter: Any) -> None:
+        """Begin a linearizable read."""
+        self._ask(Owner.read, waiter, self._release_read)
+
+    def request(self, call: Callable[[], Any], waiter: Any) -> None:
+        self._ask(lambda owner, future: owner.inbox.inputs.requests.append((call, future)), waiter)
+
+    def change(self, call: Callable[[], Any], waiter: Any) -> None:
+        self._ask(lambda owner, future: owner.inbox.inputs.changes.append((call, future)), waiter)
+
+    def take_snapshot(self, waiter: Any) -> None:
+        self._ask(lambda owner, future: owner.inbox.inputs.snapshot_requests.append(future), waiter)
+
+    def _ask(
+        self,
+        enqueue: Callable[[Owner, asyncio.Future[Any]], object],
+        waiter: Any,
+        on_result: Callable[[Any, Any], None] | None = None,
+    ) -> None:
+        def add() -> asyncio.Future[Any]:
+            owner, future = self._group.writable(), self._loop.create_future()
+            if not enqueue(owner, future):
+                owner.inbox.wake()
+            return future
+
+        self._in_process(self._submit, add, waiter, on_result or partial(self.world.clients.released, self))
+
+    def _release_read(self, waiter: Any, index: Index) -> None:
+        self.world.clients.released(self, waiter, index, self._owner.gate.refusal())
+
+    def _submit(
+        self, add: Callable[[], asyncio.Future[Any]], waiter: Any, on_result: Callable[[Any, Any], None]
+    ) -> None:
+        try:
+            add().add_done_callback(partial(self._settle, waiter, on_result))
+        except ReplogError as error:
+            self.world.clients.failed(waiter, error)
+
+    def _settle(self, waiter: Any, on_result: Callable[[Any, Any], None], future: asyncio.Future[Any]) -> None:
+        clients = self.world.clients
+        match future.exception():
+            case None:
+                on_result(waiter, future.result())
+            case CommandFailed(kind=kind, detail=message):
+                clients.answered(waiter, CommandError(kind, message))
+            case SessionExpired() as error:
+                clients.answered(waiter, Refusal(error))
+            case Interrupted() as error:
+                clients.failed(waiter, error, error.numbers_of(future))
+            case error:
+                assert isinstance(error, Exception)
+                clients.failed(waiter, error)

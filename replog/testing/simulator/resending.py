@@ -13,7 +13,6 @@ from typing import Final
 
 from replog.client.sessions import NumberedBatch, Sessions
 from replog.errors import OutcomeUnknown, ReplogError, SessionExpired
-from replog.replica.sessions.interrupted import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX, Limits
 from replog.rpc import client_pb2 as pb
 from replog.testing.simulator.world.clock import MILLISECOND, SECOND
@@ -103,11 +102,11 @@ class Resending:
             sessions = self._sessions[name] = Sessions(self._seconds, lambda: self._random.getrandbits(63))
         return sessions
 
-    def take_over(self, client: int, interrupted: Interrupted, waiter: object) -> Numbered | None:
+    def take_over(self, client: int, numbers: Numbers) -> Numbered | None:
         """Go on with the numbers that a node gave to the command before it lost its leadership."""
         if not self._share:
             return None
-        return Numbered(self._of(client), interrupted.numbers_of(waiter))
+        return Numbered(self._of(client), numbers)
 
     def heard(self, cluster_time: Time) -> Time:
         """What the client knows of the cluster's time: it may have connected long ago."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from replog.testing.disks.opening import open_virtual_storage
+from replog.testing.disks.virtual import open_virtual_storage
 from replog.testing.histories.history import Operation
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.liveness import demand_progress
@@ -40,6 +40,8 @@ def run(
     except AssertionError as error:
         report.broken = PropertyBroken("assertion", _where(error))
         report.broken.__cause__ = error
+    finally:
+        simulator.clock.close()
     if history is not None:
         history += simulator.clients.close()
     _count(simulator)
@@ -58,6 +60,8 @@ def _play(simulator: Simulator) -> None:
     simulator.clients.begin()
     Storm(simulator, int(plan.storm_seconds * SECOND)).begin()
     simulator.seconds(plan.storm_seconds)
+    if not plan.heals:
+        return
     simulator.clients.running = False
     simulator.heal()
     simulator.clients.operations_max = None

@@ -32,14 +32,12 @@ from replog.replica.events import StateDiverged
 from replog.replica.messages import Message
 from replog.replica.replica import ReplicaConfig
 from replog.replica.sessions.table import Sessions
-from replog.testing.disks.opening import open_virtual_storage
-from replog.testing.disks.virtual import PowerCut
+from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.properties.ledger import Ledger, PropertyBroken
 from replog.testing.properties.watch import Watch
 from replog.testing.simulator.clients import SimulatedClients
 from replog.testing.simulator.network import LinkFaults, VirtualNetwork
 from replog.testing.simulator.node import OpenStorage, SimulatedNode
-from replog.testing.simulator.owner import OwnerTask
 from replog.testing.simulator.resending import Resending, draw_limits
 from replog.testing.simulator.watched_machine import WatchedMachine
 from replog.testing.simulator.wire import Wire, received_by_value
@@ -71,6 +69,8 @@ class Plan:
     """Whether to check the core's own invariants after every turn. This is slow."""
     without: tuple[str, ...] = ()
     """Properties that are off."""
+    heals: bool = True
+    """False ends the run with the faults, without checking liveness and the history."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -131,7 +131,7 @@ class Simulator:
         self.plan = plan
         self.check_core = plan.check_core
         self.weather = plan.weather if plan.weather is not None else draw_weather(self.stream("weather"), plan.profile)
-        self.clock = VirtualClock()
+        self.clock = VirtualClock(plan.seed)
         self.coverage = Coverage()
         self.ledger = Ledger()
         self.ledger.now_ms = lambda: self.clock.now_us / MILLISECOND * (1 + self.weather.drift)
@@ -200,7 +200,7 @@ class Simulator:
         self.ledger.records[name] = node.record
         return node
 
-    def _drawn_limits(self) -> dict[str, int]:
+    def _drawn_limits(self) -> dict[str, Any]:
         """The limits of this run.
 
         Most are small, so that rollover, compaction and full send windows are common.
@@ -214,6 +214,7 @@ class Simulator:
             "cache_bytes": random.choice((256, 2048, 65536)),
             "segment_bytes_max": random.choice((4096, 16384)),
             "quickest_majority_after": random.choice((0, 1, 2, 6)),
+            "sync_mode": random.choice(("adaptive", "thread")),
         }
 
     def start_node(self, name: NodeId) -> bool:
@@ -276,7 +277,7 @@ class Simulator:
 
     # --- What nodes do
 
-    def send(self, node: OwnerTask, messages: Sequence[Message]) -> None:
+    def send(self, node: SimulatedNode, messages: Sequence[Message]) -> None:
         replica = node.replica
         assert replica is not None
         self.properties.send(node.record, replica, messages)
@@ -314,7 +315,7 @@ class Simulator:
             if node is not None:
                 node.peer_lost(target)
 
-    def observe(self, node: OwnerTask, effect: Observe) -> None:
+    def observe(self, node: SimulatedNode, effect: Observe) -> None:
         for event in effect.events:
             if isinstance(event, RoleChanged):
                 self.trace(f"{node.node} is {event.role.value} in term {event.term}: {event.reason}")

@@ -112,4 +112,4 @@ def test_events_at_one_time_happen_in_the_order_they_were_scheduled() -> None:
     clock.run_until(10)
 
     assert seen == [99, 0, 1, 2, 3, 4]
-    assert clock.events == 6
+    assert clock.events == 7, "with the callback that stops the loop"

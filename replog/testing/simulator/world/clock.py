@@ -1,14 +1,23 @@
-"""Virtual time: one heap of (time, sequence, event), so that the same seed gives the same run.
+"""The simulator's view of the virtual event loop: a clock in microseconds, and scheduled actions.
 
-Times are whole microseconds, because sums of floats depend on their order. Events of the same time
-happen in the order in which they were scheduled.
+Nodes run on the same loop as ordinary asyncio code. Actions belong to no node, so they run even if
+the node that scheduled them has crashed or is paused.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from heapq import heappop, heappush
-from typing import Any, Final
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from contextvars import Context
+from threading import get_ident
+from typing import Any, Final, cast
+
+from replog.testing.disks.virtual import PowerCut
+from replog.testing.shell.loop import VirtualLoop
+from replog.testing.shell.scheduler import START_SECONDS
+from replog.text.loggers import named_logger
 
 MILLISECOND: Final = 1_000
 SECOND: Final = 1_000_000
@@ -17,31 +26,69 @@ Action = Callable[[Any], None]
 
 
 class VirtualClock:
-    """The heap and the present. Invariant: no event on the heap lies before `now_us`."""
+    """Drives a `VirtualLoop` from synchronous code."""
 
-    __slots__ = ("_heap", "_sequence", "events", "now_us")
+    def __init__(self, seed: int | str = 0) -> None:
+        self.loop = VirtualLoop(seed)
+        self.loop.set_exception_handler(self._on_exception)
+        self._context = Context()
+        self._error: BaseException | None = None
 
-    def __init__(self) -> None:
-        self.now_us = 0
-        self.events = 0
-        """Events that have happened."""
-        self._heap: list[tuple[int, int, Action, Any]] = []
-        self._sequence = 0
+    @property
+    def now_us(self) -> int:
+        return round((self.loop.time() - START_SECONDS) * SECOND)
+
+    @property
+    def events(self) -> int:
+        """The number of callbacks that have run."""
+        return self.loop.callbacks
 
     def after(self, delay_us: int, action: Action, argument: Any = None) -> None:
-        """Call ``action(argument)`` `delay_us` from now. 0: after all that is due now."""
-        self.at(self.now_us + delay_us, action, argument)
+        """Call ``action(argument)`` after `delay_us`."""
+        self.loop.call_at(self.loop.time() + delay_us / SECOND, action, argument, context=self._context)
 
     def at(self, time_us: int, action: Action, argument: Any = None) -> None:
-        assert time_us >= self.now_us
-        self._sequence = sequence = self._sequence + 1
-        heappush(self._heap, (time_us, sequence, action, argument))
+        self.loop.call_at(START_SECONDS + time_us / SECOND, action, argument, context=self._context)
 
     def run_until(self, time_us: int) -> None:
-        """Let everything happen up to `time_us`."""
-        heap = self._heap
-        while heap and heap[0][0] <= time_us:
-            self.now_us, _, action, argument = heappop(heap)
-            self.events += 1
-            action(argument)
-        self.now_us = max(self.now_us, time_us)
+        """Run the loop up to `time_us`. Raises the first exception of a callback, or of `abort`."""
+        if self._error is None:
+            self.at(time_us, VirtualLoop.stop, self.loop)
+            with self.entered(None):
+                self.loop.run_forever()
+        if self._error is not None:
+            self.close()
+            raise self._error
+
+    def close(self) -> None:
+        """Release all tasks, including those of crashed nodes. The loop cannot run again."""
+        with self.entered(self.loop):
+            for task in asyncio.all_tasks(self.loop):
+                cast("Coroutine[Any, Any, Any]", task.get_coro()).close()
+
+    def abort(self, error: BaseException) -> None:
+        """End the run with `error`. For errors that the code under test would catch."""
+        if self._error is None:
+            self._error = error
+        self.loop.stop()
+
+    @contextmanager
+    def entered(self, loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
+        """Make `loop` the running loop in place of the caller's, and mute the nodes' log."""
+        outer, thread, logger = asyncio._get_running_loop(), get_ident(), named_logger("replog")
+
+        def is_foreign(_: logging.LogRecord) -> bool:
+            return get_ident() != thread
+
+        logger.filters.insert(0, is_foreign)  # ahead of the rate limit, which real nodes share
+        asyncio._set_running_loop(loop)
+        try:
+            yield
+        finally:
+            asyncio._set_running_loop(outer)
+            logger.removeFilter(is_foreign)
+
+    def _on_exception(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        # Reports without a handle come from the garbage collector, which no seed controls.
+        if "handle" in context and not isinstance(context["exception"], PowerCut):
+            self.abort(context["exception"])
