@@ -1,16 +1,12 @@
-"""Tools to test with, for users of replog: try a state machine, check a history, run a seed.
+"""Test tools: in-process clusters, a state machine checker, a linearizability checker, a simulator.
 
-- `cluster` gives a test three nodes in some milliseconds: ``docs/testing.md``.
-- `check_state_machine` tries a state machine or a replicated class of your own:
-  ``docs/state-machines.md``.
-- `histories` judges whether what clients did is linearizable.
-- `simulator` runs whole clusters in virtual time, from a seed: ``docs/testing.md``.
+- `cluster` starts three nodes in virtual time, within milliseconds.
+- `check_state_machine` checks a state machine or a replicated class against replog's rules.
+- `histories` checks whether a history of client operations is linearizable.
+- `shell` runs asyncio programs, including whole nodes, on a deterministic virtual event loop.
+- `simulator` runs seeded fault-injection tests of a cluster.
 
-The same is on the command line: ``python -m replog.testing --help``.
-
-Inside, `machines` is the suite for state machines, `disks` are virtual disks and the crashes they
-can have, `properties` are the rules that a cluster keeps, and `mutants` are bugs that the rules
-must catch.
+See ``docs/testing.md``, and ``python -m replog.testing --help`` for the command line.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""``python -m replog.testing``: try a state machine, check a history, run a seed."""
+"""The entry point of ``python -m replog.testing``."""
 
 from __future__ import annotations
 

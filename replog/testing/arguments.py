@@ -1,4 +1,6 @@
-"""Numbers on the command line. A check of nothing must not pass, so 0 is refused where it would."""
+"""Numeric argument types. They reject 0 where it would make a check pass without checking
+anything.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""``python -m replog.testing check``: is the history in a file linearizable?
+"""``python -m replog.testing check``: check whether a history file is linearizable.
 
-The exit code is the same with and without ``--json``: 0 linearizable, 1 not linearizable, 2 there
-is no history to judge, 3 undecided.
+The exit code is the same with and without ``--json``: 0 linearizable, 1 not linearizable, 2 invalid
+or empty history, 3 undecided.
 """
 
 from __future__ import annotations
@@ -29,31 +29,29 @@ def add_check(commands: Any) -> None:
     """Add the command to the subparsers of ``python -m replog.testing``."""
     judge = commands.add_parser(
         "check",
-        help="is the history in FILE linearizable?",
-        epilog="exit code: 0 linearizable, 1 not linearizable, 2 the file holds no history to judge, 3 undecided",
+        help="check whether a history is linearizable",
+        epilog="exit code: 0 linearizable, 1 not linearizable, 2 invalid or empty history, 3 undecided",
     )
     judge.add_argument(
         "file",
         help="JSON lines (see replog.testing.histories.history), Jepsen's EDN or JSON events, jepsen.util lines; -"
         " for standard input",
     )
-    judge.add_argument("--html", metavar="OUT", help="draw the history (the keys that failed) into this HTML file")
+    judge.add_argument("--html", metavar="OUT", help="write a diagram of the failed keys to this HTML file")
     judge.add_argument("--json", action="store_true", help="print the verdict and its reason as one JSON object")
     judge.add_argument(
         "--model",
         choices=["auto", *MODELS, StoreModel.name],
         default="auto",
-        help="auto: register, or register-empty where gets answer '' and never null; store where there are watches"
+        help="auto: register, or register-empty if gets return '' and never null; store if there are watches"
         " (see replog.testing.histories.store_model)",
     )
-    judge.add_argument(
-        "--initial", metavar="VALUE", help="what each key holds before the history begins, as JSON (default: nothing)"
-    )
+    judge.add_argument("--initial", metavar="VALUE", help="initial value of each key, as JSON (default: absent)")
     judge.add_argument(
         "--configurations-max",
         type=whole(1),
         default=CONFIGURATIONS_MAX,
-        help="budget per key, for time and memory; used up means undecided (default %(default)s)",
+        help="search budget per key; exceeding it gives the verdict undecided (default %(default)s)",
     )
     judge.set_defaults(run=_run)
 

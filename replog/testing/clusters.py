@@ -1,4 +1,4 @@
-"""Three nodes for a test of yours: in this process, in virtual time, in some milliseconds.
+"""In-process test clusters that run in virtual time.
 
 ::
 
@@ -9,7 +9,7 @@
             cluster.kill(cluster.leader())
             assert cluster.read(flags.get, "dark")
 
-An `async def` test gets virtual time by a decorator, and can use nodes and clients as the program
+An `async def` test needs the `virtual_time` decorator, and uses nodes and clients as an application
 does::
 
     @replog.testing.virtual_time
@@ -41,12 +41,12 @@ from replog.types import Index, NodeId
 from replog.validation.arguments import WrongArgument
 
 __tracebackhide__ = True
-"""pytest shows the user's test, and not the way through this module."""
+"""Hides this module's frames in pytest's tracebacks."""
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 SECONDS_MAX: Final = 3600.0
-"""Of virtual time, for one step or an `async def` test. It takes some ten seconds."""
+"""The limit of virtual time for one call or one `async def` test: about ten real seconds."""
 _LOOKS_MAX: Final = 10
 _LOOK_SECONDS: Final = 0.1
 _NEEDS_TIME: Final = (
@@ -62,13 +62,15 @@ _TIMES: Final[Mapping[str, Any]] = {
     "election_timeout_ticks_min": 10,
     "election_timeout_ticks_max": 20,
 }
-"""The usual times, in fewer ticks: a test spends its time on ticks."""
+"""The default timeouts with longer ticks, because ticks dominate a test's CPU time."""
 
 
 class Cluster:
-    """A running cluster for a plain `def` test. Made by `cluster`.
+    """A running test cluster with a synchronous interface. Create it with `cluster`.
 
-    Time goes by only while one of its methods runs. Calls go to the leader, as those of a client.
+    Virtual time passes only while one of its methods runs. Calls go to the leader through a client.
+    When the block ends without an error, all nodes must have the same state, or `StateMachineFault`
+    is raised.
     """
 
     def __init__(self, make: Callable[[], StateMachine | Objects], size: int, seed: int, options: Any) -> None:
@@ -121,7 +123,7 @@ class Cluster:
             raise left from self._steps.first_error()
 
     async def _stop(self, error: BaseException | None) -> None:
-        """`error`: with which the test has ended."""
+        """`error` is the exception that ended the test, if any."""
         try:
             if self._client is not None:
                 await self._client.close()
@@ -144,7 +146,7 @@ class Cluster:
             check_agreement(machines)
 
     async def __aenter__(self) -> VirtualCluster:
-        """For an `async def` test, which has virtual time already."""
+        """Start the cluster in a test that is decorated with `virtual_time`."""
         return await self._start()
 
     async def __aexit__(
@@ -155,9 +157,10 @@ class Cluster:
     # -- using it ---------------------------------------------------------------------------------
 
     def run(self, work: Coroutine[Any, Any, _R], *, seconds_max: float = SECONDS_MAX) -> _R:
-        """Run a coroutine of yours to its end, among the nodes: ``cluster.run(report(node))``.
+        """Run a coroutine on the cluster's event loop, and return its result.
 
-        Raises what it raises, and `TimeOver` after `seconds_max` of virtual time.
+        For example, `cluster.run(report(node))`. Raises `TimeOver` after `seconds_max` of virtual
+        time.
         """
         if self._steps is None or asyncio._get_running_loop() is not None:
             work.close()
@@ -165,19 +168,19 @@ class Cluster:
         return self._steps.run(work, seconds_max)
 
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        """Run a command: ``cluster.call(flags.put, "dark", True)``. As `Node.call`."""
+        """Run a command of a replicated object, like `Node.call`."""
         return self.run(self._user().call(method, *args, **kwargs))
 
     def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        """Ask a query: ``cluster.read(flags.get, "dark")``. As `Node.read`."""
+        """Run a query of a replicated object, like `Node.read`."""
         return self.run(self._user().read(method, *args, **kwargs))
 
     def propose(self, command: bytes) -> bytes:
-        """For a `StateMachine`. As `Node.propose`."""
+        """Propose a command to a `StateMachine`, like `Node.propose`."""
         return self.run(self._user().propose(command))
 
     def query(self, request: bytes) -> bytes:
-        """For a `StateMachine`. As `Node.query`."""
+        """Query a `StateMachine`, like `Node.query`."""
         return self.run(self._user().query(request))
 
     def _user(self) -> ReplogClient:
@@ -187,7 +190,7 @@ class Cluster:
 
     @property
     def virtual(self) -> VirtualCluster:
-        """The cluster as an `async def` test has it, with more faults."""
+        """The underlying `VirtualCluster`, which offers more kinds of fault."""
         assert self._inner is not None, "use it in a `with` block"
         running = asyncio._get_running_loop()
         if running is not None and not isinstance(running, VirtualLoop):
@@ -196,38 +199,38 @@ class Cluster:
 
     @property
     def nodes(self) -> Mapping[NodeId, Node]:
-        """Those that run, for `run` and for a look at their state."""
+        """The running nodes, by name."""
         return self.virtual.nodes
 
     def leader(self) -> NodeId:
-        """The name of the node that leads. Waits until there is one."""
+        """Wait for a leader, and return its name."""
         return self.run(self.virtual.leader())
 
     def advance(self, seconds: float) -> None:
-        """Let time go by."""
+        """Advance virtual time by `seconds`."""
         self.run(self.virtual.advance(seconds), seconds_max=seconds + SECONDS_MAX)
 
     # -- faults -----------------------------------------------------------------------------------
 
     def kill(self, name: NodeId, *, power: bool = False) -> None:
-        """End a node's process. With `power`, what was not synced may be lost."""
+        """Kill a node's process. With `power`, its disk may lose unsynced data."""
         self.run(_now(lambda: self.virtual.kill(name, power=power)))
 
     def restart(self, name: NodeId) -> None:
-        """Start a node again, after `kill` or instead of it."""
+        """Restart a node, killing it first if it is running."""
         self.run(self.virtual.restart(name))
 
     def cut(self, *names: NodeId) -> None:
-        """Part these nodes from all others, and from the test. `heal` ends it."""
+        """Partition these nodes from the other nodes and from the test's client, until `heal`."""
         self.run(_now(lambda: self.virtual.cut(*names)))
 
     def heal(self) -> None:
-        """All connections work again."""
+        """End all partitions."""
         self.run(_now(self.virtual.heal))
 
 
 def _misplaced() -> RuntimeError:
-    """For an `async def` test, whose loop cannot run another one."""
+    """The error for synchronous use inside a running event loop."""
     return RuntimeError(_IS_TIME if isinstance(asyncio._get_running_loop(), VirtualLoop) else _NEEDS_TIME)
 
 
@@ -243,11 +246,15 @@ def cluster(
     cluster_options: Mapping[str, Any] | None = None,
     node_options: Mapping[str, Any] | None = None,
 ) -> Cluster:
-    """Nodes `n1`, `n2`, `n3` with a leader: ``with replog.testing.cluster(Flags) as cluster:``.
+    """Create a test cluster of nodes `n1`, `n2`, ..., for use in `with` or `async with`.
 
-    `make` is called for each node. It is a class, or a function that makes a `StateMachine` or
-    replicated objects. `seed`: another one gives another order of events, the same one the same.
-    The options are fields of `ClusterConfig` and `NodeConfig`.
+    Entering the block starts the nodes and waits for a leader.
+
+    - `make`: a class or function that returns a `StateMachine` or replicated objects. It is called
+      at each start of a node.
+    - `size`: the number of nodes.
+    - `seed`: determines the order of events. The same seed gives the same run.
+    - `cluster_options`, `node_options`: fields of `ClusterConfig` and `NodeConfig`.
     """
     given: object = make
     if not callable(given):
@@ -267,11 +274,11 @@ def virtual_time(test: _Test[_P], /) -> Callable[_P, None]: ...
 @overload
 def virtual_time(*, seed: int = 0, seconds_max: float = SECONDS_MAX) -> Callable[[_Test[_P]], Callable[_P, None]]: ...
 def virtual_time(test: Any = None, /, *, seed: int = 0, seconds_max: float = SECONDS_MAX) -> Any:
-    """Make a plain test of an `async def` one, in which nobody really waits in a pause.
+    """Decorate an `async def` test to run it in virtual time, where sleeping takes no real time.
 
-    It needs no plugin of pytest. A fixture that is a `Cluster` comes as its `VirtualCluster`, whose
-    methods can be awaited. The test fails if a task or a connection is left at its end, and if it
-    lasts longer than `seconds_max` of virtual time.
+    No pytest plugin is needed. A `Cluster` fixture is passed as its `VirtualCluster`, whose methods
+    are awaitable. The test fails if it leaves a task or a connection behind, or exceeds
+    `seconds_max` of virtual time.
     """
 
     def decorate(test: _Test[...]) -> Callable[..., None]:
@@ -290,5 +297,8 @@ def virtual_time(test: Any = None, /, *, seed: int = 0, seconds_max: float = SEC
 
 
 def encode_call(method: Callable[_P, Any], /, *args: _P.args, **kwargs: _P.kwargs) -> bytes:
-    """The bytes of a call, for `check_state_machine`: ``encode_call(flags.put, "dark", True)``."""
+    """Encode a call of a replicated method as a command or query for `check_state_machine`.
+
+    For example, `encode_call(flags.put, "dark", True)`.
+    """
     return method_of(method).encode(*args, **kwargs)

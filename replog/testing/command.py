@@ -1,7 +1,7 @@
-"""Try a state machine, check a history, run a seed.
+"""Check a state machine or a history, or run the cluster simulator.
 
-Exit codes: 0 all is well; 1 a rule is broken; 2 the arguments or the file cannot be used; 3
-undecided; 4 replog itself broke a promise to your state machine.
+Exit codes: 0 success; 1 a rule is violated; 2 invalid arguments or input; 3 undecided; 4 replog
+itself violated a guarantee to the state machine.
 """
 
 from __future__ import annotations
@@ -48,22 +48,22 @@ def _parser() -> argparse.ArgumentParser:
     add_check(commands)
     add_commands(commands)
     machine = commands.add_parser(
-        "machine", help="is a state machine of yours what replog needs? (docs/state-machines.md)"
+        "machine", help="check a state machine against replog's rules (docs/state-machines.md)"
     )
     _takes_machine(machine)
-    machine.add_argument("--queries", metavar="FILE", help="file with one query a line, for StateMachine.query")
+    machine.add_argument("--queries", metavar="FILE", help="file with one query per line, for StateMachine.query")
     machine.add_argument(
-        "--seeds", type=whole(0), default=10, help="simulated clusters; 0 leaves them out (default %(default)s)"
+        "--seeds", type=whole(0), default=10, help="number of simulated clusters; 0 skips them (default %(default)s)"
     )
-    machine.add_argument("--seed", type=int, default=1, help="of all that is drawn (default %(default)s)")
-    machine.add_argument("--no-rubbish", action="store_true", help="do not try commands that nobody meant")
+    machine.add_argument("--seed", type=int, default=1, help="seed of all random choices (default %(default)s)")
+    machine.add_argument("--no-rubbish", action="store_true", help="do not apply malformed commands")
     machine.add_argument(
-        "--any-snapshot-bytes", action="store_true", help="equal states may have snapshots with different bytes"
+        "--any-snapshot-bytes", action="store_true", help="allow equal states to serialize differently"
     )
     machine.add_argument("--json", action="store_true", help="print the verdict and its reason as one JSON object")
     machine.set_defaults(run=_machine)
     alone = commands.add_parser(
-        "determinism", help="that part alone: apply the commands in processes with different hash seeds, and compare"
+        "determinism", help="only check that separate processes get the same results from the commands"
     )
     _takes_machine(alone)
     alone.set_defaults(run=_determinism)
@@ -72,13 +72,13 @@ def _parser() -> argparse.ArgumentParser:
 
 def _takes_machine(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "machine", help="module:Class (or path/to/file.py:Class) of a StateMachine that can be made without arguments"
+        "machine", help="module:Class (or path/to/file.py:Class) of a StateMachine that takes no constructor arguments"
     )
     parser.add_argument(
         "commands",
-        help="file with one command a line, or module:function of a function that draws a command from a random.Random",
+        help="file with one command per line, or module:function that generates a command from a random.Random",
     )
-    parser.add_argument("--hex", action="store_true", help="lines of the files are hexadecimal")
+    parser.add_argument("--hex", action="store_true", help="the lines of the files are hexadecimal")
 
 
 def _machine(chosen: argparse.Namespace, out: TextIO) -> int:
@@ -112,7 +112,7 @@ def _machine(chosen: argparse.Namespace, out: TextIO) -> int:
 
 
 def _write_verdict(chosen: argparse.Namespace, out: TextIO, code: int, verdict: str, text: str, **more: object) -> int:
-    """Write the verdict for people or, with ``--json``, for programs. Returns `code`."""
+    """Write the verdict as text or JSON, and return `code`."""
     out.write((json.dumps({"machine": chosen.machine, "verdict": verdict, **more}) if chosen.json else text) + "\n")
     return code
 
@@ -129,12 +129,12 @@ def _determinism(chosen: argparse.Namespace, out: TextIO) -> int:
 
 
 def _commands(chosen: argparse.Namespace) -> Commands:
-    """The commands of a file, or a function that draws them if the name is that of a function."""
+    """The commands in a file, or the generator function that the argument names."""
     name: str = chosen.commands
     if ":" in name and not Path(name).exists():
         draw = load(name)
         if not callable(draw):
-            raise NotAStateMachine(f"{name} is a {type(draw).__name__}, not a function that draws a command")
+            raise NotAStateMachine(f"{name} is a {type(draw).__name__}, not a function that generates a command")
         made: Commands = draw
         return made
     return _lines(name, as_hex=chosen.hex)

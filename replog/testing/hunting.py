@@ -1,8 +1,7 @@
-"""A hunt: many seeds over many profiles, in several processes, and the sum of what they met.
+"""Seed sweeps: many seeds of many profiles, in several processes, with their total coverage.
 
-One seed says little. It draws which faults are on, and most seeds never meet a given bug. So read
-the totals of a hunt: without elections, partitions and torn writes in them, it shows nothing about
-these (`replog.testing.simulator.world.coverage`).
+Most seeds never reach a given bug, so read the totals: a sweep without elections, partitions or
+torn writes says nothing about them.
 """
 
 from __future__ import annotations

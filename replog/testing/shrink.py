@@ -1,12 +1,10 @@
-"""Make a failure short: break the same property with fewer faults, operations and nodes.
+"""Shrink a failing run: violate the same property with fewer faults, operations and nodes.
 
-Every candidate is a plan that runs from the beginning. It counts only if it breaks the same
-property. Each kind of fault draws its random numbers from a stream of its own, so turning one off
-leaves the others much as they were.
+Each candidate plan runs from the start, and is kept only if it violates the same property.
 
-The steps, in order: no faults after the break; each kind of fault off; fewer nodes and clients;
-fewer operations; faults for a shorter time. They are repeated until none helps, or until the budget
-of runs is used up.
+The steps, in order: no faults after the violation; each kind of fault off; fewer nodes and clients;
+fewer operations; a shorter fault phase. They repeat until none helps or the budget of runs is
+exhausted.
 """
 
 from __future__ import annotations

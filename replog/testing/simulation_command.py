@@ -1,4 +1,4 @@
-"""The commands of the simulator: ``run`` a seed, ``hunt`` over many, judge the ``mutants``."""
+"""The simulator's commands: ``run`` (one seed), ``hunt`` (a seed sweep) and ``mutants``."""
 
 from __future__ import annotations
 
@@ -20,52 +20,48 @@ from replog.testing.workers import Stopped, stopped_by_signals
 
 EXIT_UNUSABLE: Final = 2
 _REPORTED_RUNS: Final = 200
-"""A hunt prints how far it is after each so many runs."""
+"""A sweep prints its progress at this interval."""
 
 
 def add_commands(commands: Any) -> None:
     """Add the three commands to the subparsers of ``python -m replog.testing``."""
-    _add_run(commands.add_parser("run", help="simulate one seed, or several, and check every property"))
-    _add_hunt(
-        commands.add_parser(
-            "hunt", help="simulate many seeds over all profiles, in several processes, and print what they met"
-        )
-    )
-    listing = commands.add_parser("mutants", help="list the mutants and what finds them; --judge plays it")
-    listing.add_argument("names", nargs="*", help="only these (default: all)")
+    _add_run(commands.add_parser("run", help="simulate a cluster from a seed and check all properties"))
+    _add_hunt(commands.add_parser("hunt", help="run a seed sweep over the fault profiles and print its coverage"))
+    listing = commands.add_parser("mutants", help="list the mutants (injected bugs) and the runs that detect them")
+    listing.add_argument("names", nargs="*", help="mutant names (default: all)")
     listing.add_argument(
-        "--judge", action="store_true", help="plant each one and see that it is found; exit code 1 if one lives"
+        "--judge", action="store_true", help="check that each mutant is detected; exit code 1 if one survives"
     )
     listing.set_defaults(run=_mutants)
 
 
 def _add_run(once: argparse.ArgumentParser) -> None:
-    once.add_argument("--seed", type=int, required=True, help="draws the whole run; any whole number")
-    once.add_argument("--seeds", type=whole(1), default=1, help="so many seeds, from --seed on (default 1)")
-    once.add_argument("--profile", choices=sorted(ALL_PROFILES), default="swarm")
+    once.add_argument("--seed", type=int, required=True, help="any integer; determines the whole run")
+    once.add_argument("--seeds", type=whole(1), default=1, help="number of seeds, starting at --seed (default 1)")
+    once.add_argument("--profile", choices=sorted(ALL_PROFILES), default="swarm", help="fault profile (default swarm)")
     once.add_argument(
         "--storm-seconds", type=positive, default=8.0, help="virtual seconds of faults (default %(default)s)"
     )
-    once.add_argument("--trace", action="store_true", help="print what happens as it happens")
-    once.add_argument("--mutant", help="plant this mutant first (see the command mutants)")
-    once.add_argument("--shrink", action="store_true", help="make a failure short")
+    once.add_argument("--trace", action="store_true", help="print events as they happen")
+    once.add_argument("--mutant", help="inject this bug (see the mutants command)")
+    once.add_argument("--shrink", action="store_true", help="reduce a failure to a minimal run")
     once.add_argument("--history", metavar="OUT", help="write the history of the (last) run as JSON lines")
     once.set_defaults(run=_run)
 
 
 def _add_hunt(many: argparse.ArgumentParser) -> None:
-    many.add_argument("--first-seed", type=int, default=1, help="(default %(default)s)")
-    many.add_argument("--seeds", type=whole(1), help="seeds of each profile (default: no limit)")
-    many.add_argument("--minutes", type=positive, help="of real time (default: no limit)")
+    many.add_argument("--first-seed", type=int, default=1, help="first seed (default %(default)s)")
+    many.add_argument("--seeds", type=whole(1), help="seeds per profile (default: no limit)")
+    many.add_argument("--minutes", type=positive, help="wall-clock limit (default: no limit)")
     many.add_argument(
-        "--profile", action="append", choices=sorted(ALL_PROFILES), help="this one; may be repeated (default: all)"
+        "--profile", action="append", choices=sorted(ALL_PROFILES), help="fault profile; may be repeated (default: all)"
     )
     many.add_argument(
         "--storm-seconds", type=positive, default=6.0, help="virtual seconds of faults (default %(default)s)"
     )
-    many.add_argument("--processes", type=whole(1), default=1, help="how many runs at a time (default %(default)s)")
-    many.add_argument("--mutant", help="plant this mutant first: the hunt is for seeds that find it")
-    many.add_argument("--json", metavar="OUT", help="write the totals to this file, too, now and then and at the end")
+    many.add_argument("--processes", type=whole(1), default=1, help="number of worker processes (default %(default)s)")
+    many.add_argument("--mutant", help="inject this bug, to find seeds that detect it")
+    many.add_argument("--json", metavar="OUT", help="also write the totals to this file, periodically and at the end")
     many.set_defaults(run=_hunt)
 
 
@@ -114,7 +110,7 @@ def _run(chosen: argparse.Namespace, out: TextIO) -> int:
 
 def _hunt(chosen: argparse.Namespace, out: TextIO) -> int:
     if chosen.seeds is None and chosen.minutes is None:
-        return _unusable(chosen, "say how long: --seeds or --minutes")
+        return _unusable(chosen, "a limit is required: pass --seeds or --minutes")
     try:
         _mutant(chosen.mutant)
     except KeyError:

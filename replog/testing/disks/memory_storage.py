@@ -1,8 +1,7 @@
-"""A storage in memory, with the same calls and errors as the one on disk.
+"""An in-memory `Storage` for tests, with the same behaviour and errors as the one on disk.
 
-Tests of a replica or a node use it. A `MemoryDisk` holds what stays when the node stops, and
-`MemoryStorage.open` begins a process run on it. It passes the same suite as the storage on disk
-(`replog.testing.disks.storage_suite`).
+A `MemoryDisk` holds what survives a restart, and `MemoryStorage.open` opens it. Both storages pass
+`replog.testing.disks.storage_suite`.
 """
 
 from __future__ import annotations
@@ -43,19 +42,19 @@ from replog.types import (
 
 @dataclass(slots=True)
 class MemoryDisk:
-    """What a node's disk holds between two process runs."""
+    """The state of a `MemoryStorage` that survives a restart."""
 
     incarnation: int = 1
     identity: tuple[str, str] | None = None
-    """Cluster id and node id of whoever opened it first."""
+    """The cluster id and node id that it was first opened with."""
     hard_state: HardState = field(default_factory=HardState)
     epoch: int = 0
-    """The highest epoch that the node has met."""
+    """The highest epoch that the node has seen."""
     maybe_promised: Index = 0
     first_index: Index = 1
     batches: list[EntryFrames] = field(default_factory=list)
     snapshots: list[tuple[SnapshotMeta, bytes]] = field(default_factory=list)
-    """Ascending."""
+    """In ascending order of index."""
     arrival: IncomingSnapshot | None = None
     body: bytearray = field(default_factory=bytearray)
     is_open: bool = False
@@ -68,7 +67,7 @@ class MemoryDisk:
         return self.batches[-1].last_index if self.batches else self.first_index - 1
 
     def cut(self, first_lost: Index) -> None:
-        """Lose the entries from `first_lost` on."""
+        """Discard the entries from `first_lost` on."""
         while self.batches and self.batches[-1].last_index >= first_lost:
             batch = self.batches.pop()
             if batch.first_index < first_lost:
@@ -77,7 +76,7 @@ class MemoryDisk:
 
 @old_storage.of_memory_storage
 class MemoryStorage:
-    """Implements `replog.storage.interface.Storage` over a `MemoryDisk`."""
+    """An in-memory `replog.storage.interface.Storage` for tests. Create it with `open`."""
 
     def __init__(self, disk: MemoryDisk, node: NodeConfig) -> None:
         """Use `open`."""
@@ -90,9 +89,9 @@ class MemoryStorage:
 
     @classmethod
     def open(cls, disk: MemoryDisk, cluster: ClusterConfig, node: NodeConfig) -> MemoryStorage:
-        """Begin a process run.
+        """Open a `MemoryDisk`, as a starting node opens its data directory.
 
-        Raises `DirectoryLocked` while another one goes on, and `IdentityMismatch` for the disk of
+        Raises `DirectoryLocked` if it is already open, and `IdentityMismatch` if it belongs to
         another node.
         """
         if disk.is_open:
@@ -146,7 +145,7 @@ class MemoryStorage:
 
     @property
     def repairs(self) -> tuple[Repair, ...]:
-        """Memory is never damaged."""
+        """Always empty: memory is never corrupted."""
         return ()
 
     # --- The log

@@ -1,4 +1,4 @@
-"""What every storage must do with a snapshot that another node sends, as tests."""
+"""The conformance tests for receiving a snapshot from another node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What every test of a storage needs: a place to open it in, and entries and snapshots to write."""
+"""Fixtures for storage tests: a location to open, and sample entries and snapshots."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""What every implementation of `replog.storage.interface.Storage` must do, as tests.
+"""The conformance tests for implementations of `replog.storage.interface.Storage`.
 
-Subclass `StorageSuite`, say how a storage is opened, and let pytest collect the class::
+Subclass `StorageSuite`, define how a storage is opened, and let pytest collect the class::
 
     class TestMyStorage(StorageSuite):
         def place(self) -> StoragePlace:
             return MyPlace()
 
-Each test gets a fresh place. Segments are small, so that a few entries fill several.
+Segments are small, so that a few entries fill several.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from replog.types import EntryKind, HardState, SnapshotMeta
 
 
 class StorageSuite(ReceivedSnapshotSuite):
-    """Each test is a sentence about storages. It makes a place of its own."""
+    """The conformance tests. Each one calls `place` for a fresh location."""
 
     # --- Process runs
 

@@ -1,7 +1,7 @@
-"""Is a history of what clients did linearizable: could a single copy have answered the same?
+"""A linearizability checker: could a single copy have given the responses in a history?
 
-`check` judges a list of `Operation`. `parse` reads one from a file, also from files of Jepsen and
-Porcupine. Begin with `history` for the form of a history, and with `linearizability` for the check.
+`check` checks a list of `Operation`, and `check_store` a history with transactions, leases and
+watches. `parse` reads a history file, including the formats of Jepsen and Porcupine.
 """
 
 from replog.testing.histories.formats import parse

@@ -54,7 +54,7 @@ _ALIASES: Final = {
 
 
 def parse(text: str) -> list[Operation]:
-    """The operations in a history file of any known form.
+    """Parse a history in replog's, Jepsen's or Porcupine's format.
 
     Raises `HistoryMalformed`, which names the line.
     """

@@ -38,12 +38,14 @@ NEVER: Final = math.inf
 
 
 class HistoryMalformed(CallerError):
-    """A history file cannot be understood. The message names line and field. Correct the file."""
+    """A history is invalid or empty. The message names the line and the field."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """One operation of one client. `start` <= `end`, and `end` is `NEVER` if no answer came."""
+    """One operation of one client. `start` <= `end`, and `end` is `NEVER` if there was no
+    response.
+    """
 
     client: str
     key: str
@@ -54,10 +56,10 @@ class Operation:
     end: float = NEVER
     outcome: Outcome = "ok"
     index: int | None = None
-    """Log index of a write, read index of a read, if the recorder knows it."""
+    """The log index of a write or the read index of a read, if known."""
 
     def describe(self) -> str:
-        """One line for people, such as ``cas('a', 'b') -> True``."""
+        """A one-line description, such as `cas('a', 'b') -> True`."""
         call = f"{self.kind}({', '.join(repr(arg) for arg in self.args)})"
         if self.outcome == "ok":
             return call if self.result is None and self.args else f"{call} -> {self.result!r}"
@@ -65,9 +67,8 @@ class Operation:
 
 
 def freeze(value: Any) -> Any:
-    """A hashable twin of a JSON value. Twins are equal exactly if the values are equal as JSON.
-
-    So 1 and True have different twins, unlike in Python.
+    """A hashable form of a JSON value, with JSON's equality: unlike in Python, 1 and True
+    differ.
     """
     if value is None or isinstance(value, str):
         return value

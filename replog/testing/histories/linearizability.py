@@ -41,13 +41,13 @@ _FIRST_BUDGETS: Final = (5_000, 50_000)
 def check(
     history: Iterable[Operation], model: Model | None = None, *, configurations_max: int = CONFIGURATIONS_MAX
 ) -> CheckResult:
-    """Judge `history`, and each of its keys until one is refuted.
+    """Check whether `history` is linearizable, stopping at the first key that is not.
 
-    Without a `model`, keys are registers (`RegisterModel`). `configurations_max` is the budget of a
-    key, for time and memory. If it is used up, the verdict is undecided.
+    - `model`: the sequential specification. By default each key is a register.
+    - `configurations_max`: the search budget per key, which bounds time and memory. If it is
+      exhausted, the verdict is undecided.
 
-    Raises `HistoryMalformed` if no operation was answered, or if the model does not know an
-    operation.
+    Raises `HistoryMalformed` if no operation has a response, or the model does not support one.
     """
     chosen: Model = model if model is not None else RegisterModel()
     operations = list(history)

@@ -73,9 +73,10 @@ _State = tuple[str, int, frozenset[int]]
 
 
 def check_store(history: Iterable[Operation], *, configurations_max: int = CONFIGURATIONS_MAX) -> CheckResult:
-    """Judge a history of a store; see the top of this file.
+    """Check a history of a multi-version store with transactions, leases and watches.
 
-    Raises `HistoryMalformed` if an operation is not understood, or no watch has seen a revision.
+    The module `replog.testing.histories.store_model` describes the operations. Raises
+    `HistoryMalformed` if an operation is invalid, or if no watch covers a revision.
     """
     operations = complete(history)
     return check(operations, StoreModel(operations), configurations_max=configurations_max)

@@ -1,4 +1,4 @@
-"""What the operations of a multi-version store say of themselves: see `store_model`."""
+"""Accessors for the operations that `store_model` describes."""
 
 from __future__ import annotations
 

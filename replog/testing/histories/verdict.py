@@ -1,4 +1,4 @@
-"""The verdict on a history, and on each of its keys."""
+"""The results of a linearizability check."""
 
 from __future__ import annotations
 
@@ -17,28 +17,25 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyResult:
-    """The verdict on one key, and what shows it."""
+    """The verdict on one key, with its evidence."""
 
     key: str
     verdict: Verdict
     operations: tuple[Operation, ...]
-    """What was searched, by start. Refused operations are dropped."""
+    """The operations that were searched, by start time, without refused ones."""
     order: tuple[int, ...]
-    """Positions in `operations`, in an order that explains the answers.
+    """The longest linearization that was found, as positions in `operations`.
 
-    All of them if the key is linearizable, else the longest order that was found.
+    It is complete if the key is linearizable.
     """
     blocked: int | None = None
-    """If refuted: the position of the operation whose answer no order explains.
-
-    All that was answered before can be explained.
-    """
+    """If not linearizable: the position of the first operation whose response no order explains."""
     states: tuple[str, ...] = ()
-    """If refuted: the states that were possible at that point, at most eight."""
+    """If not linearizable: up to eight states that were possible at that point."""
     configurations: int = 0
 
     def explain(self) -> str:
-        """Why the key was refuted, in a sentence."""
+        """One sentence that says why the key is not linearizable."""
         where = f"key {self.key!r}: " if self.key else ""
         if self.blocked is None:
             return f"{where}{self.verdict.value}"
@@ -54,11 +51,11 @@ class KeyResult:
 class CheckResult:
     verdict: Verdict
     keys: tuple[KeyResult, ...]
-    """Refuted ones first, then undecided ones, then the others by name."""
+    """Non-linearizable keys first, then undecided ones, then the others by name."""
     left_out: tuple[str, ...] = ()
-    """Keys that were not decided, because another one was refuted."""
+    """Keys that were not searched to the end, because another one is not linearizable."""
 
     @property
     def failed(self) -> tuple[KeyResult, ...]:
-        """The keys that were refuted or stayed undecided."""
+        """The keys that are not linearizable or are undecided."""
         return tuple(result for result in self.keys if result.verdict is not Verdict.LINEARIZABLE)

@@ -1,5 +1,5 @@
-"""Checks of a state machine that a user has written. Begin with `suite`, which tries everything.
+"""Checks for an application's state machine. `suite` runs all of them.
 
-`checks` works in this process, `determinism` compares several processes, and `workload` takes the
-state machine through simulated clusters. `hooks` calls its methods, and names what they do wrong.
+`checks` runs in this process, `determinism` compares several processes, and `workload` runs the
+state machine in simulated clusters. `hooks` calls its methods and reports contract violations.
 """

@@ -1,7 +1,6 @@
-"""Whether the nodes of a test have the same state.
+"""Checks that the nodes of a test cluster have the same state.
 
-Each node runs each command by itself. A command that draws a random number gives each of them
-another state, and no answer shows it.
+A nondeterministic command makes the replicas diverge, and no response reveals it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The rules of `replog.StateMachine`, tried in one process with the user's own commands.
+"""The rules of `replog.StateMachine`, checked in one process with the application's commands.
 
-One machine applies the commands one after another. What it shows is the yardstick: the result,
-digest and snapshot after each command. Other machines then reach the same states in other ways:
-from a snapshot, in batches, or over a state that was there before. They must show the same.
+One machine applies the commands one by one. Its result, digest and snapshot after each command are
+the reference. Other machines must match it after reaching the same states in other ways: from a
+snapshot, in batches, or by restoring over an existing state.
 """
 
 from __future__ import annotations

@@ -1,12 +1,10 @@
-"""Is a state machine deterministic? Several processes apply its commands, and must show the same.
+"""The determinism check: several processes apply the same commands and must agree.
 
-The processes differ in what must not matter: hash seed, random numbers, time zone, and clocks that
-are days apart. Typical mistakes are the order of a set, `hash`, a clock, or a random number.
+The processes differ in hash seed, random seed, time zone and clock. This exposes dependence on set
+order, `hash`, time or randomness, but only for the commands that are given.
 
-A difference proves a fault. Equality proves nothing about commands that were not tried.
-
-This module is also the program that runs in each process. It imports the state machine by name,
-reads commands from standard input as JSON, and prints what it saw.
+This module is also the program of each process. It imports the state machine by name, reads
+commands from standard input as JSON, and prints its observations.
 """
 
 from __future__ import annotations
@@ -50,10 +48,7 @@ Made = Callable[[], StateMachine | Objects]
 
 
 class NotAStateMachine(CallerError):
-    """What was given is no state machine, or another process cannot import it.
-
-    Correct it as the message says.
-    """
+    """The argument is not a usable state machine, or another process cannot import it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +96,7 @@ def load(name: str) -> Any:
     """
     module_name, parted, attribute = name.rpartition(":")
     if not parted or not module_name or not attribute:
-        raise NotAStateMachine(f"{name!r} is no name of the form module:Class or path/to/file.py:Class")
+        raise NotAStateMachine(f"{name!r} is not of the form module:Class or path/to/file.py:Class")
     try:
         found: Any = _load_file(module_name) if module_name.endswith(".py") else importlib.import_module(module_name)
         for part in attribute.split("."):
@@ -115,7 +110,7 @@ def _load_file(path: str) -> Any:
     module_name = Path(path).stem
     spec = importlib.util.spec_from_file_location(module_name, path)
     if spec is None or spec.loader is None:
-        raise NotAStateMachine(f"{path} is no Python file")
+        raise NotAStateMachine(f"{path} is not a Python file")
     module = importlib.util.module_from_spec(spec)
     sys.modules.setdefault(module_name, module)
     sys.path.insert(0, str(Path(path).resolve().parent))

@@ -1,8 +1,7 @@
-"""Call the methods of a user's state machine, and name the rule that they break.
+"""Guarded calls of a state machine's methods.
 
-The suite calls a state machine only through these functions. So whatever it returns or raises
-wrongly becomes a `StateMachineFault`. It is never a traceback of the suite, and never taken for a
-fault of replog.
+The suite calls a state machine only through these functions, so a wrong return value or exception
+becomes a `StateMachineFault` and is never attributed to replog.
 """
 
 from __future__ import annotations
@@ -25,9 +24,9 @@ Result = bytes | CommandError
 
 
 class StateMachineFault(AssertionError):
-    """The state machine breaks a rule of `replog.StateMachine`.
+    """The state machine violates a rule of `replog.StateMachine`.
 
-    The message names the rule, the command and the values. Correct the state machine.
+    The message names the rule, the command and the values.
     """
 
     def __init__(self, rule: str, text: str) -> None:

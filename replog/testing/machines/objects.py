@@ -1,4 +1,4 @@
-"""Replicated objects as a state machine that the suite can try."""
+"""Adapts replicated objects to the state machine checks."""
 
 from __future__ import annotations
 

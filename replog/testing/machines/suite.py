@@ -1,4 +1,4 @@
-"""One call that tries a state machine of your own. See ``docs/state-machines.md``.
+"""`check_state_machine`, the test suite for state machines. See ``docs/state-machines.md``.
 
 ::
 
@@ -8,19 +8,6 @@
     def test_my_replicated_class() -> None:
         flags = Flags()
         replog.testing.check_state_machine(Flags, [encode_call(flags.put, "dark", True)])
-
-It raises `StateMachineFault` with the rule that is broken, or returns a report of what was tried.
-The rules are tried in this order, so that a fault shows in its simplest form:
-
-1. **results**: each command has a result, and it is bytes. This holds for rubbish, too.
-2. **query**: a query changes nothing.
-3. **determinism**: processes with other hash seeds, clocks, time zones and random numbers show the
-   same.
-4. **error**: a command that raises changes nothing.
-5. **batch**: `apply_batch` does what `apply` does one by one.
-6. **snapshot**: a restored state is the same as a replayed log, whatever was there before.
-7. **cluster**: in simulated clusters with crashes, partitions and full disks, all nodes have equal
-   states, and clients get the results that a single machine gives.
 """
 
 from __future__ import annotations
@@ -44,10 +31,10 @@ from replog.testing.simulator.world.coverage import Coverage
 from replog.testing.simulator.world.faults import Weather
 
 __tracebackhide__ = True
-"""pytest shows the user's test and the message, and not the way through this module."""
+"""Hides this module's frames in pytest's tracebacks."""
 
 COMMANDS_DRAWN: Final = 200
-"""How many commands are drawn if a function draws them."""
+"""How many commands to take from a generator function."""
 STORM_SECONDS: Final = 4.0
 """Virtual seconds of faults in each simulated cluster."""
 _WEATHER: Final = Weather(
@@ -59,9 +46,9 @@ _WEATHER: Final = Weather(
     partitions=0.7,
     drop=0.01,
 )
-"""Many restarts and snapshots, because these are what a state machine itself meets.
+"""Many restarts and snapshots, which are the faults that a state machine notices.
 
-Every third seed has the weather that it draws instead.
+Every third seed uses a random fault profile instead.
 """
 _MACHINE_RULE: Final = "S15"
 """Equal index, equal state: the only property that a state machine can break."""
@@ -72,26 +59,26 @@ Commands = Sequence[bytes] | Callable[[Random], bytes]
 
 
 class ReplogFault(AssertionError):
-    """Replog broke a promise to the state machine, which is not to blame.
+    """replog violated a guarantee to the state machine.
 
-    Please report it, with the message.
+    This is a bug in replog. Please report it with the message.
     """
 
 
 @dataclass(slots=True, kw_only=True)
 class MachineReport:
-    """What was tried. The `notes` say what could not be."""
+    """What `check_state_machine` has checked. `notes` lists what it could not check."""
 
     machine: str
     commands: int = 0
     raising: int = 0
-    """Commands that raised. They changed nothing."""
+    """The number of commands that raised an exception."""
     cuts: int = 0
-    """Snapshots that were restored, each in two machines."""
+    """The number of snapshots that were restored, each into two machines."""
     processes: int = 0
     seeds: int = 0
     coverage: Coverage = field(default_factory=Coverage)
-    """What happened in the simulated clusters."""
+    """Counts of the events in the simulated clusters."""
     notes: list[str] = field(default_factory=list)
 
     def describe(self) -> str:
@@ -124,23 +111,38 @@ def check_state_machine(
     compare_snapshots: bool = True,
     processes: bool = True,
 ) -> MachineReport:
-    """Try all the rules above. It takes about ten seconds with the defaults.
+    """Check a state machine or replicated class against the rules that replication depends on.
 
-    - `machine`: a class or function without arguments, or its name as ``module:Class``. Other
-      processes import it by that name. It makes a `StateMachine`, or replicated objects.
-    - `commands`: typical ones, in an order that makes sense, and some that fail. Or a function that
-      draws one. For objects, `encode_call` makes them: ``encode_call(flags.put, "dark", True)``.
-    - `queries`: requests for `StateMachine.query`, or calls of queries.
-    - `seeds`: how many simulated clusters to run. 0: none.
-    - `seed`: where all random choices begin. The same seed does the same.
-    - `rubbish`: also try commands that nobody meant.
-    - `compare_snapshots`: False if equal states may have snapshots with different bytes, as with a
-      set in any order. Then give the state machine a `state_digest`.
-    - `processes`: False if no other process can import the state machine.
+    The rules are checked in this order, so that a bug shows in its simplest form:
 
-    Raises `StateMachineFault` for the first rule that is broken, `NotAStateMachine` if there is
-    nothing to check, and `ReplogFault` if replog itself is to blame. The first and the last are
-    AssertionErrors.
+    1. **results**: every command returns bytes, even a malformed one.
+    2. **query**: a query does not change the state.
+    3. **determinism**: processes with different hash seeds, clocks, time zones and random seeds
+       agree.
+    4. **error**: a command that raises does not change the state.
+    5. **batch**: `apply_batch` is equivalent to `apply` for each command.
+    6. **snapshot**: restoring a snapshot is equivalent to replaying the log, whatever the prior
+       state.
+    7. **cluster**: in simulated clusters with crashes, partitions and full disks, all replicas
+       agree, and clients get the results of a single machine.
+
+    Arguments:
+
+    - `machine`: a class or function without arguments that returns a `StateMachine` or replicated
+      objects, or its name as `module:Class`. Other processes import it by name.
+    - `commands`: typical commands in a meaningful order, including some that fail, or a function
+      that generates one from a `random.Random`. For objects, use `encode_call`.
+    - `queries`: requests for `StateMachine.query`, or encoded calls of queries.
+    - `seeds`: the number of simulated clusters, about a second each. 0 skips them.
+    - `seed`: the seed of all random choices.
+    - `rubbish`: also apply malformed commands.
+    - `compare_snapshots`: pass False if equal states may serialize differently, as sets do. The
+      state machine then needs a `state_digest`.
+    - `processes`: pass False if other processes cannot import the state machine.
+
+    Returns a `MachineReport`. Raises `StateMachineFault` for the first violated rule and
+    `ReplogFault` for a bug in replog, both of which are `AssertionError`s, and `NotAStateMachine`
+    for unusable arguments.
     """
     make = named(machine) if isinstance(machine, str) else machine
     name = machine if isinstance(machine, str) else getattr(machine, "__qualname__", repr(machine))
@@ -177,7 +179,7 @@ def check_state_machine(
 
 
 def _commands(commands: Commands, chance: Random, *, rubbish: bool) -> list[bytes]:
-    """The commands to try, with rubbish among them."""
+    """The commands to apply, with malformed ones mixed in."""
     tried = [commands(chance) for _ in range(COMMANDS_DRAWN)] if callable(commands) else list(commands)
     for one in tried:
         _require_bytes(one)
@@ -265,10 +267,9 @@ def _simulate(
 
 
 def _blame(broken: PropertyBroken | None, wrong: str, workload: CommandsWorkload, again: str) -> NoReturn:
-    """Raise the fault of whoever is to blame.
+    """Raise `StateMachineFault` if equal commands led to divergence, otherwise `ReplogFault`.
 
-    It is the state machine if equal commands led to different states or results, else replog.
-    `wrong` is a wrong result that a client got.
+    `wrong` describes a wrong result that a client got.
     """
     wronged = workload.fault_of_replog()
     differ = bool(wrong) or ((broken is None or broken.name == _MACHINE_RULE) and workload.machines_differ())

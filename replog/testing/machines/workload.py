@@ -1,16 +1,15 @@
-"""Any state machine in a simulated cluster, and the judgement of what clients got from it.
+"""Runs any state machine in a simulated cluster, and validates the responses that clients got.
 
-A command carries a number, so that applying it twice is noticed (S13). An answer to a query carries
-the index of the state that gave it. What the nodes apply is noted by index.
+Each command carries a number, to detect duplicate application (S13). Each query response carries
+the index of the state that produced it.
 
-After the run a new machine applies the whole log alone. Every result and answer that a client got
-must be the one that this machine gives. Together with the order of the indexes in real time
-(`replog.testing.histories.index_check`) this proves linearizability (S16) without a search.
+After the run, a fresh machine replays the whole log, and every response must match that machine's.
+Together with the real-time order of the indexes (`replog.testing.histories.index_check`) this
+proves linearizability (S16) without a search.
 
-If something differs, who is to blame? What replog does to each machine is noted, too. Replog is
-innocent if every machine got the same commands, all of them and in order, and snapshots as they
-were written, and if clients got the results as they were given. Then the state machine made the
-difference.
+A mismatch is attributed to the state machine only if every replica received all commands in order
+and snapshots as they were written, and clients received the results unchanged. Otherwise it is a
+bug in replog.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""The rules that a cluster must keep: S1 to S19, each in a file of its own.
+"""The safety properties S1 to S19, one per file, checked at every step of a simulated run.
 
-S1 to S19 are checked at every step of a simulated run. L1 to L3 are checked after healing, in
-`replog.testing.simulator.liveness`. Begin with `base`, and with any rule. `ledger` is what the
-rules compare the nodes with.
+`base` defines the hooks, and `ledger` the ground truth that nodes are compared with. The liveness
+properties L1 to L3 are in `replog.testing.simulator.liveness`.
 """
 
 from __future__ import annotations

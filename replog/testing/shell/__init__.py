@@ -1,7 +1,7 @@
-"""asyncio programs, whole clusters of them, in one process and in virtual time.
+"""A deterministic asyncio event loop with virtual time, hosts and TCP, for testing whole clusters.
 
-`run` runs a coroutine on a `VirtualLoop`. Inside, `network()` gives the machines, the links between
-them, and their faults::
+`run` runs a coroutine on a `VirtualLoop`. Inside it, `network()` gives access to the hosts, their
+links and their faults::
 
     async def main() -> None:
         net = network()

@@ -50,10 +50,9 @@ _NODE_OPTIONS: Final[Mapping[str, Any]] = {"segment_bytes_max": 256 * KIB, "prea
 
 
 class VirtualNode(Node):
-    """A node whose process can be killed, while the test that uses it goes on.
+    """A node whose process can be killed while the test continues.
 
-    Nothing in a killed process runs any more, so nobody there could end a call. Whoever awaits one
-    from outside gets `NodeStopped`.
+    Nothing runs in a killed process, so calls from outside it fail with `NodeStopped`.
     """
 
     def __init__(self, host: Host, *arguments: Any, **options: Any) -> None:
@@ -123,10 +122,9 @@ for _name in dir(Node):
 
 
 class VirtualCluster:
-    """Nodes `n1`, `n2` ... on machines of the same names. Make it on a virtual loop.
+    """Nodes `n1`, `n2`, ... on virtual hosts of the same names. Create it on a `VirtualLoop`.
 
-    Its faults are those of the loop and of the network: `loop.pause`, `network.link` and so on.
-    Here are those that strike a whole node.
+    Its methods inject faults into whole nodes. `network`, `disks` and the loop offer finer ones.
     """
 
     def __init__(
@@ -139,11 +137,13 @@ class VirtualCluster:
         observers: Sequence[Observer] = (),
         services: Callable[[Node], MoreServices] | None = None,
     ) -> None:
-        """`make_state_machine` is called for each start of a node. It may make replicated
-        objects.
+        """Configure the cluster. `start` or `async with` starts it.
 
-        The options are fields of `ClusterConfig` and `NodeConfig`. `observers` get every event of
-        every node. `services`: as `Node` has it.
+        - `make_state_machine`: returns a `StateMachine` or replicated objects, at each start of a
+          node.
+        - `cluster_options`, `node_options`: fields of `ClusterConfig` and `NodeConfig`.
+        - `observers`: receive every event of every node.
+        - `services`: as for `Node`.
         """
         self.names: tuple[NodeId, ...] = tuple(f"n{number}" for number in range(1, count + 1))
         self.addresses = {name: f"{name}:{PORT}" for name in self.names}
@@ -151,7 +151,7 @@ class VirtualCluster:
             **{"entry_bytes_max": MIB, "initial_members": self.addresses, **(cluster_options or {})}
         )
         self.nodes: dict[NodeId, VirtualNode] = {}
-        """Those that run."""
+        """The running nodes, by name."""
         self._loop = virtual_loop()
         self.network = self._loop.network
         self.disks = {name: VirtualDisk(Random(f"disk {name} {self._loop.seed}")) for name in self.names}
@@ -168,7 +168,7 @@ class VirtualCluster:
     # -- starting and stopping --------------------------------------------------------------------
 
     async def start(self, *names: NodeId) -> None:
-        """Start nodes that do not run; none named: all. Raises what `Node.start` raises."""
+        """Start the named nodes, by default all. Raises what `Node.start` raises."""
         await asyncio.gather(*(self._start(name) for name in names or self.names))
 
     async def _start(self, name: NodeId) -> None:
@@ -213,7 +213,7 @@ class VirtualCluster:
         )
 
     async def stop(self, *names: NodeId) -> None:
-        """Stop nodes in order; none named: all that run."""
+        """Stop the named nodes gracefully, by default all that are running."""
         await asyncio.gather(*(self._stop(name) for name in names or tuple(self.nodes)))
 
     async def _stop(self, name: NodeId) -> None:
@@ -256,18 +256,18 @@ class VirtualCluster:
     # -- using it ---------------------------------------------------------------------------------
 
     def client(self, addresses: Sequence[str] = (), **options: Any) -> ReplogClient:
-        """A client of all nodes, or of those at `addresses`.
+        """Create a client of all nodes, or of those at `addresses`.
 
-        It is on the machine whose code makes its first request; see `machine`.
+        It runs on the host that makes its first request; see `machine`.
         """
         return ReplogClient(addresses or list(self.addresses.values()), **options)
 
     def machine(self, name: str) -> Host:
-        """Another machine, for clients: ``with cluster.machine("c1"):``."""
+        """A host for client code, used as `with cluster.machine("c1"):`."""
         return self.network.host(name)
 
     def leaders(self) -> list[NodeId]:
-        """Nodes that take themselves for the leader."""
+        """The nodes that consider themselves leader."""
         return [name for name, node in self.nodes.items() if node.is_leader]
 
     async def leader(self) -> NodeId:
@@ -278,16 +278,16 @@ class VirtualCluster:
         return leaders[0]
 
     async def advance(self, seconds: float) -> None:
-        """Let time go by."""
+        """Advance virtual time by `seconds`."""
         await asyncio.sleep(seconds)
 
     # -- faults -----------------------------------------------------------------------------------
 
     def kill(self, name: NodeId, *, power: bool = False) -> None:
-        """End the node's process, in the middle of whatever it does.
+        """Kill a node's process.
 
-        With `power` its machine goes off as well. What was not synced may then be lost, and nobody
-        is told that connections have ended.
+        With `power`, its host loses power too: unsynced data may be lost, and peers are not told
+        that their connections have closed.
         """
         node = self._running(name)
         del self.nodes[name]
@@ -301,13 +301,13 @@ class VirtualCluster:
             self.disks[name].process_exit()
 
     async def restart(self, name: NodeId) -> None:
-        """Start the node again, after `kill` or instead of it."""
+        """Restart a node, killing it first if it is running."""
         if name in self.nodes:
             self.kill(name)
         await self.start(name)
 
     def cut(self, *names: str) -> None:
-        """Part these machines from all others. `heal` ends it."""
+        """Partition these hosts from all others, until `heal`."""
         known = self.network.host_names()
         for name in names:
             if name not in known:
@@ -316,9 +316,9 @@ class VirtualCluster:
         self.network.part(names, others)
 
     def silence(self, source: str, target: str) -> None:
-        """Nothing that `source` sends reaches `target` any more; the other direction works."""
+        """Cut the link from `source` to `target`, in that direction only."""
         self.network.link(source, target).change(cut=True)
 
     def heal(self) -> None:
-        """All links work again."""
+        """End all partitions."""
         self.network.heal()

@@ -14,9 +14,9 @@ from typing import Final, Self
 
 
 class Host:
-    """One run of one process, on a machine with a name and an address.
+    """One process on a named virtual machine.
 
-    Use it as ``with network.host("n1"):``. What is started inside runs on that machine.
+    Tasks and callbacks that are created inside `with network.host("n1"):` run in it.
     """
 
     def __init__(self, name: str, address: str) -> None:

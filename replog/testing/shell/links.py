@@ -1,4 +1,4 @@
-"""What a link between two machines does to the bytes that go over it, one direction at a time."""
+"""Faults and delays of the links between virtual hosts."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ class OnLink(Protocol):
 
 
 class Link:
-    """One direction between two machines, or of one connection.
+    """The faults and delays of one direction between two hosts, or of one connection.
 
-    The fields are read at any time. `change` sets them, so that what waits for a link goes on.
+    Set its fields with `change`, which also wakes transfers that wait for the link.
     """
 
     def __init__(self, random: Random, *, shared: bool = False) -> None:
@@ -54,10 +54,7 @@ class Link:
         """When the last byte that was sent has left, where `bytes_per_second` is set."""
 
     def change(self, **fields: Any) -> None:
-        """Set some of the fields; they hold until they are changed again.
-
-        Raises `TypeError` for a name that is no field.
-        """
+        """Set fields until they are changed again. Raises `TypeError` for an unknown field."""
         for name, value in fields.items():
             if name not in _FIELDS:
                 raise TypeError(f"a link has no {name}; it has {', '.join(_FIELDS)}")
@@ -66,7 +63,7 @@ class Link:
             direction.link_changed()
 
     def copy(self) -> Link:
-        """A link of its own that begins with the same fields."""
+        """An independent link with the same fields."""
         link = Link(self._random)
         for name in _FIELDS:
             setattr(link, name, getattr(self, name))

@@ -1,8 +1,8 @@
-"""An asyncio event loop with virtual time, whose seed decides all that happens in a run.
+"""An asyncio event loop with virtual time, on which a seed determines the whole run.
 
-Code runs on it as it ships. An hour of pauses takes no time, and a callback next to none.
-Connections are those of `VirtualNetwork`. What is given to an executor runs on the loop's own
-thread, at a time that is drawn.
+Production code runs on it unchanged. Sleeping takes no real time, and a callback takes almost no
+virtual time. Connections use `VirtualNetwork`. Executor jobs run on the loop's own thread, after a
+random delay.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _Handler = Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object]
 
 
 class VirtualLoop(Scheduler):
-    """The event loop of one simulated run."""
+    """A deterministic event loop with virtual time and a virtual network."""
 
     def __init__(self, seed: int | str = 0) -> None:
         super().__init__()
         self.seed = seed
         self.unhandled: list[dict[str, Any]] = []
-        """What the exception handler was told, oldest first."""
+        """The contexts that reached the default exception handler, oldest first."""
         self.network = VirtualNetwork(self, Random(f"network {seed}"))
         self._executors = VirtualExecutors(self, Random(f"executors {seed}"))
         self._handler: _Handler | None = None
@@ -96,7 +96,7 @@ class VirtualLoop(Scheduler):
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, func: Callable[..., _T], *args: Any
     ) -> asyncio.Future[_T]:
-        """`func` runs at a time that is drawn, and its result comes at another one."""
+        """Run `func` on this thread after a random delay, and deliver its result after another."""
         self._check_closed()
         return self._executors.submit(executor, func, args)
 
@@ -161,10 +161,10 @@ class VirtualLoop(Scheduler):
     # -- processes --------------------------------------------------------------------------------
 
     def crash(self, name: str, *, power: bool = False) -> None:
-        """The process on the machine `name` is gone, in the middle of whatever it did.
+        """Kill the process on host `name`.
 
-        Its machine closes the connections. With `power` the machine is gone too, and tells nobody.
-        `network.host(name)` is then the next process there.
+        The host closes its connections, unless it loses `power` too. `network.host(name)` then
+        returns the next process on that host.
         """
         host = self.network.host(name)
         self._ghosts += [task for task in asyncio.all_tasks(self) if getattr(task, "host", None) is host]
@@ -172,13 +172,13 @@ class VirtualLoop(Scheduler):
         self.network.crash(host, power=power)
 
     def pause(self, name: str) -> None:
-        """The process does nothing any more until `resume`; its machine still takes data."""
+        """Freeze the process on host `name` until `resume`. The host still receives data."""
         host = self.network.host(name)
         host.paused = True
         self._hosts_out.setdefault(host, [])
 
     def resume(self, name: str) -> None:
-        """Everything that became due meanwhile happens now."""
+        """Resume a paused process. Callbacks that became due meanwhile run now."""
         host = self.network.host(name)
         host.paused = False
         self._let_in(host)

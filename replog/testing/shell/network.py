@@ -44,9 +44,9 @@ class Connection:
         return not (self.client.closed and self.server.closed)
 
     def change(self, **fields: Any) -> None:
-        """Set faults of this connection alone, in both directions; see `Link`.
+        """Set `Link` fields for both directions of this connection only.
 
-        From then on, it does not follow the link between its hosts.
+        It then no longer follows the link between its hosts.
         """
         for pipe in (self.there, self.back):
             if pipe.link.shared:
@@ -54,12 +54,12 @@ class Connection:
             pipe.link.change(**fields)
 
     def reset(self) -> None:
-        """Both sides lose the connection at once, as by a firewall that restarted."""
+        """Reset the connection at both ends."""
         self.there.end("reset")
         self.back.end("reset")
 
     def half_close(self) -> None:
-        """The server is told that the client sends nothing more; the client is not told."""
+        """Deliver end-of-file to the server, without telling the client."""
         self.there.end("eof")
 
 
@@ -96,7 +96,7 @@ class VirtualNetwork:
         return list(self._hosts)
 
     def link(self, source: str, target: str) -> Link:
-        """What goes from one machine to another."""
+        """The link from `source` to `target`."""
         link = self._links.get((source, target))
         if link is None:
             link = self._links[source, target] = Link(self._random, shared=True)
@@ -107,7 +107,7 @@ class VirtualNetwork:
         self._between(groups, cut=True)
 
     def heal(self) -> None:
-        """No link is cut any more."""
+        """Restore all links that were cut."""
         for link in self._links.values():
             if link.cut:
                 link.change(cut=False)
@@ -122,7 +122,7 @@ class VirtualNetwork:
                             self.link(source, target).change(**fields)
 
     def connections(self, source: str | None = None, target: str | None = None) -> list[Connection]:
-        """Those with an end that is open, oldest first; `source` is the machine that connected."""
+        """The connections with an open end, oldest first. `source` is the host that connected."""
         return [
             connection
             for connection in dict.fromkeys(self._connections.values())
@@ -130,7 +130,7 @@ class VirtualNetwork:
         ]
 
     def servers(self) -> list[VirtualServer]:
-        """Those that listen."""
+        """The listening servers."""
         return list(dict.fromkeys(self._servers.values()))
 
     def crash(self, host: Host, *, power: bool) -> None:
@@ -146,7 +146,7 @@ class VirtualNetwork:
             del self._servers[key]
 
     def power_on(self, name: str) -> None:
-        """The machine `name` is on again. Who still sends on its old connections is told so now."""
+        """Power a host on again. Peers that still use its old connections get a reset."""
         for connection in self.connections():
             for end in (connection.client, connection.server):
                 if end.closed and end.host is not None and end.host.name == name:

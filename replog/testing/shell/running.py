@@ -1,4 +1,4 @@
-"""Run one program on a virtual loop, and say what it left behind."""
+"""Runs a program on a virtual loop, and reports what it leaked."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _CLOSE_SECONDS: Final = 0.001
 
 
 class LeftBehind(AssertionError):
-    """The program ended, but not everything that it had started, or an error went unseen."""
+    """The program leaked tasks, connections or servers, or an exception was never retrieved."""
 
     def __init__(self, tasks: list[str], connections: list[str], servers: list[str], errors: list[str]) -> None:
         self.tasks, self.connections, self.servers, self.errors = tasks, connections, servers, errors
@@ -37,7 +37,7 @@ class LeftBehind(AssertionError):
 
 
 def network() -> VirtualNetwork:
-    """The network of the loop that runs."""
+    """The `VirtualNetwork` of the running loop."""
     return virtual_loop().network
 
 
@@ -59,12 +59,14 @@ def run(
     seconds_max: float = SECONDS_MAX,
     may_leave: bool = False,
 ) -> _T:
-    """Run `main` to its end; returns its result.
+    """Run the coroutine `main` in virtual time, and return its result.
 
-    Raises what `main` raised; `Deadlock`, `Livelock`, or `TimeOver` after `seconds_max` of virtual
-    time; `LeftBehind` when tasks, connections, servers or unseen errors remain, unless `may_leave`.
-    `loop`: a loop that was made before, with a seed of its own. The functions of the module
-    `random` draw from the seed as well; those of `secrets` and `os` do not.
+    - `seed`: determines the run, including the module `random`, but not `secrets` or `os.urandom`.
+    - `loop`: an existing `VirtualLoop` to use, with its own seed.
+    - `seconds_max`: the limit of virtual time.
+    - `may_leave`: tolerate leaked tasks, connections, servers and unretrieved exceptions.
+
+    Raises what `main` raises, or `Deadlock`, `Livelock`, `TimeOver` or `LeftBehind`.
     """
     steps = Steps(loop if loop is not None else VirtualLoop(seed))
     try:

@@ -44,23 +44,23 @@ _CANCELLED_TIMERS_MIN: Final = 1000
 
 
 class Deadlock(RuntimeError):
-    """Nothing is ready and no timer runs, but the program has not ended.
+    """The program has not finished, but no callback is ready and no timer is set.
 
-    The message names the tasks that wait.
+    The message names the waiting tasks.
     """
 
 
 class Livelock(RuntimeError):
-    """The loop was never idle, for a very large number of callbacks.
+    """The loop ran a very large number of callbacks without becoming idle.
 
-    The message names those that came most often.
+    The message names the most frequent ones.
     """
 
 
 class TimeOver(RuntimeError):
-    """The program did not end before `time_max`.
+    """The program exceeded its limit of virtual time.
 
-    The message names the tasks that wait.
+    The message names the waiting tasks.
     """
 
 
@@ -229,9 +229,9 @@ class Scheduler(_Loop):
     # -- processes --------------------------------------------------------------------------------
 
     def block(self, seconds: float) -> None:
-        """Call this in code of a host, which then takes so long. Only other hosts go on meanwhile.
+        """Simulate a blocking call of `seconds` in the current host. Other hosts keep running.
 
-        Raises `RuntimeError` outside of all hosts, as nobody would be blocked.
+        Raises `RuntimeError` outside a host.
         """
         host = HOST.get()
         if host is None:

@@ -1,6 +1,5 @@
-"""A whole cluster in one thread and in virtual time, from a seed: ``docs/testing.md``.
+"""The deterministic cluster simulator: seeded fault injection with property checks.
 
-Begin with `run`: a plan goes in, a report comes out, and equal plans give equal runs. `simulator`
-has the cluster and what is around it, `storm` the faults, and `node` one node. The code of replog
-runs as shipped, but clock, network and disks are virtual.
+Start with `run`, which turns a `Plan` into a `Report`. `simulator` holds the cluster, `node` runs
+one production node, and `storm` injects the faults. See ``docs/testing.md``.
 """

@@ -1,7 +1,4 @@
-"""One run: faults, healing, progress, and the judgement of the history.
-
-The same plan always gives the same run.
-"""
+"""One simulated run: faults, healing, the liveness checks and the linearizability check."""
 
 from __future__ import annotations
 
@@ -26,9 +23,11 @@ def run(
     on_trace: Callable[[str], None] | None = None,
     history: list[Operation] | None = None,
 ) -> Report:
-    """Run `plan` to its end. A broken property does not raise: it is in `Report.broken`.
+    """Run `plan`. The same plan always gives the same run.
 
-    `workload` brings another state machine. `history` gets what the clients recorded.
+    A violated property is returned in `Report.broken`, not raised. `workload` replaces the built-in
+    state machine, `on_trace` receives each trace line, and the clients' operations are appended to
+    `history`.
     """
     simulator = Simulator(plan, workload=workload, open_storage=open_storage)
     simulator.on_trace = on_trace

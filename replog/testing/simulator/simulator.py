@@ -1,16 +1,14 @@
-"""A whole cluster in one thread, in virtual time, from one seed.
+"""A whole cluster on one virtual event loop, determined by one seed.
 
-Core, replica, storage, log and snapshots run as shipped. Clock, network and disks are virtual. Only
-asyncio, threads and gRPC are left out.
+Each node runs the production group, owner task, replica, core and storage. The clock, disks and
+threads are virtual. The network carries messages instead of bytes, so it can drop, duplicate and
+reorder them; the listener, the peer transport and the client library are not involved.
 
-One heap holds all events. The seed gives a random stream of its own to network, disks, faults,
-workload and each node. So turning off one fault does not change what the others draw. Nothing
-depends on the order of hashes, so a seed gives the same run every time: ``python -m replog.testing
-run --seed S --profile P``.
+The network, the disks, the faults, the workload and each node have their own random streams, so
+disabling one fault does not change what the others generate. Nothing depends on hash order.
 
-First there are faults (`replog.testing.simulator.storm`). Then everything heals, and the cluster
-must make progress (`replog.testing.simulator.liveness`). The safety properties are checked at every
-step.
+A run injects faults (`replog.testing.simulator.storm`), then heals everything and requires progress
+(`replog.testing.simulator.liveness`). The safety properties are checked at every step.
 """
 
 from __future__ import annotations
@@ -53,16 +51,16 @@ _RECONNECT_US = 50 * MILLISECOND
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """All that a run is made from. Equal plans give equal runs."""
+    """The inputs of a run. Equal plans give equal runs."""
 
     seed: int
     profile: str = "swarm"
     storm_seconds: float = 8.0
     weather: Weather | None = None
-    """None: drawn from seed and profile."""
+    """The fault rates. None: generated from the seed and the profile."""
     operations_max: int | None = None
     faults_until_us: int | None = None
-    """No new fault after this time. For making a failure short."""
+    """No new fault starts after this time. Used for shrinking."""
     wire_share: float = 0.1
     """The share of seeds whose messages go through the transport's encoding and checks."""
     check_core: bool = False
@@ -75,7 +73,7 @@ class Plan:
 
 @dataclass(slots=True, kw_only=True)
 class Report:
-    """How a run ended. `broken` is None if all properties held."""
+    """The outcome of a run. `broken` is None if all properties held."""
 
     plan: Plan
     weather: Weather
@@ -85,12 +83,12 @@ class Report:
     digest: int = 0
     """A checksum of everything that happened. Equal plans give equal digests."""
     trace: list[str] = field(default_factory=list)
-    """The last events, for people."""
+    """The most recent trace lines."""
     coverage: Coverage = field(default_factory=Coverage)
     operations: int = 0
 
     def describe(self, options: str = "") -> str:
-        """The run for people. `options` are those of the command line beside the plan's own."""
+        """A readable summary. `options` are appended to the command that reproduces the run."""
         lines = [
             f"seed {self.plan.seed}, profile {self.plan.profile}: "
             + ("all properties hold" if self.broken is None else f"BROKEN {self.broken}"),
@@ -111,7 +109,7 @@ class Report:
 
 
 def _passes(random: Random, seconds_max: float) -> Callable[[], float]:
-    """A clock that goes on with each look. So turns end early, and batches are cut anywhere."""
+    """A clock that advances on each reading, so that turns end early and batches split anywhere."""
     now = 0.0
 
     def look() -> float:

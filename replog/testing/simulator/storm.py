@@ -1,8 +1,7 @@
-"""The faults of a run. Each kind that is on strikes at random times, from one random stream.
+"""Fault injection. Each enabled kind of fault occurs at random times.
 
-Faults are limited so that a run means something. Rot and wiped disks strike only so few nodes that
-a majority keeps its promises: no protocol helps a cluster that has lost the disks of a majority.
-Membership changes are asked of the leader, as a person would do it.
+Corruption and wiped disks affect only a minority, because no protocol survives the loss of a
+majority's disks. Membership changes are requested from the leader, as an operator would.
 """
 
 from __future__ import annotations

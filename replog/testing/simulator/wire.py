@@ -1,7 +1,7 @@
-"""What happens to a message between two nodes.
+"""Message delivery, by value or through the wire format.
 
-Most runs hand messages over as values, which is quick. Some send each message through the encoding
-and the checks of the transport. If a correct node's message is refused there, that is a bug.
+Most runs pass messages as values, which is fast. Some encode and validate each one as the transport
+does; rejecting a correct node's message there is a bug.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ def test_the_command_line_compares_processes_alone_with_drawn_commands(name: str
     [
         (("machine", "no.such:Class", f"{HERE}:draw"), "no.such:Class cannot be imported"),
         (("machine", f"{HERE}:Teams", "/no/such/file"), "No such file"),
-        (("machine", f"{HERE}:Teams", f"{HERE}:QUERIES"), "is a list, not a function that draws a command"),
+        (("machine", f"{HERE}:Teams", f"{HERE}:QUERIES"), "is a list, not a function that generates a command"),
         (
             ("machine", f"{HERE}:Teams", f"{ROOT}/README.md", "--hex"),
             "README.md, line 1: '# replog' is not hexadecimal",

@@ -244,7 +244,7 @@ def test_a_state_that_several_machines_of_a_process_share_is_found_in_the_cluste
             "cannot be made without arguments: OSError: no disk",
         ),
         (dict, "makes a dict, not a replog.StateMachine"),
-        ("nothing", "'nothing' is no name of the form module:Class"),
+        ("nothing", "'nothing' is not of the form module:Class"),
         ("no.such.module:Class", "cannot be imported: No module named 'no'"),
         (f"{HERE}:Nobody", "has no attribute 'Nobody'"),
         (f"{HERE}:COMMANDS", "is a list, not a class or function"),

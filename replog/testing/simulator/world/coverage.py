@@ -1,4 +1,4 @@
-"""What a run met. A run without elections, partitions and torn writes shows nothing about these."""
+"""Counts of the events in a run. A run says nothing about faults that it never encountered."""
 
 from __future__ import annotations
 

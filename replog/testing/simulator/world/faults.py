@@ -1,11 +1,11 @@
-"""The weather of a run: which faults it has, and how strong they are.
+"""Fault profiles, and the fault rates (`Weather`) that a seed generates from them.
 
-A seed first draws which kinds of fault are on, and then how strong each one is (swarm testing,
-Groce et al. 2012). With everything on at once, faults hide each other: a cluster that never settles
-takes no snapshot. With a few at a time, some seed reaches every corner.
+A seed first chooses which kinds of fault are enabled, then their rates (swarm testing, Groce et al.
+2012). With all enabled at once, faults mask each other: a cluster that never settles takes no
+snapshot.
 
-A profile says what may be drawn. `swarm` may draw everything. A directed profile has a fixed
-weather, in which one kind of bug shows soon. Only the number of nodes is drawn there.
+A profile limits that choice; `swarm` allows everything. A directed profile has fixed rates that
+expose one class of bug quickly, and only its number of nodes is random.
 """
 
 from __future__ import annotations

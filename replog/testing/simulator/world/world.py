@@ -1,4 +1,4 @@
-"""What every part of a run may use: the clock, the weather, and the judges. `Simulator` has it."""
+"""The parts of `Simulator` that all components of a run share."""
 
 from __future__ import annotations
 
