@@ -43,6 +43,7 @@ def fault_of(
 
 
 @pytest.mark.slow
+@pytest.mark.hunt
 def test_a_sound_state_machine_passes_and_the_report_says_what_was_tried() -> None:
     report = check_state_machine(Teams, COMMANDS, queries=QUERIES, seeds=3)
 
@@ -161,7 +162,7 @@ def test_whatever_a_method_returns_or_raises_is_the_state_machines_fault(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("machine", machines.SOUND)
+@pytest.mark.parametrize("machine", sweep(machines.SOUND))
 def test_a_state_machine_without_queries_or_whose_methods_refuse_passes(machine: type[StateMachine]) -> None:
     report = check_state_machine(machine, COUNTS, seeds=1, seed=2, processes=False)
 
