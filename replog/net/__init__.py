@@ -1,9 +1,11 @@
-"""The one door of a node: a single address for browsers, probes, gRPC clients, peers and the Python
-client.
+"""The network layer: one address for peers, clients, gRPC, health probes and browsers.
 
-Begin with `listener`, which looks at the first bytes of a connection and decides what it speaks.
-Nothing here knows Raft. Everything is an `asyncio.Protocol` over an `asyncio.Transport`, so the
-same code runs over plain TCP, over TLS (`tls`) and on the simulator's network.
+Start with `listener`, which detects a connection's protocol from its first bytes. Nothing here
+knows Raft. Everything is an `asyncio.Protocol` on an `asyncio.Transport`, so the same code runs
+over TCP, TLS and the simulator's network.
+
+Admission control is in `slots` (connections), `quotas` (bytes and requests) and `scheduling` (time
+on the event loop).
 
 Internal: not part of the public API.
 """

@@ -1,9 +1,9 @@
-"""Certificates from files, read again when the files change.
+"""TLS contexts, reloaded when the certificate files change.
 
-So a certificate is replaced without a restart: write the new files, and the next connection uses
-them. What does not fit together leaves the old ones in use, and is said once. Revocations count
-all the same. If the revocation list cannot be read in full, every number in it is revoked in
-addition to the earlier ones, and an error is logged every minute until it is corrected.
+A certificate can be rotated without a restart: write the new files, and new connections use them.
+Inconsistent files leave the old ones in use, with one warning; revocations still take effect. If
+the revocation list is partly unreadable, every number found in it is revoked in addition to the
+earlier ones, and an error is logged every minute until it is fixed.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ HTTP1: Final = "http/1.1"
 
 
 class Certificates:
-    """Contexts for both ends of a connection. Only TLS 1.3."""
+    """Client and server contexts for mutual TLS. Only TLS 1.3 is allowed."""
 
     def __init__(
         self,
@@ -57,11 +57,10 @@ class Certificates:
         listens: bool = True,
         asks_for: str = HTTP1,
     ) -> None:
-        """`node`: for whom they have to be; None: for anybody. `listens`: False for a client.
-        `asks_for`: the protocol of the connections that are made from here.
+        """Load the files. Raises `ConfigError` if they are unreadable or inconsistent.
 
-        Raises `ConfigError` when a file cannot be read, is for somebody else, or the key does not
-        fit.
+        `node` is the node id that the certificate must name, if any. `listens` is False for a
+        client. `asks_for` is the ALPN protocol of outgoing connections.
         """
         self._files = files
         self._node = node
@@ -71,16 +70,16 @@ class Certificates:
         self._looked_at = clock()
         self._seen = self._stamps()
         self._shrunk: object = None
-        """The stamps at which the revocation list was first seen to be shorter."""
+        """The file stamps at which the revocation list was first seen to have shrunk."""
         self._server, self._client, self.valid_until, self.trust = self._load()
         self._complained = ""
         self._warned_at = -math.inf
         self.revocation_error = ""
-        """Why the revocation list cannot be read in full; empty: it can."""
+        """Why the revocation list could not be read completely; otherwise empty."""
         self._revocation_error_at = -math.inf
 
     def for_server(self) -> ssl.SSLContext:
-        """Asks for a client's certificate and does without."""
+        """The server context. It requests a client certificate, but does not require one."""
         self.look()
         assert self._server is not None, "these certificates are for a client only"
         return self._server
@@ -91,13 +90,13 @@ class Certificates:
 
     @property
     def seconds_left(self) -> float:
-        """Until the certificate ends; less than 0: it has."""
+        """Seconds until the certificate expires; negative if it has."""
         return (self.valid_until - datetime.now(UTC)).total_seconds()
 
     def look(self) -> None:
-        """Use the files that are there now, and warn of a certificate that ends soon.
+        """Reload changed files, and warn of an approaching expiry.
 
-        It costs nothing to call this often.
+        This is rate-limited, so it is cheap to call often.
         """
         now = self._clock()
         if now < self._looked_at + LOOK_SECONDS:
@@ -107,7 +106,7 @@ class Certificates:
         self._warn()
 
     def _warn(self) -> None:
-        """Once a day."""
+        """Warn of expiry at most once a day."""
         left, now = timedelta(seconds=self.seconds_left), self._clock()
         if left > timedelta(days=WARNING_DAYS) or now < self._warned_at + _WARNING_SECONDS:
             return
@@ -127,14 +126,14 @@ class Certificates:
         before = self.trust.revoked
         try:
             self._server, self._client, self.valid_until, self.trust = self._load()
-        except ConfigError as error:  # half of the files may be new: the next look sees the rest
+        except ConfigError as error:  # a rotation may be half done; the next check sees the rest
             self._read_revoked()
             if str(error) not in (self._complained, self.revocation_error):
                 self._complained = str(error)
                 logger.warning("the changed certificate files are invalid, so the old ones stay in use: %s", error)
             return
         dropped = before - self.trust.revoked
-        if dropped and stamps != self._shrunk:  # the list may be in the middle of being copied
+        if dropped and stamps != self._shrunk:  # the list may be half written
             self._shrunk, self.trust = stamps, Trust(self.trust.authorities, self.trust.revoked | before)
             return
         self._seen, self._complained, self._warned_at, self.revocation_error = stamps, "", -math.inf, ""
@@ -143,7 +142,7 @@ class Certificates:
             logger.warning("%s: no longer revoked: %s", self._files.revoked, " ".join(sorted(dropped)))
 
     def _read_revoked(self) -> None:
-        """Revoke more keys, whatever the other files are like."""
+        """Add new revocations, even if the other files are invalid."""
         more: Iterable[str] = ()
         problem = ""
         try:
@@ -170,10 +169,10 @@ class Certificates:
         if self._listens:
             server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             server.verify_mode = ssl.CERT_OPTIONAL
-            server.num_tickets = 0  # a session that is resumed would outlive its certificate
+            server.num_tickets = 0  # a resumed session could outlive its certificate
             server.set_alpn_protocols([HTTP2, HTTP1])
         files = self._files
-        ends = valid_until(files)  # it names a file that is not there
+        ends = valid_until(files)  # first, since its error names a missing file
         if self._node is not None:
             _check_files_of(self._node, files)
         for context in (client, server) if server is not None else (client,):
@@ -192,7 +191,7 @@ class Certificates:
 
 
 def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
-    """Raises `ConfigError` if no node would believe them, or another user could change them."""
+    """Raise `ConfigError` if peers would reject the files, or another user could modify them."""
     for path in (files.certificate, files.key, files.authority, files.revoked):
         _check_writers(path)
     certificate = read_certificates(files.certificate)[0]
@@ -213,15 +212,15 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
         )
     if problem := server_problem(certificate):
         raise ConfigError("certificates", files.certificate, f"a certificate that clients accept; {problem}")
-    if problem := client_problem(certificate):  # a cluster of one node works without
+    if problem := client_problem(certificate):  # not fatal: a single-node cluster works anyway
         logger.error("%s: %s", files.certificate, problem)
     if os.path.exists(files.key) and is_public(files.key):
         logger.warning("%s: private key is world-readable: chmod 600", files.key)
 
 
 def _check_writers(path: str) -> None:
-    """Raises `ConfigError` if another user could change the file, or put one in its place."""
-    with suppress(OSError):  # whoever reads it says what is missing
+    """Raise `ConfigError` if another user could modify or replace the file."""
+    with suppress(OSError):  # a missing file is reported when it is read
         for directory in (os.path.dirname(os.path.abspath(path)), os.path.dirname(os.path.realpath(path))):
             reason = writers_by_mode(os.stat(directory))
             # Kubernetes mounts a secret with mode 1777, and read-only.
@@ -234,7 +233,7 @@ def _check_writers(path: str) -> None:
 
 
 def _misfit(files: CertificateFiles, error: Exception) -> ConfigError:
-    """Which file is wrong, as OpenSSL does not name it."""
+    """An error that names the faulty file, which OpenSSL does not."""
     try:
         key = read_keys(files.key)[0]
     except ConfigError as unreadable:
@@ -262,5 +261,5 @@ def _stamp(path: str) -> tuple[int, int, int] | None:
 
 
 def _no_password() -> str:
-    """For a key that is encrypted: without this OpenSSL asks for one at the terminal, and waits."""
+    """Keeps OpenSSL from prompting at the terminal for the password of an encrypted key."""
     return ""

@@ -1,7 +1,7 @@
-"""Who is let in by a certificate, and for how long: as long as it counts.
+"""Authenticates connections by their client certificates, and keeps rechecking them.
 
-A certificate that was revoked makes its owner a stranger. Connections that are open then, or whose
-certificate ends, are closed; whoever has a better one connects again.
+A client with a revoked certificate is treated as anonymous. An open connection is closed when its
+certificate expires or is revoked; the client can reconnect with a new one.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from replog.security.trust import Trust, read_shown
 from replog.types import NodeId
 
 GRACE_SECONDS: Final = 5.0
-"""For requests that are under way when the certificate ends. A stolen key gets none."""
+"""Time for requests in flight when a certificate expires. A revoked one gets none."""
 
 
 class ClientAuthenticator:
@@ -35,14 +35,14 @@ class ClientAuthenticator:
         self._audit = audit
         self._clock = clock
         self._trust = certificates.trust
-        """That of the last look."""
+        """The trust store at the last check."""
         self._next_end = math.inf
-        """No certificate of an open connection ends before."""
+        """No certificate of an open connection expires before this time."""
 
     def admit(self, slot: ConnectionSlot, certificate: bytes, before: Trust) -> None:
-        """Say who is at `place`. `certificate` (DER) was believed in the handshake.
+        """Set the caller of `slot` from `certificate` (DER), which the handshake verified.
 
-        `before`: who was believed when that began. The other end decides how long ago that is.
+        `before` is the trust store at the start of the handshake, which the client can prolong.
         """
         try:
             identity, credential = read_shown(certificate)
@@ -66,9 +66,9 @@ class ClientAuthenticator:
         self._audit.session(slot.peer, slot.caller)
 
     def look(self, removed: Collection[NodeId] = ()) -> None:
-        """Close connections whose certificate counts no more. Call this often; it is cheap.
+        """Close connections whose certificate is no longer valid. This is cheap to call often.
 
-        Nodes that were `removed` lose those on which they are clients.
+        Nodes that were `removed` also lose their client connections.
         """
         now, trust = self._clock(), self._certificates.trust
         if trust is self._trust and now < self._next_end and not removed:

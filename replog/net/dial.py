@@ -1,4 +1,4 @@
-"""The caller's side of the door: connect, ask for another protocol by HTTP, speak frames."""
+"""Outgoing connections: name resolution, TCP, TLS and the HTTP upgrade to replog's frames."""
 
 from __future__ import annotations
 
@@ -31,18 +31,18 @@ _REASON_BYTES_MAX: Final = 1_000
 _FORBIDDEN: Final = 403
 _LOOK_SECONDS_MAX: Final = 1.0
 ADDRESS_SECONDS_MAX: Final = 1.0
-"""For one of several addresses of a name; a firewall may swallow what goes there."""
+"""Timeout per address if a name has several; a firewall may drop packets to some."""
 CONNECT_SECONDS_MAX: Final = 3.0
-"""For the only one. The system itself would try for minutes, with growing pauses."""
+"""Timeout for a name's only address. The kernel would retry for minutes."""
 
 _handshakes: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, HandshakeQueue]] = WeakKeyDictionary()
-"""One for a loop. Many clients in one process would hold it for seconds, and all would be late."""
+"""One queue per loop. Otherwise many clients in one process would block it for seconds."""
 _look_ups: Final[dict[tuple[asyncio.AbstractEventLoop, str, int], asyncio.Future[list[Any]]]] = {}
-"""Those that are under way."""
+"""Name lookups in flight."""
 
 
 class ConnectFailed(ReplogError):
-    """The other end could not be reached, or it refused. `status` is HTTP's, 0: nobody answered."""
+    """The node is unreachable or refused the request. `status` is the HTTP status, or 0."""
 
     def __init__(self, text: str, status: int = 0) -> None:
         super().__init__(text)
@@ -50,7 +50,7 @@ class ConnectFailed(ReplogError):
 
 
 class CertificateRejected(ConnectFailed):
-    """A certificate is missing, or one end does not believe the other. The text says what to do."""
+    """A certificate is missing or untrusted, at either end. The message has the remedy."""
 
 
 async def dial(
@@ -61,12 +61,12 @@ async def dial(
     *,
     node: NodeId | None = None,
 ) -> tuple[Credential, Trust] | None:
-    """Connect `frames` to the node at `address` (``host:port``) with `protocol_name` spoken on it.
+    """Connect `frames` to the node at `address` (`host:port`), upgrading to `protocol_name`.
 
-    `node`: who has to be there, by its certificate; None: any node. Returns what was shown of that,
-    and by which authorities it was believed; None: there is no TLS.
+    If `node` is given, the certificate must name it. Returns the verified certificate and the CAs
+    that were trusted for it, or None without TLS.
 
-    Raises `ConnectFailed`. The caller sets the deadline; one that is cancelled leaves nothing open.
+    Raises `ConnectFailed`. The caller sets the timeout; cancellation leaves nothing open.
     """
     transport, credential = await _connected_to(address, certificates, node)
     try:
@@ -83,9 +83,9 @@ async def dial(
 
 
 async def connect(address: str, certificates: Certificates | None = None) -> asyncio.Transport:
-    """A connection to the node at `address`, with TLS if there are `certificates`.
+    """Connect to the node at `address`, with TLS if there are `certificates`.
 
-    The caller puts its protocol on it. Raises `ConnectFailed`; see `dial` for the deadline.
+    The caller sets the protocol and the timeout. Raises `ConnectFailed`.
     """
     return (await _connected_to(address, certificates, None))[0]
 
@@ -106,9 +106,9 @@ async def _connected_to(
 
 
 async def why_distrusted(address: str, certificates: Certificates | None) -> str:
-    """Which certificate is missing or not believed between us and `address`; empty: none.
+    """Probe `address` for a certificate problem, and describe it; empty if there is none.
 
-    For clients of other libraries, whose errors do not say it.
+    This is for clients whose own errors do not reveal the cause.
     """
     try:
         async with asyncio.timeout(_LOOK_SECONDS_MAX):
@@ -121,7 +121,7 @@ async def why_distrusted(address: str, certificates: Certificates | None) -> str
 
 
 async def _connected(address: str) -> asyncio.Transport:
-    """The addresses of a name are tried in turn, each for a short time."""
+    """Try the addresses of a name one after another, each with a short timeout."""
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
     failure = "the host name has no address"
@@ -130,7 +130,7 @@ async def _connected(address: str) -> asyncio.Transport:
     except (OSError, UnicodeError) as error:
         raise ConnectFailed(f"{address}: {getattr(error, 'strerror', None) or error}") from None
     places = [*dict.fromkeys((str(place[0]), int(place[1])) for _, _, _, _, place in found)]
-    random.shuffle(places)  # who always begins with the same one never gets past it while it is silent
+    random.shuffle(places)  # so that one dead address is not always tried first
     seconds = ADDRESS_SECONDS_MAX if len(places) > 1 else CONNECT_SECONDS_MAX
     for name, number in places:
         try:
@@ -146,13 +146,13 @@ async def _connected(address: str) -> asyncio.Transport:
 
 
 async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> list[Any]:
-    """As `loop.getaddrinfo`, but not in the loop's default executor.
+    """Like `loop.getaddrinfo`, but not in the default executor.
 
-    Its threads may all wait for this very connection, or for a name that gets no answer. So a name
-    has a thread of its own, for all who ask meanwhile.
+    Its threads may all be waiting for this very connection, or for a lookup that hangs. So each
+    name gets its own thread, shared by concurrent callers.
     """
     if getattr(loop.getaddrinfo, "__func__", None) is not asyncio.BaseEventLoop.getaddrinfo:
-        return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)  # it has its own way, as uvloop
+        return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)  # a custom resolver, as in uvloop
     ask = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
     with suppress(socket.gaierror):
         return ask(flags=socket.AI_NUMERICHOST)  # this never waits
@@ -160,7 +160,7 @@ async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> lis
     if key not in _look_ups:
         thread = ThreadPoolExecutor(1, "replog-look-up")
         _look_ups[key] = loop.run_in_executor(thread, ask)
-        _look_ups[key].add_done_callback(lambda _: _look_ups.pop(key).exception())  # maybe the caller stopped waiting
+        _look_ups[key].add_done_callback(lambda _: _look_ups.pop(key).exception())  # all callers may have left
         thread.shutdown(wait=False)
     found = _look_ups[key]
     await asyncio.wait([found])  # a caller that gives up does not cancel it
@@ -183,7 +183,7 @@ async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: s
         _handshakes.setdefault(asyncio.get_running_loop(), HandshakeQueue()),
         ready,
         failed,
-        server_hostname=CERTIFIED_NAME,  # a node is known by its certificate, not by where it is
+        server_hostname=CERTIFIED_NAME,  # a node is identified by its certificate, not its address
         server_side=False,
     )
     below.set_protocol(layer)
@@ -192,9 +192,9 @@ async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: s
 
 
 def _checked(transport: TlsTransport, trust: Trust, before: Trust, address: str, node: NodeId | None) -> Credential:
-    """What the other end has shown, if it is for `node`. Raises `CertificateRejected`.
+    """Verify the peer's certificate and identity. Raises `CertificateRejected`.
 
-    `before`: who was believed when the handshake began.
+    `before` is the trust store as of the start of the handshake.
     """
     try:
         identity, credential = read_shown(transport.get_extra_info("ssl_object").getpeercert(binary_form=True))
@@ -227,7 +227,7 @@ async def _upgraded(transport: asyncio.Transport, address: str, protocol_name: s
 
 
 class _Asking(asyncio.Protocol):
-    """Sends the request, and hands the connection to `frames` when the answer is yes."""
+    """Sends the upgrade request, and hands the connection to `frames` on success."""
 
     def __init__(self, address: str, protocol_name: str, frames: Frames | None) -> None:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -244,7 +244,7 @@ class _Asking(asyncio.Protocol):
         headers = [("host", self._address)]
         if self._frames is not None:
             headers += [("connection", "Upgrade"), ("upgrade", self._name)]
-        # Without frames the answer matters alone. This page is for nobody without a certificate.
+        # Without frames only the status matters, so request a page that needs a certificate.
         request = h11.Request(method="GET", target="/" if self._frames is not None else "/metrics", headers=headers)
         data = (self._connection.send(request) or b"") + (self._connection.send(h11.EndOfMessage()) or b"")
         self._transport.write(data)
@@ -272,7 +272,7 @@ class _Asking(asyncio.Protocol):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
-        if isinstance(error, ssl.SSLError) and not self.done.done():  # who accepts us says so only behind the handshake
+        if isinstance(error, ssl.SSLError) and not self.done.done():  # TLS 1.3 rejects clients after the handshake
             self.done.set_exception(_no_tls(self._address, error))
         self._fail(str(error or "the server closed the connection"))
 

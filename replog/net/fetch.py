@@ -1,4 +1,4 @@
-"""Pages of another node: GET requests, one after the other, on a connection that is kept."""
+"""A minimal HTTP client: sequential GET requests to another node on a keep-alive connection."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PAGE_BYTES_MAX: Final = 1024 * 1024
 
 
 class PageReader:
-    """Asks the node at `address`. `close` it at the end."""
+    """Fetches pages from the node at `address`. Call `close` when done."""
 
     def __init__(self, address: str, certificates: Certificates | None = None) -> None:
         self.address = address
@@ -23,9 +23,9 @@ class PageReader:
         self._connection: _Connection | None = None
 
     async def get(self, path: str) -> bytes:
-        """The page. Raises `ConnectFailed`, also for an answer that is not 200.
+        """Return the response body. Raises `ConnectFailed`, also for a status other than 200.
 
-        The caller sets the deadline, and asks again only when this has returned.
+        The caller sets the timeout, and must not make concurrent calls.
         """
         kept = self._connection
         try:
@@ -35,7 +35,7 @@ class PageReader:
                 except ConnectFailed as refusal:
                     if refusal.status:
                         raise
-                    # The other end may have closed it since the last request: a new one tells.
+                    # The server may have closed the idle connection; retry on a new one.
             self._connection = _Connection(self.address)
             transport = await connect(self.address, self._certificates)
             transport.set_protocol(self._connection)
@@ -57,7 +57,7 @@ class _Connection(asyncio.Protocol):
         self._http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_HEAD_BYTES_MAX)
         self._transport: Any = None
         self._answer: asyncio.Future[bytes] | None = None
-        """Of the request that is under way."""
+        """The response to the request in flight."""
         self._status = 0
         self._body = bytearray()
         self._why_lost = ""
@@ -122,7 +122,7 @@ class _Connection(asyncio.Protocol):
             self._lose("the server closed the connection")
 
     def _lose(self, reason: str) -> None:
-        """Nothing more comes. Who waits for an answer is told why."""
+        """Abort the connection, and fail the request in flight with `reason`."""
         self._why_lost = self._why_lost or reason
         if self._transport is not None:
             self._transport.abort()

@@ -1,15 +1,13 @@
-"""replog's own frames: what peers and the Python client speak once HTTP has let them in.
+"""replog's framing, which peers and the Python client use after the HTTP upgrade.
 
-::
-
-    length u32 | payload          little-endian; 1 <= length <= the limit of the connection
-    control u32 | ...             a length that no payload has:
-        0xFFFFFFFF                ping: answer with a pong
+    length u32 | payload          little-endian; 1 <= length <= the connection's limit
+    control u32 | ...             reserved lengths:
+        0xFFFFFFFF                ping: answered with a pong
         0xFFFFFFFE                pong
-        0xFFFFFFFD | status u16 | length u16 | text     the last word: why the sender ends here
+        0xFFFFFFFD | status u16 | length u16 | text     close, with the reason
 
-`Frames` is one end of such a connection. It hands over whole payloads, as many as came together. It
-notices when the other end has fallen silent, or does not read.
+`Frames` is one end of such a connection. It delivers complete payloads in batches, and detects a
+peer that is dead or has stopped reading.
 """
 
 from __future__ import annotations
@@ -36,24 +34,24 @@ _PONG: Final = LENGTH.pack(0xFFFFFFFE)
 _PING_NUMBER: Final = 0xFFFFFFFF
 _PONG_NUMBER: Final = 0xFFFFFFFE
 INVALID_ARGUMENT: Final = 3
-"""The status for who breaks the rules."""
+"""The close status for a protocol violation."""
 RESOURCE_EXHAUSTED: Final = 8
-"""The status for who comes when there is no room."""
+"""The close status for an exhausted quota."""
 _TEXT_BYTES_MAX: Final = 1_000
 _PAYLOADS_AT_ONCE_MAX: Final = 1_024
-"""More wait for the next iteration of the loop, and nothing is read meanwhile."""
+"""Further payloads are deferred to the next loop iteration, with reading paused."""
 _CONTROLS_AT_ONCE_MAX: Final = 1_000
-"""Pings and pongs in one read, beside those that piled up under backpressure. More is a flood."""
+"""More pings and pongs in one read are a flood, unless they piled up under backpressure."""
 _LIFE_SECONDS: Final = 0.1
-"""So often an end that receives a large frame says that it is alive."""
+"""While a large frame is arriving, an unsolicited pong is sent at this interval."""
 _CLOSE_SECONDS_MAX: Final = 5.0
-"""Without progress, for what was written last when the connection is closed."""
+"""Time without progress allowed for flushing on close."""
 _LOOKS: Final = 4
-"""How often silence is looked for within the time that is allowed."""
+"""Keepalive checks per timeout period."""
 
 
 class Goodbye(Exception):
-    """The other end said why it ends the connection. `status` is one of gRPC's status numbers."""
+    """The other end closed the connection with a reason. `status` is a gRPC status code."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -62,15 +60,16 @@ class Goodbye(Exception):
 
 
 class Frames(asyncio.Protocol):
-    """One end of a connection that carries frames.
+    """One end of a framed connection.
 
-    `deliver` gets the payloads of one read, in order, and must not block. `ended` is called once,
-    when the connection is over: None for an end in order, else `Goodbye`, `MalformedMessage` (the
-    other end broke the rules) or an `OSError`. `writable` is called when `write` may go on.
+    `deliver` gets the payloads of one read, in order, and must not block. `ended` is called once:
+    with None after a clean close, otherwise with `Goodbye`, `MalformedMessage` or an `OSError`.
+    `writable` is called when `write` may be used again.
 
-    An end that was written to owes a sign of life within `silence_seconds_max`, and all the time
-    while `is_waiting` says so. Without one the connection is given up, if `gives_up` agrees.
-    `place` counts what has not come whole yet.
+    After a write, and for as long as `is_waiting` is true, the other end must show activity within
+    `silence_seconds_max`. Otherwise the connection is aborted, if `gives_up` agrees.
+
+    Partial frames are charged to `slot`.
     """
 
     def __init__(
@@ -95,41 +94,40 @@ class Frames(asyncio.Protocol):
         self._gives_up = gives_up
         self._slot = slot
         self._counted_bytes = 0
-        """Of `_partial`, by `place`."""
+        """The part of `_partial` that is charged to the slot."""
         self._transport: asyncio.Transport | None = None
         self._partial = bytearray()
-        """The beginning of a frame whose end has not come yet."""
+        """Input that has not been delivered, usually an incomplete frame."""
         self._needed = _LENGTH_BYTES
-        """So many bytes `_partial` must have before it is looked at again."""
+        """Decoding resumes once `_partial` has this many bytes."""
         self.is_blocked = False
-        """Whether something written before waits for the other end to read."""
+        """Written data is waiting for the other end to read."""
         self._error: Exception | None = None
         self._is_paused = False
-        """Nothing is read for now."""
         self._is_going_on_later = False
-        """Whole frames are left in `_partial`."""
+        """Complete frames in `_partial` are deferred to the next iteration."""
         self._is_heard = True
-        """Something came since the last look."""
+        """Data has arrived since the last keepalive check."""
         self._is_owed = False
-        """Something was written since the last look, so that the other end owes a sign of life."""
+        """Data was written since the last ping, so the other end must show activity."""
         self._silent_looks = 0
         self._is_pinged = False
-        """A ping was among what is being read."""
+        """The current read contains a ping."""
         self._shown_at = 0.0
         self._progress = SendProgress()
         self._paused_at = 0.0
         self._piled_up_max = 0
-        """So many pings and pongs may have piled up while reading was paused."""
+        """The number of pings and pongs that may have piled up while reading was paused."""
         self._watch: asyncio.TimerHandle | None = None
 
     # -- writing ----------------------------------------------------------------------------------
 
     def write(self, pieces: Sequence[bytes | memoryview]) -> bool:
-        """Send one payload, whose bytes are the concatenation of `pieces`.
+        """Send one payload, the concatenation of `pieces`.
 
-        It leaves at once, before this returns, as far as the system takes it. False: a part waits,
-        and `writable` is called when it has left; write nothing before that, as it would pile up in
-        memory. False also when the connection is over, of which `ended` tells.
+        It is passed to the kernel before this returns, as far as that accepts it. False means
+        backpressure: write nothing until `writable` is called. False is also returned on a closed
+        connection.
         """
         transport = self._transport
         if transport is None or transport.is_closing():
@@ -145,10 +143,7 @@ class Frames(asyncio.Protocol):
         return not self.is_blocked
 
     def close(self, status: int = 0, text: str = "") -> None:
-        """End the connection when what was written has left.
-
-        With a `status`, the other end is told why.
-        """
+        """Close the connection after flushing. A non-zero `status` is sent with `text`."""
         transport = self._transport
         if transport is None or transport.is_closing():
             return
@@ -165,14 +160,14 @@ class Frames(asyncio.Protocol):
             abort_when_stalled(transport, _CLOSE_SECONDS_MAX)
 
     def abort(self, error: Exception) -> None:
-        """End the connection now, because of `error`."""
+        """Close the connection immediately, and pass `error` to `ended`."""
         if self._error is None:
             self._error = error
         if self._transport is not None:
             self._transport.abort()
 
     def pause_reading(self) -> None:
-        """Take nothing more for now; the other end comes to stand."""
+        """Stop reading, which applies backpressure to the other end."""
         if not self._is_paused:
             self._is_paused, self._paused_at = True, asyncio.get_running_loop().time()
         if self._transport is not None and not self._transport.is_closing():
@@ -192,9 +187,9 @@ class Frames(asyncio.Protocol):
     # -- asyncio.Protocol -------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's own are none by type
-        # With a limit of 0 a write goes to the system at once. uvloop otherwise keeps it until the
-        # end of the iteration: behind the owner's sync.
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
+        # With a limit of 0, writes reach the kernel immediately. uvloop would otherwise buffer them
+        # until the end of the iteration, after the owner's sync.
         self._transport.set_write_buffer_limits(high=0)
         if self._is_waiting():
             self._look_later()
@@ -206,7 +201,7 @@ class Frames(asyncio.Protocol):
             self._watch = None
         self._partial = bytearray()
         self._count()
-        self._deliver, self._writable = lambda _: None, lambda: None  # their owner has this: a cycle
+        self._deliver, self._writable = lambda _: None, lambda: None  # break the cycle with their owner
         ended, self._ended = self._ended, None
         if ended is not None:
             ended(self._error or error)
@@ -242,7 +237,7 @@ class Frames(asyncio.Protocol):
         payloads: list[bytes] = []
         size = len(came)
         if size > _LENGTH_BYTES and LENGTH.unpack_from(came)[0] == size - _LENGTH_BYTES <= self._payload_bytes_max:
-            # As nearly always: one frame, and it is whole. A large one is copied only once.
+            # The common case is exactly one complete frame. A large one is copied only once.
             payloads.append(data[_LENGTH_BYTES:] if came is data else bytes(memoryview(came)[_LENGTH_BYTES:]))
         else:
             data = bytes(came)
@@ -281,7 +276,7 @@ class Frames(asyncio.Protocol):
             self.resume_reading()
 
     def _count(self) -> None:
-        """Have `place` know how much of a frame is kept here."""
+        """Charge the current size of `_partial` to the slot."""
         change = len(self._partial) - self._counted_bytes
         if not change or self._slot is None:
             return
@@ -294,16 +289,16 @@ class Frames(asyncio.Protocol):
             self._counted_bytes += change
 
     def _show_life(self) -> None:
-        """A large frame is on its way over a slow line, and a ping would come behind it."""
+        """Send a pong unasked: on a slow link, the sender's ping is stuck behind a large frame."""
         now = asyncio.get_running_loop().time()
         if now >= self._shown_at + _LIFE_SECONDS and self._transport is not None and not self.is_blocked:
             self._shown_at = now
             self._transport.write(_PONG)
 
     def _split(self, data: bytes, payloads: list[bytes]) -> int:
-        """Take the whole frames out of `data`; returns where the rest begins.
+        """Append the complete frames in `data` to `payloads`, and return the offset of the rest.
 
-        Raises `MalformedMessage` and `Goodbye`; what stood in front is in `payloads`.
+        Raises `MalformedMessage` or `Goodbye`; the earlier frames are in `payloads` by then.
         """
         at, end, controls = 0, len(data), 0
         self._is_pinged = False
@@ -333,11 +328,11 @@ class Frames(asyncio.Protocol):
         if controls > _CONTROLS_AT_ONCE_MAX:
             self._piled_up_max -= controls - _CONTROLS_AT_ONCE_MAX
         if self._is_pinged and self._transport is not None and not self.is_blocked:
-            self._transport.write(_PONG)  # one sign of life answers all of them
+            self._transport.write(_PONG)  # one pong answers all pings
         return at
 
     def _control(self, number: int, data: bytes, begin: int) -> int:
-        """Do what a control frame asks. Returns where the next one begins; -1: it is not whole."""
+        """Handle a control frame. Returns the offset after it, or -1 if it is incomplete."""
         if number == _PING_NUMBER:
             self._is_pinged = True
             return begin
@@ -356,17 +351,16 @@ class Frames(asyncio.Protocol):
             return -1
         raise Goodbye(status, data[end - length : end].decode(errors="replace"))
 
-    # -- silence ----------------------------------------------------------------------------------
+    # -- keepalive --------------------------------------------------------------------------------
 
     def _look_later(self) -> None:
         self._watch = asyncio.get_running_loop().call_later(self.silence_seconds_max / _LOOKS, self._look)
 
     def _look(self) -> None:
-        """Look for a sign of life: something came, or something that waited has left.
+        """Check for activity: received data, or progress on unsent data. Ping if any is due.
 
-        Who owes one is asked for it by a ping. While we do not read, nobody can give one. Silence
-        is counted in looks and not in time, so that a loop of our own that was held up blames
-        nobody.
+        Silence is not counted while reading is paused. It is counted in checks, not seconds, so
+        that a stall of our own loop is not blamed on the other end.
         """
         self._watch = None
         transport = self._transport
@@ -377,7 +371,7 @@ class Frames(asyncio.Protocol):
         if self._is_heard or has_advanced or (self._is_paused and not waiting):
             self._silent_looks = 0
             if not is_owed and not waiting:
-                return  # nobody waits for anything; the next write looks again
+                return  # idle; the next write restarts the timer
         else:
             self._silent_looks += 1
             if self._silent_looks >= _LOOKS - 1 and self._gives_up():

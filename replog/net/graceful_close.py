@@ -1,8 +1,8 @@
-"""Ends a connection so that the other end hears our last words.
+"""Closes a connection without losing its last response (a lingering close).
 
-A socket that is closed while unread bytes lie in it resets the connection. The other end may then
-lose what was sent before: an answer, or why it was refused. So only our half is closed at first.
-What still comes is dropped, until the other end closes too, or stops taking our data.
+Closing a socket that has unread input sends a reset, and the other end may then lose a response or
+the reason for a refusal. So we half-close first, and discard input until the other end closes too
+or stops making progress.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from replog.net.progress import abort_when_stalled
 from replog.net.slots import ConnectionSlot
 
 _ENDED: Final = getattr(select, "POLLRDHUP", 0)
-"""The system's word for it; 0: it has none."""
+"""0 where the platform lacks it."""
 
 
 def close_gracefully(transport: asyncio.Transport, seconds_max: float, slot: ConnectionSlot | None = None) -> None:
-    """Close behind what was written. The protocol on `transport` hears nothing from now on.
+    """Close after flushing. The transport's protocol gets no further callbacks.
 
-    It is aborted after `seconds_max` without progress. `place` may be reused from now on.
+    The connection is aborted after `seconds_max` without progress. `slot` becomes evictable.
     """
     if slot is not None:
         slot.release()
@@ -37,11 +37,11 @@ def close_gracefully(transport: asyncio.Transport, seconds_max: float, slot: Con
     except OSError:
         transport.abort()  # the other end is gone already
     if not transport.is_closing():
-        transport.resume_reading()  # to drop it, and to see the end
+        transport.resume_reading()  # to discard input and see the EOF
 
 
 def peer_has_closed(transport: asyncio.Transport) -> bool:
-    """Whether the other end has closed the connection, though we have not read that far."""
+    """Whether the other end has closed the connection, even if we have not read that far."""
     if (ours := transport.get_extra_info("socket")) is None:
         return False
     asked = select.poll()

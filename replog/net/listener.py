@@ -1,10 +1,8 @@
-"""One address for everything: the first bytes of a connection decide what it speaks.
+"""The listener, which serves all protocols on one address by inspecting the first bytes.
 
-::
-
-    0x16                       TLS; then what the handshake agreed on, or as below
-    "PRI * HTTP/2.0..."        HTTP/2: gRPC
-    anything else              HTTP/1.1: probes, browsers, and the upgrade to replog's own frames
+0x16                  TLS; then the ALPN protocol, or else as below
+"PRI * HTTP/2.0..."   HTTP/2: gRPC
+anything else         HTTP/1.1: probes, browsers, and the upgrade to replog's frames
 """
 
 from __future__ import annotations
@@ -34,23 +32,23 @@ from replog.types import NodeId
 logger = named_logger("replog.net")
 
 GREETING_SECONDS_MAX: Final = 5.0
-"""For the first bytes."""
+"""Timeout for a connection's first bytes."""
 _TLS_HANDSHAKE: Final = 0x16
 _BACKLOG: Final = 1024
-"""Connections that the system holds for us."""
+"""The kernel's accept queue."""
 _ACCEPTED_AT_ONCE: Final = 16
-"""So many asyncio takes in one iteration of the loop, when thousands come back at once."""
+"""Connections accepted per loop iteration, so that a reconnect storm does not block the loop."""
 _PORT_TRIES: Final = 16
 
 MakeHttp2 = Callable[[ConnectionSlot], asyncio.Protocol]
-"""The protocol of one HTTP/2 connection."""
+"""Creates the protocol of one HTTP/2 connection."""
 
 _LAST_STEPS: Final = 4
-"""Of the loop: a connection that has come just now is accepted, made, aborted and closed."""
+"""Loop iterations for a connection that has just arrived to be accepted, aborted and closed."""
 
 
 class Listener:
-    """`bind`, then `start`, at last `stop`."""
+    """Call `bind`, then `start`, and finally `stop`."""
 
     def __init__(
         self,
@@ -62,10 +60,10 @@ class Listener:
         slots: ConnectionSlots | None = None,
         audit: AuditLog | None = None,
     ) -> None:
-        """`http2` None: such connections are refused.
+        """Without `http2`, HTTP/2 connections are refused.
 
-        With `certificates`, plain text gets HTTP/1.1 alone. Who somebody is (`Place.caller`) is
-        known before the first request; what it may do is the business of who answers that.
+        With `certificates`, plain-text connections get only HTTP/1.1. The client is authenticated
+        (`ConnectionSlot.caller`) before its first request; authorization is up to the handlers.
         """
         self.slots = slots if slots is not None else ConnectionSlots()
         self._handle = handle
@@ -80,13 +78,10 @@ class Listener:
         self._servers: list[asyncio.Server] = []
         self.is_stopping = False
         self.caller = TRUSTED if certificates is None else STRANGER
-        """Who somebody is that has just connected."""
+        """The identity of a connection before it has presented a certificate."""
 
     async def bind(self, address: str) -> str:
-        """Take the port; returns the address with the port that was taken for port 0.
-
-        Raises `PortTaken`.
-        """
+        """Bind `address`, and return it with the actual port. Raises `PortTaken`."""
         host, _, port_text = address.rpartition(":")
         port, names = int(port_text), _names(host)
         for tries_left in reversed(range(_PORT_TRIES if port == 0 and len(names) > 1 else 1)):
@@ -110,7 +105,7 @@ class Listener:
         return port
 
     async def start(self) -> None:
-        """Take connections."""
+        """Start accepting connections."""
         for server in self._servers:
             await server.start_serving()
         for taken in self._sockets():
@@ -118,24 +113,24 @@ class Listener:
                 same.listen(_BACKLOG)
 
     def look(self, removed: Collection[NodeId] = ()) -> None:
-        """Close connections whose certificate counts no more. Call this now and then.
+        """Close connections whose certificate is no longer valid. Call this periodically.
 
-        `removed`: nodes that have left the cluster since the last call.
+        `removed` are the nodes that have left the cluster since the last call.
         """
         if self._authenticator is not None:
             self._authenticator.look(removed)
 
     async def stop(self, grace_seconds: float = 0.5) -> None:
-        """Take no more connections, and let the open ones end when they have answered.
+        """Stop accepting, and let open connections finish their requests.
 
-        What is still open after `grace_seconds` is cut.
+        Those still open after `grace_seconds` are aborted.
         """
         self.is_stopping = True
         loop = asyncio.get_running_loop()
         for taken in self._sockets():
             loop.remove_reader(taken.fileno())
         try:
-            for _ in range(_LAST_STEPS):  # asyncio forgets a connection that it makes when the server is closed
+            for _ in range(_LAST_STEPS):  # asyncio leaks a connection that is set up after its server closed
                 await asyncio.sleep(0)
         finally:
             self._close_servers()
@@ -144,10 +139,10 @@ class Listener:
         while len(self.slots) and loop.time() < until:  # noqa: ASYNC110 - each has its own protocol
             await asyncio.sleep(0.01)
         self.slots.abort_all()
-        await asyncio.sleep(0)  # each of them hears that it is over
+        await asyncio.sleep(0)  # let `connection_lost` run
 
     def _sockets(self) -> list[Any]:
-        """Those that listen, but for simulated ones, which have no queue and no number."""
+        """The listening sockets, except simulated ones, which have no descriptor."""
         return [taken for server in self._servers for taken in server.sockets if hasattr(taken, "dup")]
 
     def _close_servers(self) -> None:
@@ -158,7 +153,7 @@ class Listener:
     # -- for its connections ----------------------------------------------------------------------
 
     def protocol_for(self, first: bytes, slot: ConnectionSlot, *, is_secure: bool) -> asyncio.Protocol | None:
-        """What a connection speaks that begins with `first`; None: more must come to tell."""
+        """The protocol for a connection that starts with `first`; None if more bytes are needed."""
         certificates = self._certificates
         if certificates is not None and not is_secure:
             if first[0] != _TLS_HANDSHAKE:
@@ -172,7 +167,7 @@ class Listener:
         return Http1(self._handle, self._upgrades, slot)
 
     def _secured(self, slot: ConnectionSlot, before: Trust, transport: TlsTransport) -> None:
-        """The handshake is done, and may have agreed on a protocol."""
+        """Authenticate the client after the TLS handshake, and select the protocol."""
         tls = transport.get_extra_info("ssl_object")
         certificate = tls.getpeercert(binary_form=True)
         if certificate and self._authenticator is not None:
@@ -196,10 +191,10 @@ class Listener:
 
 
 class _Greeter(asyncio.Protocol):
-    """Holds a connection until its first bytes tell what it speaks."""
+    """Holds a connection until its first bytes reveal the protocol."""
 
     def __init__(self, listener: Listener, slot: ConnectionSlot | None = None) -> None:
-        """`place`: it has one, as it has come through a TLS handshake."""
+        """`slot` is given if the connection already has one, after a TLS handshake."""
         self._listener = listener
         self._slot = slot
         self._is_secure = slot is not None
@@ -208,10 +203,10 @@ class _Greeter(asyncio.Protocol):
         self._deadline: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's own are none by type
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
         if self._slot is None:
             if self._listener.is_stopping:
-                self._transport.abort()  # it was taken just before
+                self._transport.abort()  # accepted just before the stop
                 return
             peer = _shown(transport.get_extra_info("peername"))
             self._slot = self._listener.slots.take(self._transport, peer, self._listener.caller)
@@ -247,7 +242,7 @@ def _hand_over(transport: asyncio.Transport, protocol: asyncio.Protocol, first: 
 
 
 def _names(host: str) -> tuple[str, ...]:
-    """What to bind for `host`. An IPv6 socket of asyncio's takes no IPv4, so "all" are two."""
+    """The addresses to bind for `host`. asyncio's IPv6 sockets are not dual-stack."""
     plain = host.strip("[]")
     if plain == "::" and socket.has_ipv6:
         return ("::", "0.0.0.0")  # noqa: S104 - as configured

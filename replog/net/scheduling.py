@@ -1,4 +1,14 @@
-"""Time budgets that keep client work from delaying heartbeats on the event loop."""
+"""Time budgets that keep client work from delaying heartbeats on the event loop.
+
+A time slice per connection is not enough: hundreds of slices add up to more than an election
+timeout. So each kind of work shares one budget per loop iteration:
+
+- `DecodeBudget`: protocols, which decode in callbacks.
+- `TaskBudget`: tasks that serve requests.
+- `BackgroundBudget`: low-priority tasks, which also pause between their slices.
+- `HandshakeQueue` and `ConnectPermit`: TLS handshakes and outgoing connections.
+- `CancellationQueue`: the tasks of clients that have disconnected.
+"""
 
 from __future__ import annotations
 
@@ -11,39 +21,40 @@ from weakref import WeakValueDictionary
 
 _T = TypeVar("_T")
 DECODING_SECONDS_MAX: Final = 0.01
-"""So long all connections may decode in one iteration. A step that has begun is finished."""
+"""Decoding time for all connections per iteration. A step in progress is completed."""
 SHORT_BYTES_MAX: Final = 512
-"""A probe has no more bytes, nor has the request with which a peer begins."""
+"""Enough for a health probe or a peer's upgrade request."""
 BURSTS_MAX: Final = 32
-"""Connections that may take many small calls in one iteration, each in a slice of its own."""
+"""Connections per iteration that may decode a burst of small calls in their own time slice."""
 BURST_BYTES: Final = 4 * 1024
-"""More than this at once is a burst."""
+"""A larger read is a burst."""
 UNCOUNTED_MAX: Final = 64
-"""Connections of which only bursts are counted. So a node with few clients pays nothing."""
+"""Connections for which only bursts are counted, so a node with few clients pays nothing."""
 SMALL_BYTES_MAX: Final = 256 * 1024
-"""Of small calls that all other connections may take in one iteration, beside the shared time."""
+"""Bytes of small calls per iteration that the other connections may decode outside the budget."""
 _READ_BYTES_MIN: Final = 1024
-"""What comes at once counts as so much at least."""
+"""Each read counts as at least this many bytes."""
 TASKS_SECONDS_MAX: Final = 0.005
-"""So long the tasks that share a `TaskBudget` may hold the loop at a time."""
+"""The time per iteration for all tasks that share a `TaskBudget`."""
 _LOOKING_MAX: Final = 64
-"""Of tasks that wait for time, so many look for it in each iteration. The others follow."""
+"""This many waiting tasks poll in each iteration; the others queue behind them."""
 HANDSHAKES_SECONDS_MAX: Final = 0.002
-"""So long handshakes may hold the loop in one iteration."""
+"""The time for handshakes per iteration."""
 _PAUSE_SECONDS: Final = 0.002
-"""So long the loop is free for others, behind an iteration that used all of it."""
+"""The pause after an iteration that used all of that time."""
 
 
 class DecodeBudget:
-    """A connection decodes while `is_left`, says `spend` for it, and else waits in a line.
+    """The decoding time that all connections share in one loop iteration.
 
-    The lines take turns. Each client has two, and one of them is for what is short. So a probe or a
-    peer does not wait behind the long requests of anybody.
+    A connection decodes while `is_left`, and reports its time to `spend`; otherwise it calls
+    `enqueue`. The queues are served round-robin. Each client has two, one of them for short input,
+    so that a probe or a peer never waits behind large requests.
     """
 
     def __init__(self) -> None:
         self.is_left = True
-        """Invariant: False while somebody waits, but for the one whose turn it is."""
+        """Invariant: False while connections are queued, except during the callback of one."""
         self._spent_seconds = 0.0
         self._lines: dict[tuple[str, bool], dict[object, Callable[[], None]]] = {}
         self._bursts: set[object] = set()
@@ -58,18 +69,18 @@ class DecodeBudget:
         self._begin()
 
     def join(self, connection: object) -> int:
-        """Returns how many bytes of small calls it may take at once without asking `allows`."""
+        """Register a connection. Returns the read size up to which it need not call `allows`."""
         if len(self._uncounted) >= UNCOUNTED_MAX:
             return 0
         self._uncounted.add(connection)
         return BURST_BYTES
 
     def allows(self, connection: object, size_bytes: int) -> bool:
-        """Whether `connection` may take small calls now without the shared time."""
+        """Whether `connection` may decode small calls now without using the time budget."""
         if size_bytes <= BURST_BYTES:
             self._small_bytes += max(size_bytes, _READ_BYTES_MIN)
             if self._small_bytes > SMALL_BYTES_MAX // 4:
-                self._begin()  # not earlier, or each lone call would cost an iteration
+                self._begin()  # not earlier, or each single call would cost a loop iteration
             return self._small_bytes <= SMALL_BYTES_MAX
         if len(self._bursts) < BURSTS_MAX:
             self._bursts.add(connection)
@@ -77,12 +88,12 @@ class DecodeBudget:
         return connection in self._bursts
 
     def enqueue(self, client: str, connection: object, waiting_bytes: int, go_on: Callable[[], None]) -> None:
-        """No time is left. Have `go_on` called when it is the turn of `connection`."""
+        """Call `go_on` when it is the turn of `connection`. The budget must be exhausted."""
         assert not self.is_left
         self._lines.setdefault((client, waiting_bytes <= SHORT_BYTES_MAX), {})[connection] = go_on
 
     def leave(self, client: str, connection: object) -> None:
-        """`connection` is closed. No line keeps it in memory."""
+        """Drop all references to a closed connection."""
         self._uncounted.discard(connection)
         for is_short in (False, True):
             self._lines.get((client, is_short), {}).pop(connection, None)
@@ -98,7 +109,7 @@ class DecodeBudget:
         self._small_bytes = 0
         lines = self._lines
         while lines and self.is_left:
-            self._begin()  # also if somebody raises, the others get their turn
+            self._begin()  # so that the others are served even if a callback raises
             key = next(iter(lines))
             line = lines.pop(key)
             if line:
@@ -107,16 +118,16 @@ class DecodeBudget:
 
 
 class TaskBudget:
-    """The time that some tasks have together in one iteration of the loop."""
+    """The time that a set of tasks shares in one loop iteration."""
 
     def __init__(self) -> None:
         self._ends = 0.0
         self._looking = asyncio.Semaphore(_LOOKING_MAX)
         self._line: deque[object] = deque()
-        """Those who look. Without an order, the task that runs first would take every slice."""
+        """The polling tasks in FIFO order. Otherwise the first to run would take every slice."""
 
     async def wait(self) -> None:
-        """Return when there is time: now, or in a later iteration."""
+        """Return when the budget has time, now or in a later iteration."""
         if not self._line and self._is_time():
             return
         async with self._looking:
@@ -128,7 +139,7 @@ class TaskBudget:
                 self._line.remove(ticket)
 
     async def finish(self, steps: Generator[object, None, _T]) -> _T:
-        """Run long work, which yields after each short step, whenever there is time for it."""
+        """Run a generator of short steps to completion, within the budget."""
         with closing(steps):
             while True:
                 try:
@@ -155,10 +166,10 @@ class TaskBudget:
 
 
 class HandshakeQueue:
-    """Who waits for a step of its TLS handshake. One for a process.
+    """Rations the steps of TLS handshakes.
 
-    The one that waits longest and the newest one take turns. So a probe is answered in time,
-    whether it comes shortly before a thousand clients or behind them.
+    It alternates between the oldest and the newest waiter, so that a probe is served in time
+    whether it arrives just before or just after a thousand clients.
     """
 
     def __init__(self) -> None:
@@ -170,7 +181,7 @@ class HandshakeQueue:
         return len(self._waiting)
 
     def add(self, step: Callable[[], None]) -> None:
-        """Have `step` called soon. It must not raise."""
+        """Schedule `step`, which must not raise."""
         self._waiting.append(step)
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -193,11 +204,11 @@ class HandshakeQueue:
 
 
 class CancellationQueue:
-    """Tasks whose client is gone. Ten thousand that end together would hold up heartbeats."""
+    """Spreads cancellations over iterations. Ten thousand at once would delay heartbeats."""
 
     _AT_ONCE: Final = 256
     _PART: Final = 32
-    """Of a long line one in so many ends in each iteration, so that it cannot grow for ever."""
+    """At least 1/n of the queue is cancelled per iteration, so it cannot grow without bound."""
 
     def __init__(self) -> None:
         self._line: deque[asyncio.Task[None]] = deque()
@@ -225,20 +236,20 @@ class CancellationQueue:
 
 _BACKGROUND_RUN_SECONDS: Final = 0.002
 _BACKGROUND_PAUSE_SECONDS: Final = 0.002
-"""So they have the loop for half of the time at most, and never for long."""
+"""Background tasks get at most half of the loop, in short slices."""
 _BACKGROUND_WAKEUPS_MAX: Final = 8
-"""Tasks that go on in one iteration of the loop."""
+"""Tasks resumed per loop iteration."""
 
 
 class BackgroundBudget:
-    """The tasks take turns in the order in which they come."""
+    """A duty-cycled share of the loop for low-priority tasks, served in FIFO order."""
 
     def __init__(self) -> None:
         self._queue: deque[asyncio.Future[None]] = deque()
         self._turn_ends = self._pause_ends = 0.0
 
     async def wait(self) -> None:
-        """Return when the task may go on: at once if there is time, and nobody came before."""
+        """Return when the task may run; immediately if there is time and no queue."""
         loop = asyncio.get_running_loop()
         if not self._queue and self._is_time(loop.time()):
             return
@@ -269,21 +280,25 @@ class BackgroundBudget:
 
 CONNECTING_MAX: Final = 16
 PERMIT_SECONDS_MAX: Final = 0.5
-"""Then the next one begins, although this one goes on."""
+"""A permit expires after this time, so that an unresponsive node delays no other connection."""
 
 _permits: Final[WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]] = WeakValueDictionary()
-"""Each is there while somebody has a turn or waits for one. It refers to its loop."""
+"""One semaphore per loop, alive only while a permit refers to it."""
 
 
 class ConnectPermit:
-    """`wait` for it, and `end` it when the connection is open, or is awaited no longer."""
+    """Limits how many clients of one event loop connect concurrently.
+
+    Handshakes are CPU-bound at both ends: if a thousand began together, all would time out and
+    retry. Call `wait` before connecting, and `end` once the attempt is over.
+    """
 
     def __init__(self) -> None:
         self.granted = asyncio.Event()
-        """... or is over."""
+        """Set once the permit is granted or ended."""
         self._free = _permits.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(CONNECTING_MAX))
         self._timer: asyncio.TimerHandle | None = None
-        """Runs while the turn lasts."""
+        """Runs while the permit is held."""
 
     async def wait(self) -> None:
         await self._free.acquire()
@@ -291,7 +306,7 @@ class ConnectPermit:
         self.granted.set()
 
     def end(self) -> None:
-        """Let the next one begin. It does no harm to say so twice."""
+        """Release the permit. Calling this twice is harmless."""
         self.granted.set()
         if self._timer is not None:
             self._timer.cancel()

@@ -1,6 +1,6 @@
-"""Messages in both directions with one caller: over replog's frames or in a gRPC call.
+"""`Stream`: a bidirectional message stream, over replog's frames or a gRPC call.
 
-A service is written once, against `Stream`.
+Services are written once, against this interface.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ UNIMPLEMENTED: Final = 12
 INTERNAL: Final = 13
 UNAVAILABLE: Final = 14
 UNAUTHENTICATED: Final = 16
-"""gRPC's status numbers, as far as replog says them."""
+"""The gRPC status codes that replog uses."""
 _QUEUED_MAX: Final = 4_096
-"""Payloads that nobody has read. Empty ones take memory, too."""
+"""Limit on the number of unread payloads. Empty ones take memory too."""
 _QUEUED_BYTES_MAX: Final = 1024 * 1024
-"""Payloads read ahead of who takes them; one more may go over it."""
+"""Limit on the bytes of unread payloads. The last one may exceed it."""
 
 
 class Stream(Protocol):
     @property
     def peer(self) -> str:
-        """From where somebody calls, for people."""
+        """The remote address, for messages."""
         ...
 
     @property
@@ -42,18 +42,15 @@ class Stream(Protocol):
 
     @property
     def fields(self) -> Mapping[str, str]:
-        """What the caller said beside its messages; names in lower case."""
+        """The request's metadata, with names in lower case."""
         ...
 
     async def read(self) -> bytes | None:
-        """The next message; None: the other side has said its last one. Raises `StreamBroken`."""
+        """The next message, or None at the end of the stream. Raises `StreamBroken`."""
         ...
 
     async def write(self, message: bytes) -> None:
-        """Returns when the message is on its way, so that another one may follow.
-
-        Raises `StreamBroken`.
-        """
+        """Send `message`, waiting under backpressure. Raises `StreamBroken`."""
         ...
 
     async def write_parts(self, parts: Sequence[bytes]) -> None:
@@ -66,11 +63,11 @@ class Stream(Protocol):
 
 
 class StreamBroken(Exception):
-    """The caller is gone, or the connection to it. Nothing more can be said on it."""
+    """The client has disconnected or cancelled the stream."""
 
 
 class Refused(Exception):
-    """Raised by a service to end a stream: `status` is a number of gRPC's, the text tells why."""
+    """Ends a stream or a call with a gRPC `status` and a reason."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -79,7 +76,7 @@ class Refused(Exception):
 
 
 class FrameStream:
-    """`Stream` over replog's frames: `frames` is the protocol to put on the connection."""
+    """A `Stream` over replog's frames. `frames` is the protocol to install on the connection."""
 
     def __init__(
         self, peer: str, *, payload_bytes_max: int, silence_seconds_max: float, slot: ConnectionSlot | None = None
@@ -93,19 +90,19 @@ class FrameStream:
             deliver=self._deliver,
             ended=self._end,
             writable=self._wake_writer,
-            is_waiting=lambda: slot is not None,  # a caller that is gone holds no place here
+            is_waiting=lambda: slot is not None,  # so that a dead client frees its slot
             slot=slot,
         )
         self.take_at_once: Callable[[bytes], bool] = lambda _: False
-        """Gets a payload that came alone while somebody waits for it in `read`.
+        """Fast path for a single payload that arrives while `read` is waiting.
 
-        So a task less has to run. False: it is left to `read`.
+        It saves waking a task. If it returns False, the payload goes to `read`.
         """
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._slot = slot
         self._counted_bytes = 0
-        """Of the queue, by `place`: what it had when it became full."""
+        """Charged to the slot: the size of the queue when it became full."""
         self._is_paused = False
         self._reader: asyncio.Future[None] | None = None
         self._writer: asyncio.Future[None] | None = None
@@ -160,8 +157,8 @@ class FrameStream:
         return True
 
     def close(self, status: int = OK, text: str = "") -> None:
-        """End the connection; with a status other than `OK`, the other side is told why."""
-        self.take_at_once = lambda _: False  # its owner has this stream: a cycle
+        """Close the connection. A status other than `OK` is sent to the client with `text`."""
+        self.take_at_once = lambda _: False  # break the cycle with its owner
         self.frames.close(status, text)
 
     def _deliver(self, payloads: list[bytes]) -> None:
@@ -183,7 +180,7 @@ class FrameStream:
         _wake(self._reader)
 
     def _count(self, size: int) -> None:
-        """Have the place know that `size` bytes are kept here. Without room the connection ends."""
+        """Set the bytes charged to the slot. Over the quota, close the connection."""
         if self._slot is None:
             return
         try:
@@ -206,9 +203,9 @@ class FrameStream:
 
 
 def drop_traceback(error: Refused | StreamBroken) -> None:
-    """`error` has ended a stream. Its frames refer to tasks, and those to `error`.
+    """Break the cycle between `error`, its frames and their tasks.
 
-    Only the garbage collector frees such a cycle. For thousands of streams it holds up heartbeats.
+    Collecting such cycles for thousands of streams would delay heartbeats.
     """
     error.__traceback__ = error.__context__ = None
 

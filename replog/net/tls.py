@@ -1,12 +1,12 @@
-"""TLS as a layer between a transport and a protocol, both asyncio's.
+"""A TLS layer between an asyncio transport and a protocol.
 
-asyncio has its own, but that one cannot look at the first bytes before it begins, cannot ration
-handshakes, and does not run on the simulator's network. This one feeds an `ssl.SSLObject` by hand::
+asyncio's own cannot inspect the first bytes before it starts, cannot ration handshakes, and does
+not run on the simulator's network. This one drives an `ssl.SSLObject` directly:
 
     TCP transport  <-->  TlsProtocol (SSLObject)  <-->  TlsTransport  <-->  the protocol above
 
-A handshake costs 0.3 to 2 ms of the loop that also sends heartbeats. So only a few are worked on in
-one iteration (`HandshakeQueue`); when a thousand clients come back at once, they wait in turn.
+A handshake takes 0.3 to 2 ms on the loop that also sends heartbeats, so only a few run per
+iteration (`HandshakeQueue`).
 """
 
 from __future__ import annotations
@@ -21,38 +21,38 @@ from replog.net.graceful_close import close_gracefully, peer_has_closed
 from replog.net.scheduling import HandshakeQueue
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-"""So long we wait for the other end within one handshake, all in all. It may wait longer for us."""
+"""The total time to wait for the other end in a handshake. Time in our queue is not counted."""
 _STEP_SECONDS_MIN: Final = 0.01
-"""Each step counts as so long a wait at least. Nobody gets on for ever by single bytes."""
+"""Each step counts as at least this long, so that a byte-by-byte client cannot stay forever."""
 _CLOSE_SECONDS_MAX: Final = 1.0
-"""For the reason of a failure to get through."""
+"""Time for an alert to reach the other end."""
 _RECORD_HEAD_BYTES: Final = 5
-"""Its last two are the length of the rest."""
+"""The last two bytes are the record's length."""
 _RECORD_BYTES_MAX: Final = 16 * 1024
-"""Plain bytes of a TLS record. A read gives one record at most."""
+"""The maximum plaintext of a record. One read returns at most one record."""
 _SENT_BYTES_MAX: Final = 128 * 1024
-"""Encrypted in one go. The other end works on it meanwhile, and OpenSSL's buffer stays small."""
+"""Large writes are encrypted in chunks, to overlap with the receiver and keep buffers small."""
 _PLAIN_BYTES_MAX: Final = 256 * 1024
-"""Decrypted in one go. What is left waits for the next iteration of the loop."""
+"""Decrypted per loop iteration."""
 
 
 class TlsTransport(asyncio.Transport):
-    """What the protocol above writes to. Its limits and pauses are those of the transport below."""
+    """The transport of the protocol above. Flow control is delegated to the transport below."""
 
     def __init__(self, below: asyncio.Transport, layer: TlsProtocol) -> None:
         super().__init__()
         self._below = below
         self._layer = layer
-        # These two are called for each message, so no method of this class stands in between.
+        # Bound directly, to save a call per message.
         self.write = layer.encrypt  # type: ignore[method-assign]
         self.is_closing = below.is_closing  # type: ignore[method-assign]
 
     def writelines(self, list_of_data: Any) -> None:
-        # In one piece, as each write makes a record of its own. That costs more than this copy.
+        # Each write makes its own record, which costs more than this copy.
         self.write(b"".join(list_of_data))
 
     def write_eof(self) -> None:
-        """Nothing more is written; and what still comes is dropped, other than on TCP."""
+        """Stop writing. Unlike with TCP, further input is discarded."""
         self._layer.say_goodbye()
         self._below.write_eof()
 
@@ -93,7 +93,7 @@ class TlsTransport(asyncio.Transport):
         return self._below.get_write_buffer_limits()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """As below; also ``ssl_object``."""
+        """Adds `ssl_object` to the information of the transport below."""
         if name == "ssl_object":
             return self._layer.tls
         return self._below.get_extra_info(name, default)
@@ -125,7 +125,7 @@ class TlsProtocol(asyncio.Protocol):
         self._read: Callable[[int], bytes] = inner.read
         self._write = inner.write
         self._is_between_records = False
-        """All that has come was handed on, and the protocol above takes more."""
+        """All input has been delivered, and the protocol above is not paused."""
         self.above: asyncio.Protocol | None = None
         self.is_paused = False
         self._handshakes = handshakes
@@ -135,26 +135,25 @@ class TlsProtocol(asyncio.Protocol):
         self._is_open = False
         """The handshake is done."""
         self._is_waiting = False
-        """A step of the handshake is on its way."""
+        """A handshake step is queued."""
         self._is_greeted = not server_side
         self._is_reading_later = False
         self._is_kept_open = False
-        """The other end closed its side, and the protocol above still has something to say."""
+        """The other end has half-closed, and the protocol above wants to keep writing."""
         self._has_ended = False
         """The other end closed its side."""
         self._has_said_goodbye = False
-        """... and we ours."""
+        """We have sent close_notify."""
         self._is_deaf = False
-        """One of them did, or the connection is broken off. What still comes is dropped."""
+        """Either side has closed, or the connection is broken. Further input is discarded."""
         self._error: Exception | None = None
-        """Why we broke the connection off."""
         self._deadline: asyncio.TimerHandle | None = None
         self._seconds_left = HANDSHAKE_SECONDS_MAX
 
     # -- asyncio.Protocol, for the transport below ------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._below = cast("asyncio.Transport", transport)  # uvloop's own are none by type
+        self._below = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
         self._step_later()
 
     def data_received(self, data: bytes) -> None:
@@ -163,8 +162,8 @@ class TlsProtocol(asyncio.Protocol):
         self._incoming.write(data)
         size = len(data) - _RECORD_HEAD_BYTES
         if self._is_between_records and size > 0 and size == data[3] << 8 | data[4]:
-            # One whole record, as nearly always. Nothing is left behind it, so OpenSSL is not asked
-            # for that: each call of it makes a lone command some microseconds later.
+            # The common case is exactly one record. Nothing can follow it, so skip asking OpenSSL;
+            # each call adds microseconds to the latency of a single command.
             try:
                 data = self._read(size)
             except ssl.SSLError as error:
@@ -184,7 +183,7 @@ class TlsProtocol(asyncio.Protocol):
     def eof_received(self) -> bool:
         self._incoming.write_eof()
         while self._is_open and self._decrypt():
-            pass  # all of it: the transport below may be closed next
+            pass  # drain it all: the transport below may be closed next
         return self._is_kept_open
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -211,14 +210,14 @@ class TlsProtocol(asyncio.Protocol):
             self._stop_the_clock()
             self._handshakes.add(self._step)
             if self._below is not None:
-                self._below.pause_reading()  # whoever waits for its turn sends nothing meanwhile
+                self._below.pause_reading()  # buffer nothing while queued
 
     def _step(self) -> None:
         self._is_waiting = False
         if self._below is None or self._below.is_closing():
             return
         if not self._is_greeted and peer_has_closed(self._below):
-            self._below.abort()  # work for those who gave up would make the others late, until they give up too
+            self._below.abort()  # serving clients that gave up would make the others time out too
             return
         self._is_greeted = True
         self._below.resume_reading()
@@ -263,7 +262,6 @@ class TlsProtocol(asyncio.Protocol):
     # -- data -------------------------------------------------------------------------------------
 
     def encrypt(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        """Send `data`."""
         below = self._below
         if below is None or below.is_closing() or self._has_said_goodbye or not data:
             return
@@ -279,11 +277,11 @@ class TlsProtocol(asyncio.Protocol):
         below.write(self._outgoing.read())
 
     def say_goodbye(self) -> None:
-        """Tell the other end that nothing follows (close_notify)."""
+        """Send close_notify."""
         if self._below is None or self._below.is_closing() or not self._is_open or self._has_said_goodbye:
             return
         self._has_said_goodbye = self._is_deaf = True
-        with contextlib.suppress(ssl.SSLError, OSError):  # it wants the other end's goodbye, for which nobody waits
+        with contextlib.suppress(ssl.SSLError, OSError):  # do not wait for the other end's close_notify
             self.tls.unwrap()
         self._flush()
 
@@ -308,7 +306,7 @@ class TlsProtocol(asyncio.Protocol):
         self._decrypt()
 
     def _decrypt(self) -> bool:
-        """Hand what is whole to the protocol above; says whether there may be more."""
+        """Deliver complete records to the protocol above. Returns whether more may be buffered."""
         self._is_between_records = False
         if self.above is None or self.is_paused or self._is_deaf:
             return False
@@ -331,10 +329,10 @@ class TlsProtocol(asyncio.Protocol):
         return is_more and not self._is_deaf
 
     def _hand_on(self, data: bytes) -> None:
-        """Tell the protocol above what was read: `data`, and an end or error behind it."""
+        """Deliver `data`, followed by any EOF or error."""
         above = self.above
         assert above is not None
-        self._flush()  # an answer of TLS itself, such as to a key update
+        self._flush()  # TLS's own replies, such as to a key update
         if data:
             above.data_received(data)
         if self._error is not None:
@@ -345,7 +343,7 @@ class TlsProtocol(asyncio.Protocol):
                 self._below.close()
 
     def _not_read(self, error: ssl.SSLError) -> None:
-        """There is no whole record, or there will be none any more."""
+        """Classify a failed read: an incomplete record, EOF or an error."""
         if isinstance(error, ssl.SSLWantReadError):
             return
         self._is_deaf = True
@@ -359,7 +357,7 @@ class TlsProtocol(asyncio.Protocol):
             self._below.write(self._outgoing.read())
 
     def _break(self, error: Exception) -> None:
-        """What comes is no TLS any more, or the other end refuses us: the connection is over."""
+        """Abort after a TLS error, such as a corrupt record or an alert."""
         self._error, self._is_deaf, self._is_between_records = error, True, False
         if self._below is not None:
-            self._below.abort()  # the protocol above hears of it in the next iteration
+            self._below.abort()  # the protocol above is notified in the next iteration

@@ -1,7 +1,4 @@
-"""Why two ends do not believe each other, in words that say what to do.
-
-OpenSSL names the reason, but not whose certificate it is about, or what would help.
-"""
+"""Explains TLS failures. OpenSSL says neither whose certificate failed nor how to fix it."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ _THEIRS: Final = {
     26: "peer presented a client certificate instead of a node certificate",
     62: "peer certificate is not a replog node certificate",
 }
-"""By OpenSSL's code for what is wrong with the other end's certificate."""
+"""Problems with the server's certificate, by OpenSSL's verification code."""
 _THEIRS_UNKNOWN: Final = (
     "peer certificate is not signed by a trusted CA (ca.crt): the node belongs to another cluster, "
     "or its CA was replaced. Use a certificate issued for its cluster, or the new ca.crt"
@@ -29,14 +26,14 @@ _OURS: Final = {
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "server rejected our certificate: it is for another purpose",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "server rejected our certificate; `replog cert show` may say why",
 }
-"""By the alert with which the other end refuses."""
+"""Problems with our certificate, by the server's alert."""
 SPEAKS_PLAIN_TEXT: Final = "server uses plain text, not TLS: connect without a certificate (--certificates '')"
 
 
 def needs_certificate() -> str:
-    """What to do where a client has shown none.
+    """The message for a client that presented no certificate.
 
-    One that was made here may be for another cluster. So it is named, and not used by itself.
+    A certificate found nearby may belong to another cluster, so it is only suggested.
     """
     found = nearby()
     if not found:
@@ -51,7 +48,7 @@ def needs_certificate() -> str:
 
 
 def explain_tls_error(error: BaseException | None) -> str:
-    """What `error` means for the end that has connected; empty: it is about something else."""
+    """Explain `error` from the client's side; empty if it is not a known TLS failure."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return _THEIRS.get(error.verify_code, _THEIRS_UNKNOWN)
     if not isinstance(error, ssl.SSLError):

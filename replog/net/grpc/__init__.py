@@ -1,10 +1,9 @@
-"""gRPC over HTTP/2: methods by their path, messages out of data, a status at the end.
+"""gRPC over HTTP/2: routing, message framing and status trailers.
 
-`GrpcMethods.serve` is given to an HTTP/2 connection. A method has one request and one reply
-(`UnaryCall`), or messages in both directions (`replog.net.streams.Stream`).
+`GrpcMethods.serve` handles the streams of an HTTP/2 connection. A method is unary (`UnaryCall`) or
+streaming (`replog.net.streams.Stream`). `client` is a small client for unary calls.
 
-An answer is headers, messages, and trailers with the status
-(https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md).
+The protocol: https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md
 """
 
 from replog.net.grpc.methods import GrpcMethods

@@ -1,4 +1,4 @@
-"""Messages out of the data of one call: ``compressed u8 | length u32, big-endian | bytes``."""
+"""Splits a call's data into messages: `compressed u8 | length u32, big-endian | bytes`."""
 
 from __future__ import annotations
 
@@ -15,39 +15,38 @@ from replog.net.streams import Refused
 PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = PREFIX.size
 UNPACKED_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of a message that came compressed. Unpacking more would hold up others."""
+"""Limit on a decompressed message. Inflating more would block the loop."""
 _KEEPING_BYTES: Final = 128
-"""What it takes to keep a message, even an empty one."""
+"""The memory overhead of a message, even an empty one."""
 _QUICK_BYTES_MAX: Final = 16 * 1024
 
 
 class Messages:
-    """What has come of them is counted by the connection's place until it is taken."""
+    """The received messages of one call. They are charged to the slot until they are taken."""
 
     __slots__ = ("_buffer", "_bytes_max", "_counted_bytes", "_encoding", "_needed", "_slot", "_whole", "whole_bytes")
 
     def __init__(self, slot: ConnectionSlot, encoding: str, bytes_max: int) -> None:
         """`encoding`: the call's ``grpc-encoding``."""
         self.whole_bytes = 0
-        """Of messages that are whole and were not taken yet, with what it takes to keep them."""
+        """The size of the complete messages that are queued, including overhead."""
         self._whole: deque[tuple[int, bytes]] = deque()
         """Whether each is compressed, and its bytes."""
         self._buffer = bytearray()
-        """The beginning of a message whose end has not come yet."""
+        """An incomplete message."""
         self._needed = PREFIX_BYTES
-        """So many bytes `_buffer` must have before it is looked at again."""
+        """Decoding resumes once `_buffer` has this many bytes."""
         self._encoding = encoding
         self._bytes_max = bytes_max
         self._slot = slot
         self._counted_bytes = 0
 
     def __len__(self) -> int:
-        """Messages that are whole."""
+        """The number of complete messages."""
         return len(self._whole)
 
     @property
     def is_partial(self) -> bool:
-        """The last message has not come whole yet."""
         return bool(self._buffer)
 
     @property
@@ -69,7 +68,7 @@ class Messages:
         while size - at >= PREFIX_BYTES:
             is_compressed, length = PREFIX.unpack_from(data, at)
             if length > self._bytes_max:
-                self._count()  # those in front of it are kept
+                self._count()  # the earlier messages are kept
                 text = f"message too large: {length} bytes; the limit is {self._bytes_max} bytes"
                 self._slot.refused("gRPC", text)
                 raise Refused(streams.RESOURCE_EXHAUSTED, text)
@@ -85,26 +84,25 @@ class Messages:
         self._count()
 
     def take(self) -> bytes:
-        """The next message, unpacked. Raises `Refused`."""
+        """The next message, decompressed. Raises `Refused`."""
         is_compressed, message = self._whole.popleft()
         self.whole_bytes -= len(message) + _KEEPING_BYTES
         self._count()
         return self._unpacked(message) if is_compressed else message
 
     def clear(self) -> None:
-        """Nothing more is taken."""
         self._buffer = bytearray()
         self._whole.clear()
         self.whole_bytes = 0
         self._count()
 
     def _count(self) -> None:
-        """Have the connection's place know how much is kept here. Raises `Refused`."""
+        """Charge the buffered bytes to the slot. Raises `Refused`."""
         change = len(self._buffer) + self.whole_bytes - self._counted_bytes
         try:
             self._slot.grow(change)
         except Busy as busy:
-            self.clear()  # what is not counted is not kept
+            self.clear()  # keep nothing that is not accounted for
             raise Refused(streams.RESOURCE_EXHAUSTED, str(busy)) from None
         self._counted_bytes += change
 

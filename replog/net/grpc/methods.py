@@ -1,4 +1,4 @@
-"""Which method answers a call."""
+"""Routes and authorizes gRPC calls."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from replog.net.http2.streams import Receiver, Stream
 from replog.security.callers import Caller
 
 REFUSAL_SECONDS_MAX: Final = 0.1
-"""So long a refusal waits for the end of the request.
+"""How long a refusal waits for the end of the request.
 
-``curl`` takes an answer before that for a failure. But who converses does not end its request.
+`curl` treats an earlier response as a failure, but a streaming client never ends its request.
 """
 
 
@@ -30,7 +30,7 @@ def _let_in(_caller: Caller, _address: str, _path: str) -> str:
 
 
 class GrpcMethods:
-    """What is served, by its path (``/package.Service/Method``)."""
+    """The served methods, by path (`/package.Service/Method`)."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class GrpcMethods:
         message_bytes_max: int,
         refusal: Refusal = _let_in,
     ) -> None:
-        """`otherwise` answers what is no gRPC."""
+        """`otherwise` handles requests that are not gRPC."""
         self.unary = unary
         self._small: dict[str, MakeSmall] = {path: (SmallCall, (answer, refusal)) for path, answer in unary.items()}
         self.streaming = streaming
@@ -50,7 +50,7 @@ class GrpcMethods:
         self._refusal = refusal
 
     def serve(self, stream: Stream) -> Receiver:
-        """Begin to answer what `stream` asks."""
+        """Create the receiver for a new stream."""
         head = stream.head
         if not _is_grpc(head.fields.get("content-type", "")):
             return PageRequest(stream, self._otherwise)
@@ -74,7 +74,7 @@ class GrpcMethods:
         )
 
     def find_small(self, head: Head) -> MakeSmall | None:
-        """As `serve`, for a request that may be small. None: it is another one."""
+        """The fast-path handler for `head`, or None if it needs `serve`."""
         if head.method != "POST" or "origin" in head.fields:
             return None
         return self._small.get(head.path) if _is_grpc(head.fields.get("content-type", "")) else None
@@ -86,7 +86,7 @@ def _is_grpc(content_type: str) -> bool:
 
 
 class _Refused:
-    """A call that nobody answers."""
+    """Discards the body of a refused call, and then sends the refusal."""
 
     is_streaming = False
 

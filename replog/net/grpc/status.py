@@ -1,4 +1,4 @@
-"""How a call ends: the headers and trailers of an answer; and how long the client waits for it."""
+"""The headers and trailers of gRPC responses, and the `grpc-timeout` of requests."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ POST_ONLY: Final = write_headers(
     ],
 )
 _READ: Final = "identity,deflate,gzip"
-"""What a request may be compressed with. Who has used something else is told by it."""
+"""The accepted request encodings, which are advertised in error responses."""
 _TEXT_SHOWN_MAX: Final = 1_000
 _PLAIN: Final = " !\"#$&'()*+,/:;<=>?@[\\]^`{|}~"
-"""What stands for itself in ``grpc-message``, beside letters and digits."""
+"""Characters that need no percent-encoding in `grpc-message`, besides letters and digits."""
 _STATUS_NAMES: Final = (
     "OK",
     "CANCELLED",
@@ -46,7 +46,7 @@ _UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e
 
 
 def status_block(status: int, text: str, *, with_head: bool) -> bytes:
-    """The trailers that end a call; `with_head`: they are all of the answer."""
+    """The trailers that end a call. `with_head` makes it a trailers-only response."""
     fields = [("grpc-status", str(status))]
     if text:
         fields.append(("grpc-message", quote(text[:_TEXT_SHOWN_MAX], safe=_PLAIN, errors="replace")))
@@ -56,7 +56,7 @@ def status_block(status: int, text: str, *, with_head: bool) -> bytes:
 
 
 def seconds_of(timeout: str) -> float | None:
-    """``grpc-timeout`` in seconds; None: none, or not one."""
+    """`grpc-timeout` in seconds; None if it is absent or invalid."""
     number, unit = timeout[:-1], _UNITS.get(timeout[-1:])
     if unit is None or not (number.isascii() and number.isdecimal() and len(number) <= 8):
         return None

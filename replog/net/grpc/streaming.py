@@ -1,4 +1,4 @@
-"""Calls with messages in both directions."""
+"""Streaming gRPC calls."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from replog.text.loggers import named_logger
 logger = named_logger("replog.net")
 
 Converse = Callable[[streams.Stream], Awaitable[None]]
-"""A method with messages in both directions; `Refused` ends it with a status.
+"""The handler of a streaming method. It can end the call with a status by raising `Refused`.
 
 It is cancelled when the client is gone.
 """
 _QUEUED_BYTES_MAX: Final = 256 * 1024
-"""Of messages that nobody has read. Up to here the client may send on."""
+"""Beyond this many bytes of unread messages, the client's window is not replenished."""
 
 
 class StreamingCall:
-    """One call, as `replog.net.streams.Stream`."""
+    """Adapts an HTTP/2 stream to `replog.net.streams.Stream`, and runs its handler."""
 
     is_streaming = True
 
@@ -36,7 +36,7 @@ class StreamingCall:
         self._stream = stream
         self._messages = Messages(stream.slot, stream.head.fields.get("grpc-encoding", ""), message_bytes_max)
         self._kept_bytes = 0
-        """Of data that the client may not replace yet, because too much of it waits to be read."""
+        """Received bytes that are not yet returned to the window, because too much is unread."""
         self._is_received = False
         self._refused: Refused | None = None
         self._is_gone = False
@@ -64,7 +64,7 @@ class StreamingCall:
                 logger.exception("internal error: %s", self._stream.head.path[:100])
                 status, text = streams.INTERNAL, "internal error; see the node's log"
         finally:
-            del deadline  # it has the task, which keeps this frame if it is cancelled
+            del deadline  # break the cycle: deadline, task, this frame
         self._task = None
         self._messages.clear()
         if self._is_gone:
@@ -149,7 +149,7 @@ class StreamingCall:
         self._is_gone = True
         self._messages.clear()
         if self._task is not None:
-            self._stream.slot.cancel(self._task)  # it may wait for something else than the client
+            self._stream.slot.cancel(self._task)  # it may be waiting for something other than the client
             self._task = None
 
     def writable(self) -> None:

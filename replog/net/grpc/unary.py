@@ -1,4 +1,4 @@
-"""Calls with one request and one reply."""
+"""Unary gRPC calls."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _SMALL_BYTES_MAX: Final = 16 * 1024
 _unpack_prefix: Final = PREFIX.unpack_from
 
 Answer = Callable[["UnaryCall", bytes], None]
-"""A method with one request and one reply. It says `UnaryCall.reply` or `fail`, now or later."""
+"""The handler of a unary method. It calls `UnaryCall.reply` or `fail`, now or later."""
 
 
 class UnaryCall(Protocol):
-    """One request that has one reply."""
+    """A unary call, as its handler sees it."""
 
     on_cancelled: Callable[[], None] | None
-    """Called when the client gives the call up."""
+    """Called if the client cancels the call."""
 
     @property
     def stream(self) -> Stream | SmallRequest:
@@ -43,7 +43,7 @@ class UnaryCall(Protocol):
 
     @property
     def is_over(self) -> bool:
-        """It was answered, or the client has given it up."""
+        """The call was answered or cancelled."""
         ...
 
     def reply(self, message: bytes) -> None:
@@ -60,11 +60,11 @@ class UnaryCall(Protocol):
 
 
 Refusal = Callable[[Caller, str, str], str]
-"""Given who calls, from where, and the path: why it may not; empty if it may."""
+"""Takes the caller, its address and the path. Returns why it is refused; empty if it is not."""
 
 
 class SmallCall(SmallRequest):
-    """A call whose request comes in one piece. `method`: its answer, and who may not have it."""
+    """A unary call on the fast path. `method` is its handler and its authorization check."""
 
     envelope: ClassVar[ResponseTemplate] = ResponseTemplate(HEAD, partial(PREFIX.pack, 0), DONE)
     method: tuple[Answer, Refusal]
@@ -116,7 +116,7 @@ def _send_parts(stream: Stream, parts: Sequence[bytes]) -> None:
 
 
 def status_for(caller: Caller) -> int:
-    """Of a call that `caller` may not make."""
+    """The status for a call that `caller` is not allowed to make."""
     return streams.UNAUTHENTICATED if caller.identity is None else streams.PERMISSION_DENIED
 
 
@@ -126,7 +126,7 @@ def _fail_by_mistake(call: UnaryCall, error: Exception) -> None:
 
 
 class PartialCall:
-    """A call whose request comes in parts, or packed."""
+    """A unary call off the fast path, such as one with a fragmented or compressed request."""
 
     __slots__ = ("_answer", "_message_bytes_max", "_messages", "_request", "is_over", "on_cancelled", "stream")
 
@@ -140,7 +140,7 @@ class PartialCall:
         self._message_bytes_max = message_bytes_max
         self._request: bytes | None = None
         self._messages: Messages | None = None
-        """Of a request that does not come in one piece."""
+        """Created only if the request does not arrive in one frame."""
 
     @property
     def head(self) -> Head:

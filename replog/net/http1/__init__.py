@@ -1,4 +1,4 @@
-"""HTTP/1.1. Begin with `connection`."""
+"""The HTTP/1.1 server. Start with `connection`."""
 
 from replog.net.http1.connection import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Http1
 from replog.net.http1.messages import Handle, Request, Response, Upgrade

@@ -1,10 +1,10 @@
-"""HTTP/1.1: probes, metrics, the page for a browser, and the door to replog's own frames.
+"""The HTTP/1.1 server, for probes, metrics, the status page and protocol upgrades.
 
-`h11` parses and judges; here are the limits, the deadlines and the order of things. One request of
-a connection is answered at a time, and nothing is read meanwhile.
+`h11` parses and validates; this module adds limits, timeouts and sequencing. A connection handles
+one request at a time, and is not read from meanwhile.
 
-A request with ``Upgrade: NAME`` for a NAME that is known turns the connection into another
-protocol. Names that are not known are ignored, as HTTP wants it.
+`Upgrade: NAME` switches the connection to a known protocol. Unknown names are ignored, as HTTP
+requires.
 """
 
 from __future__ import annotations
@@ -29,23 +29,24 @@ logger = named_logger("replog.net")
 HEAD_BYTES_MAX: Final = 16 * 1024
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 REQUEST_SECONDS_MAX: Final = 5.0
-"""For a request's head, from its first byte or the connection's opening; then between two parts of
-its body."""
+"""Timeout for a request's headers, from its first byte or the start of the connection; then between
+two parts of its body.
+"""
 IDLE_SECONDS_MAX: Final = 75.0
-"""Between two requests."""
+"""Keep-alive timeout between two requests."""
 ANSWER_SECONDS_MAX: Final = 30.0
-"""For making a response, and for a client to take the next part of one."""
+"""Timeout for producing a response, and for the client to read its next part."""
 _CLOSE_SECONDS_MAX: Final = 1.0
-"""For our last word to get through."""
+"""Time for a final response to reach the client."""
 _FED_BYTES_MAX: Final = 4 * 1024
-"""`h11` gets so many at a time. It parses a head of any size in one step, if it has all of it."""
+"""Input is fed to `h11` in steps, since it would parse headers of any size in one go."""
 _TOO_LARGE: Final = f"request body too large: at most {BODY_BYTES_MAX} bytes"
 _MISTAKE: Final = "internal error: %s %s"
 _FAILED: Final = Response(500, b"internal error; see the node's log\n")
 
 
 class Http1(asyncio.Protocol):
-    """One connection. It holds its place while it has a whole request."""
+    """An HTTP/1.1 server connection. It holds its slot from a complete request until idle."""
 
     def __init__(self, handle: Handle, upgrades: Mapping[str, Upgrade], slot: ConnectionSlot) -> None:
         self._handle = handle
@@ -53,33 +54,33 @@ class Http1(asyncio.Protocol):
         self._slot = slot
         self._connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
-        """None: not connected yet, or not any more."""
+        """None before the connection is made and after it has ended."""
         self._received = bytearray()
-        """What came, and `h11` has not got yet."""
+        """Input that has not been fed to `h11`."""
         self._is_in_line = False
-        """It waits for time to decode."""
+        """Queued for the decode budget."""
         self._head: h11.Request | None = None
         self._body = bytearray()
-        """Counted by the place."""
+        """Charged to the slot."""
         self._deadline: asyncio.TimerHandle | None = None
         self._deadline_seconds = 0.0
         self._progress = SendProgress()
         self._answering: asyncio.Task[None] | None = None
         self._is_idle = True
-        """Nothing of the next request has come."""
+        """No byte of the next request has arrived."""
         self._is_blocked = False
         """The client does not read."""
         self._unblocked: asyncio.Future[None] | None = None
-        """Set when it reads again; there while a stream waits for that."""
+        """Resolved when the client reads again. Exists only while a streamed response waits."""
         self._has_ended = False
-        """The client sends nothing more."""
+        """The client has half-closed the connection."""
         self._is_draining = False
         self._is_streaming = False
 
     # -- asyncio.Protocol -------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's own are none by type
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
         self._slot.drain = self._drain
         self._end_within(REQUEST_SECONDS_MAX)
 
@@ -99,7 +100,7 @@ class Http1(asyncio.Protocol):
             self._end_within(REQUEST_SECONDS_MAX)
         self._received += data
         if self._is_streaming and len(self._received) > HEAD_BYTES_MAX:
-            # Without reading on, a quiet stream would never notice that its client is gone.
+            # Keep reading, or a quiet stream would never notice that its client is gone.
             self._received.clear()
             self._is_draining = True
         self._go_on()
@@ -107,11 +108,11 @@ class Http1(asyncio.Protocol):
     def eof_received(self) -> bool:
         self._has_ended = True
         if self._is_streaming and self._transport is not None:
-            # Most likely the client is gone. A quiet stream would find out when it next has a part.
+            # The client is most likely gone. A quiet stream would only notice at its next write.
             self._transport.abort()
             return False
         self._go_on()
-        return self._transport is not None  # whoever closed its half may still want the answer
+        return self._transport is not None  # a client that half-closed may still want the response
 
     def pause_writing(self) -> None:
         self._is_blocked = True
@@ -127,9 +128,9 @@ class Http1(asyncio.Protocol):
     # -- a request --------------------------------------------------------------------------------
 
     def _go_on(self) -> None:
-        """Take what has come of a request; when it is whole, answer it.
+        """Parse buffered input, and respond once a request is complete.
 
-        A client that does not read its answers gets no further ones.
+        A client that does not read its responses gets no further ones.
         """
         clock, decode_budget = asyncio.get_running_loop().time, self._slot.decode_budget
         while self._transport is not None and self._answering is None and not (self._is_blocked or self._is_in_line):
@@ -155,14 +156,14 @@ class Http1(asyncio.Protocol):
         self._go_on()
 
     def _take_event(self) -> bool:
-        """False: more has to come first."""
+        """Handle one `h11` event. Returns False if more input is needed."""
         event = self._connection.next_event()
         if event is h11.NEED_DATA:
             if not self._received and not self._has_ended:
                 if self._connection.they_are_waiting_for_100_continue:
                     self._send(h11.InformationalResponse(status_code=100, headers=[]))
                 return False
-            self._connection.receive_data(bytes(self._received[:_FED_BYTES_MAX]))  # no bytes: the end
+            self._connection.receive_data(bytes(self._received[:_FED_BYTES_MAX]))  # empty means EOF
             del self._received[:_FED_BYTES_MAX]
         elif isinstance(event, h11.Request):
             self._take_head(event)
@@ -254,7 +255,7 @@ class Http1(asyncio.Protocol):
             self._go_on()
 
     async def _stream(self, response: Response) -> None:
-        """Send the head and each part; the end of the answer follows."""
+        """Send the headers and all parts of a streamed response, but not its end."""
         connection, transport, parts = self._connection, self._transport, response.parts
         assert transport is not None
         assert parts is not None
@@ -270,7 +271,7 @@ class Http1(asyncio.Protocol):
                         await self._until_unblocked()
         except Exception:
             logger.exception("internal error while streaming to %s", self._slot.peer)
-            transport.abort()  # so that nobody takes what has come for the whole
+            transport.abort()  # so that the client sees that the response is truncated
             self._transport = None
         self._is_streaming = False
 
@@ -282,9 +283,9 @@ class Http1(asyncio.Protocol):
         self._end_within(None)
 
     def _read_or_not(self) -> None:
-        """Nothing is read while a request waits or is answered, or while its answer is not taken.
+        """Pause reading while a request is queued or being handled, or its response is unread.
 
-        A stream is read from, as it may last for ever.
+        Reading continues during a streamed response, which may last forever.
         """
         transport = self._transport
         if transport is None or transport.is_closing():
@@ -295,7 +296,6 @@ class Http1(asyncio.Protocol):
             transport.resume_reading()
 
     def _answer(self, response: Response) -> None:
-        """Send `response` at once."""
         connection = self._connection
         if connection.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
             self._close()
@@ -306,7 +306,7 @@ class Http1(asyncio.Protocol):
         self._end_answer(data)
 
     def _end_answer(self, data: bytes) -> None:
-        """Send `data`, which is the last of an answer, and look what the client wants now."""
+        """Send `data` and the end of the response, then prepare for the next request."""
         connection, transport = self._connection, self._transport
         assert transport is not None
         self._head = None
@@ -332,20 +332,20 @@ class Http1(asyncio.Protocol):
         )
 
     def _refuse(self, status: int, reason: str) -> None:
-        """Answer what is no request, and close."""
+        """Reject an invalid request, and close."""
         if self._transport is not None:
             self._slot.refused("HTTP/1.1", reason)
             self._answer(Response(status, reason.encode("ascii", "replace") + b"\n"))
             self._close()
 
     def _drain(self) -> None:
-        """Answer what is under way, and no more."""
+        """Finish the request in flight, then close."""
         self._is_draining = True
         if self._transport is not None and self._answering is None and not self._is_blocked:
             self._transport.abort()
 
     def _close(self) -> None:
-        """End the connection behind what was written."""
+        """Close the connection after flushing."""
         transport = self._transport
         if transport is None:
             return
@@ -359,7 +359,7 @@ class Http1(asyncio.Protocol):
             close_gracefully(transport, ANSWER_SECONDS_MAX if is_sending else _CLOSE_SECONDS_MAX, self._slot)
 
     def _switch(self, name: str, protocol: asyncio.Protocol) -> None:
-        """`protocol` has the connection from now on, and what came behind the request."""
+        """Hand the connection, and any bytes after the request, to `protocol`."""
         transport = self._transport
         assert transport is not None
         headers = [("connection", "Upgrade"), ("upgrade", name)]
@@ -378,7 +378,7 @@ class Http1(asyncio.Protocol):
         self._transport.write(self._connection.send(event) or b"")
 
     def _end_within(self, seconds: float | None) -> None:
-        """Abort the connection after `seconds` without progress, unless another deadline is set."""
+        """Replace the timeout with one of `seconds` without progress; None cancels it."""
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
@@ -394,7 +394,7 @@ class Http1(asyncio.Protocol):
         if self._progress.check(self._transport) or self._is_in_line:  # the latter delay is ours
             self._end_within(self._deadline_seconds)
             return
-        if self._is_blocked or not self._is_idle:  # an idle one owes nothing
+        if self._is_blocked or not self._is_idle:  # an idle timeout is not a missed deadline
             self._slot.count_timeout()
         if self._answering is None and not self._is_idle and not self._is_blocked:
             self._refuse(408, f"request timeout: incomplete after waiting {REQUEST_SECONDS_MAX:g} s for more")

@@ -21,13 +21,12 @@ class Request:
     """Without the query."""
     query: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
-    """Names in lower case; of a repeated one the last."""
+    """Names are in lower case. For a repeated header, the last value."""
     body: bytes = b""
     peer: str = ""
-    """Address of the caller, for people."""
+    """The remote address, for messages."""
     caller: Caller = STRANGER
     slot: ConnectionSlot | None = None
-    """Of the connection that it came on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,10 +35,10 @@ class Response:
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
     headers: tuple[tuple[str, str], ...] = ()
-    """More of them; names in lower case."""
+    """Additional headers, with names in lower case."""
     parts: AsyncGenerator[bytes, None] | None = None
-    """Instead of the body: a stream, sent part by part. The next part is asked for when the client
-    has made room, and the generator is closed when the client is gone.
+    """A streamed body. The next part is requested once the client has read enough, and the
+    generator is closed when the client disconnects.
     """
 
     @property
@@ -51,17 +50,17 @@ class Response:
 
 Handle = Callable[[Request], Awaitable[Response]]
 Upgrade = Callable[[Request], "asyncio.Protocol | Response"]
-"""The protocol that takes the connection over, or the refusal."""
+"""Returns the protocol that takes over the connection, or a refusal."""
 
 
 def path_of(target: str) -> str:
-    """Of a request's target, which may also be a whole URL (RFC 9112, section 3.2.2)."""
+    """The path of a request target, which may be an absolute URL (RFC 9112, section 3.2.2)."""
     if target[:7].lower() != "http://" and target[:8].lower() != "https://":
         return target
     return "/" + target.partition("://")[2].partition("/")[2]
 
 
 async def until_time_for(path: str, slot: ConnectionSlot) -> None:
-    """Wait until the loop has time to make the page at `path`. A probe does not wait."""
+    """Wait for loop time to render the page at `path`. Health probes do not wait."""
     if path not in _PROBES:
         await slot.task_budget.wait()

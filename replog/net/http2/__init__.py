@@ -1,6 +1,5 @@
-"""HTTP/2 (RFC 9113), the server's side of it, for gRPC's clients.
+"""An HTTP/2 server (RFC 9113), mainly for gRPC.
 
-`connection` has the protocol: what each frame means. `windows` knows how much may be sent, and
-`headers` reads header blocks. Who answers is given to the connection: `replog.net.grpc` for gRPC,
-the handler of HTTP/1.1 for the rest.
+`connection` implements the protocol, `streams` one request and its response, and `headers` HPACK.
+Requests are handled by `replog.net.grpc`, or else by the HTTP/1.1 handler (`pages`).
 """

@@ -1,7 +1,7 @@
-"""Small requests: the body comes in one frame, and the answer leaves at once.
+"""The fast path for requests whose body and response each fit in one frame.
 
-Most calls are like that. So a request begins as one, without the windows and queues of a `Stream`,
-and becomes a `Stream` when it turns out to be more.
+Most calls do. So a request starts as a `SmallRequest`, without the queues of a `Stream`, and is
+converted to one only if needed.
 """
 
 from __future__ import annotations
@@ -29,21 +29,21 @@ class FastPathConnection(Connection, Protocol):
 
 
 class ResponseTemplate:
-    """What stands around the data of an answer: the same headers and trailers for many of them.
+    """The pre-encoded headers and trailers around a response.
 
-    Only the number of the stream differs, and the size of the data.
+    Only the stream id and the size of the data differ between responses.
     """
 
     def __init__(self, head: bytes, prefix: Callable[[int], bytes], trailers: bytes) -> None:
-        """`prefix`: what stands in front of a message of a given size."""
+        """`prefix` returns the prefix of a message of a given size."""
         self.head = head
         self.prefix = prefix
         self.trailers = trailers
         self.by_size: dict[int, tuple[int, bytes, bytes, bytes, bytes]] = {}
-        """What `parts` has returned."""
+        """A cache of `parts`."""
 
     def parts(self, message_bytes: int) -> tuple[int, bytes, bytes, bytes, bytes]:
-        """The size of the data, its prefix, and what precedes the stream's number in each frame."""
+        """The size of the data, its prefix, and the bytes before the stream id in each frame."""
         if len(self.by_size) >= _SIZES_MAX:
             self.by_size.clear()
         prefix = self.prefix(message_bytes)
@@ -63,11 +63,11 @@ def _frame_begins(size: int, kind: int, flags: int) -> bytes:
 
 
 class SmallRequest(Struct, eq=False):
-    """Stands among the connection's streams until it is answered, or is not small any more."""
+    """Stands in for a `Stream` until the request is answered or leaves the fast path."""
 
     envelope: ClassVar[ResponseTemplate]
     method: Any
-    """What answers it, for the subclass."""
+    """The handler, for the subclass to interpret."""
     connection: FastPathConnection
     number: int
     head: Head
@@ -78,15 +78,15 @@ class SmallRequest(Struct, eq=False):
     opened_at: float
     """As `Stream.opened_at`."""
     is_received: bool = False
-    """The body has come, and `take` has found it good."""
+    """The body has arrived, and `take` has accepted it."""
     is_sent: bool = False
-    """The answer was given, or nobody wants it any more."""
+    """The request was answered or cancelled."""
     on_cancelled: Callable[[], None] | None = None
-    """Called when the client gives the request up."""
+    """Called if the client cancels the request."""
 
     @property
     def peer(self) -> str:
-        """Address of the caller, for people."""
+        """The remote address, for messages."""
         return self.connection.slot.peer
 
     @property
@@ -94,7 +94,7 @@ class SmallRequest(Struct, eq=False):
         return self.connection.slot.caller
 
     def take(self, data: bytes, begin: int, end: int) -> bool:
-        """`data[begin:end]` is the whole body: answer it, now or later. False: nothing was done."""
+        """Handle the complete body `data[begin:end]`. Returns False if it needs a `Stream`."""
         raise NotImplementedError
 
     def reply(self, message: bytes) -> None:
@@ -124,7 +124,7 @@ class SmallRequest(Struct, eq=False):
             self._as_stream().refuse(head)
 
     def _as_stream(self) -> Stream:
-        """One that takes the place of this request, for an answer that needs more care."""
+        """Replace this request with a `Stream`, for a response that needs flow control."""
         connection = self.connection
         stream = Stream(connection, self.number, self.head, self.timeout)
         stream.window, stream.opened_at = self.window, self.opened_at
@@ -133,7 +133,7 @@ class SmallRequest(Struct, eq=False):
         connection.streams[self.number] = stream
         return stream
 
-    # -- said by the connection, as to a `Stream` -------------------------------------------------
+    # -- called by the connection, as on a `Stream` -----------------------------------------------
 
     def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
         if not self.is_sent:
@@ -153,4 +153,4 @@ class SmallRequest(Struct, eq=False):
 MakeSmall = tuple[type[SmallRequest], Any]
 """The class of a request, and its `method`."""
 FindSmall = Callable[[Head], MakeSmall | None]
-"""How to make a request with such a head. None: it needs a `Stream`."""
+"""Selects the fast path for a request's headers, or returns None."""

@@ -1,14 +1,13 @@
-"""Header blocks: read, judged and remembered; and written.
+"""Decodes, validates, caches and encodes header blocks.
 
-This server announces a header table of size 0. Once a client has shrunk its table, a block means
-the same wherever it stands, so its decoded form can be cached: a gRPC client sends the same headers
-with every call. Only ``grpc-timeout`` changes, so it is cut out first.
+This server announces a header table size of 0. Once a client has shrunk its table, a block's
+meaning no longer depends on earlier blocks, so its decoded form can be cached: a gRPC client sends
+the same headers with every call. Only `grpc-timeout` varies, so it is cut out first.
 
-A client that acknowledges the setting and does not signal the new size keeps its table. Go's client
-did so for years, and Prometheus with it. Its blocks are cached only if they never touch the table.
+A client that acknowledges the setting without signalling the new size keeps its table. Go's client
+did so for years, and with it Prometheus. Its blocks are cached only if they do not touch the table.
 
-`hpack` does the reading. What is written is never compressed: an answer has few headers, and their
-bytes are made once.
+`hpack` does the decoding. Response headers are few and encoded once, so they are not compressed.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ _MANY_TABLE_SIZES: Final = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\x00-\x
 
 
 class BadHeaders(Exception):
-    """The block is well compressed, but what it says is no request (RFC 9113, section 8)."""
+    """The block is valid HPACK, but not a valid request (RFC 9113, section 8)."""
 
     def __init__(self, text: str, code: Code = Code.PROTOCOL_ERROR) -> None:
         super().__init__(text)
@@ -54,22 +53,22 @@ class BadHeaders(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Head:
-    """What a request begins with."""
+    """The decoded headers of a request."""
 
     method: str = ""
     path: str = ""
     scheme: str = ""
     authority: str = ""
     fields: Mapping[str, str] = field(default_factory=dict)
-    """The others; values of a repeated name are joined by a comma."""
+    """The regular headers. Values of a repeated name are joined by commas."""
     length: int | None = None
-    """Of the body, if the client has told it."""
+    """`content-length`, if present."""
 
 
 class HeaderReader:
-    """Reads the blocks of one connection, in order.
+    """Decodes the header blocks of one connection, in order.
 
-    Raises `HPACKError` for what is none, and then no later block can be read.
+    Raises `HPACKError` for an invalid block; no later block can then be decoded.
     """
 
     def __init__(self) -> None:
@@ -92,7 +91,7 @@ class HeaderReader:
             self._drop_table()
 
     def known(self, block: bytes) -> tuple[Head, str] | None:
-        """As `request`, for a block that is remembered. None: `request` has to read it."""
+        """Like `request`, but only from the cache. Returns None on a miss."""
         head = _remembered.get((block, None if self._has_table else b""))
         if head is not None:
             return head, head.fields.get(_TIMEOUT, "")
@@ -117,8 +116,8 @@ class HeaderReader:
         head = _remembered.get((front, rest))
         if head is None:
             try:
-                # Read by itself, the front shows that it ends between two headers, and so that what
-                # was cut out is one.
+                # If the front decodes on its own, it ends on a header boundary, so what was cut out
+                # was a whole header.
                 pairs = [*self._decode(front), *self._decode(rest)]
             except HPACKError:
                 front, timeout, rest = block, "", b""
@@ -136,11 +135,11 @@ class HeaderReader:
         return head, head.fields.get(_TIMEOUT, "")
 
     def skip(self, block: bytes) -> None:
-        """Read a block that nobody wants, as later ones may refer to it."""
+        """Decode and discard a block, since later ones may depend on it."""
         self._decode(block)
 
     def trailers(self, block: bytes) -> None:
-        """Read and drop the headers behind a request's body. Raises `BadHeaders`."""
+        """Validate and discard a request's trailers. Raises `BadHeaders`."""
         for name, _ in self._decode(block):
             if name.startswith(":") or not _NAME_LETTERS.issuperset(name):
                 raise BadHeaders(f"invalid trailer name {name[:50]!r}")
@@ -151,16 +150,16 @@ class HeaderReader:
         if _MANY_TABLE_SIZES.match(block):
             raise HPACKError("more than 8 dynamic table size updates")
         if len(block) > HEADERS_BYTES_MAX:
-            if decoder.header_table_size:  # what is not read may belong into the table
+            if decoder.header_table_size:  # the skipped part might update the table
                 raise OversizedHeaderListError(f"header block too large: {len(block)} bytes")
             raise BadHeaders(f"header block too large: {len(block)} bytes", Code.ENHANCE_YOUR_CALM)
         try:
             return [(name.decode("latin-1"), value.decode("latin-1")) for name, value in decoder.decode(block, True)]
         except OversizedHeaderListError as error:
             if decoder.header_table_size:
-                raise  # what was not read may belong into the table
+                raise  # the skipped part might update the table
             raise BadHeaders(str(error), Code.ENHANCE_YOUR_CALM) from None
-        except (IndexError, ValueError, KeyError) as error:  # of a block that is cut off
+        except (IndexError, ValueError, KeyError) as error:  # a truncated block
             raise HPACKError(f"truncated header block: {error}") from None
 
 
@@ -184,7 +183,7 @@ def _remember(key: tuple[bytes, bytes | None], head: Head) -> None:
 
 
 def judge(pairs: Iterable[tuple[str, str]]) -> Head:
-    """Raises `BadHeaders` for what is no request (RFC 9113, sections 8.2 and 8.3)."""
+    """Validate a request's headers (RFC 9113, sections 8.2 and 8.3). Raises `BadHeaders`."""
     pseudo: dict[str, str] = {}
     fields: dict[str, str] = {}
     for name, value in pairs:
@@ -228,15 +227,15 @@ _NAMES: Final = (
     bytes((0x80 | len(_compressed),)) + _compressed,
     bytes((len(_TIMEOUT),)) + _TIMEOUT.encode(),
 )
-"""The name as it may stand in a block: its length, and itself compressed or plain."""
+"""The encodings of the name: its length, then Huffman-coded or plain."""
 _LITERALS: Final = b"\x00\x10\x40"
-"""What may stand in front of a name that is spelled out (RFC 7541, section 6.2)."""
+"""The first byte of a header with a literal name (RFC 7541, section 6.2)."""
 _TABLE_SIZE: Final = 0x20
 """The upper three bits of a new size for the table (section 6.3)."""
 
 
 def _cut_timeout(block: bytes) -> tuple[bytes, str, bytes]:
-    """`block` in front of the timeout, its value, and the block behind it."""
+    """Split `block` into the part before the timeout, its value, and the part after it."""
     for name in _NAMES:
         at = block.find(name)
         if at <= 0 or block[at - 1] not in _LITERALS:
@@ -252,7 +251,7 @@ def _cut_timeout(block: bytes) -> tuple[bytes, str, bytes]:
             value = decode_huffman(value)
         rest = block[begin + 1 + length :]
         if _is_size_update(rest):
-            break  # which has no place behind a header
+            break  # a size update is invalid after a header
         return block[: at - 1], value.decode("latin-1"), rest
     return block, "", b""
 
@@ -264,7 +263,7 @@ _STATUS_NAME: Final = b"\x08"
 
 
 def write_headers(status: int | None, fields: Iterable[tuple[str, str]]) -> bytes:
-    """A block of ``:status`` (None: trailers) and `fields`, which leaves no trace in any table."""
+    """Encode `:status` (None for trailers) and `fields`, without using the dynamic table."""
     block = bytearray()
     if status == 200:
         block += _STATUS_200

@@ -1,9 +1,4 @@
-"""Flood protection: limits frames that cost the client nothing and the server something.
-
-These are pings, settings, priorities, empty frames and rapid resets (CVE-2023-44487). Real clients
-send them too, in proportion to their work: grpc-go pings after each response to measure the link.
-So the budget is refilled by time and by responses, and only frames beyond both end the connection.
-"""
+"""Per-connection limits of HTTP/2: flood protection, and the number of concurrent streams."""
 
 from __future__ import annotations
 
@@ -21,7 +16,13 @@ _REFILL_PER_RESPONSE: Final = 4
 
 
 class FloodBudget:
-    """One connection's."""
+    """Limits frames that cost the client nothing and the server something.
+
+    These are pings, settings, priorities, empty frames and rapid resets (CVE-2023-44487). Real
+    clients send them too, in proportion to their work: grpc-go pings after each response to measure
+    the link. So the budget is refilled by time and by responses, and only frames beyond both end
+    the connection.
+    """
 
     __slots__ = ("_cost", "_pings", "_refilled_at", "_responses_at_ping", "_responses_at_refill", "responses")
 
@@ -60,26 +61,26 @@ class FloodBudget:
 
 
 STREAMS_MAX: Final = 4_096
-"""Requests of one connection that are worked on at a time."""
+"""Concurrent streams per connection."""
 STREAM_BYTES: Final = 8 * 1024
-"""What each of them takes of the memory, beside its body."""
+"""The memory charged per stream, not counting its body."""
 _FREE: Final = 16
-"""Only more than so many are counted by the connection's place."""
+"""This many streams are not charged."""
 
 
 class StreamLimit:
     def __init__(self, slot: ConnectionSlot) -> None:
         self.streams = _FREE
-        """So many may be open before `grow` has to be asked."""
+        """The current limit. `grow` doubles it, and charges the slot."""
         self._slot = slot
         self._counted = 0
-        """By the place."""
+        """Streams that are charged to the slot."""
 
     def grow(self, number: int) -> None:
-        """Allow twice as many, for the stream `number`. Raises `StreamFault`."""
+        """Double the limit to admit stream `number`. Raises `StreamFault`."""
         allowed = self.streams
         if not 0 < allowed < STREAMS_MAX:
-            if allowed and number:  # neither the connection's end, nor `can_grow`
+            if allowed and number:  # not while draining, and not for `can_grow`
                 self._slot.count_busy()
             raise StreamFault(number, Code.REFUSED_STREAM, "too many concurrent streams")
         try:
@@ -89,7 +90,7 @@ class StreamLimit:
         self.streams, self._counted = 2 * allowed, self._counted + allowed
 
     def can_grow(self) -> bool:
-        """As `grow`. Returns whether more are allowed now."""
+        """Try to `grow`, and return whether it succeeded."""
         try:
             self.grow(0)
         except StreamFault:
@@ -97,11 +98,11 @@ class StreamLimit:
         return True
 
     def give_back(self) -> None:
-        """No stream is open any more."""
+        """Release the charge once no stream is open."""
         if self._counted:
             self._slot.grow(-self._counted * STREAM_BYTES)
             self.streams, self._counted = min(self.streams, _FREE), 0
 
     def end(self) -> None:
-        """Allow no new ones."""
+        """Admit no more streams."""
         self.streams = 0

@@ -1,7 +1,4 @@
-"""Requests over HTTP/2 that are no gRPC get the answers that HTTP/1.1 gives.
-
-So a browser and ``curl --http2`` see the same pages.
-"""
+"""Serves non-gRPC requests over HTTP/2 with the HTTP/1.1 handler, for browsers and `curl`."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ logger = named_logger("replog.net")
 
 
 class PageRequest:
-    """One request. Its body is counted by the connection's place."""
+    """One request. Its body is charged to the connection's slot."""
 
     is_streaming = False
 
@@ -30,10 +27,10 @@ class PageRequest:
         self._handle = handle
         self._body = bytearray()
         self._refusal: Response | None = None
-        """Sent when the body is whole, as ``curl`` takes an answer before that for a failure."""
+        """Sent once the body is complete, since `curl` treats an earlier response as a failure."""
         self._task: asyncio.Task[None] | None = None
         self._writable: asyncio.Future[None] | None = None
-        """There while a stream waits for the client to make room."""
+        """Exists while a streamed response waits for the client's window."""
 
     def data(self, data: bytes) -> None:
         self._stream.consumed(len(data))

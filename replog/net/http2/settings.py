@@ -9,7 +9,7 @@ from replog.net.http2 import wire
 from replog.net.http2.wire import Code, ConnectionFault
 
 _SETTINGS_MAX: Final = 100
-"""In one frame. There are seven in use."""
+"""Limit per frame. Only seven settings are in use."""
 
 
 def write(values: Mapping[int, int]) -> bytes:

@@ -1,7 +1,7 @@
-"""Which streams a client has opened, and how the closed ones ended (RFC 9113, section 5.1).
+"""Tracks which streams were opened and how they were closed (RFC 9113, section 5.1).
 
-What comes on a stream that is over may be the client's mistake, or may have left before it knew.
-Only resets are remembered, as every other stream ended with both sides' consent.
+A frame on a closed stream may be a protocol error, or may have been sent before the client knew.
+Only resets need remembering, since both sides agreed on the end of any other stream.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ RESETS_REMEMBERED_MAX: Final = 4_096
 
 
 class StreamIds:
-    """Streams of one connection by number. The client's are odd; we open none."""
+    """The stream ids of one connection. The client's are odd; the server opens none."""
 
     def __init__(self) -> None:
         self.next = 1
@@ -22,9 +22,9 @@ class StreamIds:
         self._skipped = range(0)
         """Numbers that the client left out when it opened its newest stream."""
         self._resets: dict[int, bool] = {}
-        """Streams that were reset lately, and whether by us: then the client may not know yet."""
+        """Recently reset streams. True if we reset it, so that the client may not know yet."""
         self._forgotten = 0
-        """Resets up to this stream may not be remembered any more."""
+        """Resets of streams up to this id may have been forgotten."""
 
     @property
     def last(self) -> int:
@@ -38,7 +38,7 @@ class StreamIds:
         self.next = number + 2
 
     def is_idle(self, number: int) -> bool:
-        """Nobody has opened it."""
+        """Whether the stream was never opened."""
         return number >= self.next or not number & 1
 
     def was_reset(self, number: int, *, by_us: bool) -> None:
@@ -50,7 +50,7 @@ class StreamIds:
             self._forgotten = max(self._forgotten, oldest)
 
     def check_late_frame(self, number: int, what: str) -> None:
-        """`what` came on a stream that is over. Returns where that is no fault of the client's."""
+        """Raise unless `what` arrived on a closed stream through no fault of the client."""
         if self.is_idle(number) or number in self._skipped:
             raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on stream {number}, which was never opened")
         by_us = self._resets.get(number)

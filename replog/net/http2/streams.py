@@ -1,4 +1,4 @@
-"""One request over HTTP/2 and its answer, with the windows of both directions."""
+"""One HTTP/2 stream: a request and its response, with flow control in both directions."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from replog.net.slots import ConnectionSlot
 from replog.security.callers import Caller
 
 STREAM_WINDOW: Final = 1024 * 1024
-"""Bytes of a request's body that may come before somebody has taken them."""
+"""The receive window: body bytes that may arrive before they are consumed."""
 _SHARE_BYTES: Final = 64 * 1024
-"""A large answer lets others go first behind so many bytes."""
+"""The round-robin quantum: a large response yields to others after this many bytes."""
 _SMALL_BYTES: Final = 4 * 1024
-"""A part of an answer that needs no turn of its own. Every client takes frames of that size."""
+"""A write of up to this size bypasses the send queue. Every client accepts such a frame."""
 
 
 class Connection(Protocol):
@@ -43,58 +43,58 @@ class Connection(Protocol):
 
 
 class Receiver(Protocol):
-    """Who answers a request. Nothing here may block or raise."""
+    """Handles one request. Its methods must not block or raise."""
 
     is_streaming: bool
-    """The request may take as long as the client likes: a conversation."""
+    """The request may stay open for as long as the client likes."""
 
     def data(self, data: bytes) -> None:
-        """A part of the body. Say `Stream.consumed` for it, sooner or later."""
+        """Receive a part of the body. Call `Stream.consumed` for it, now or later."""
         ...
 
     def end(self) -> None:
-        """The body is whole."""
+        """The body is complete."""
         ...
 
     def late(self) -> None:
-        """The request is not whole, and the time for it is over. Refuse it."""
+        """The request has timed out before it was complete. Refuse it."""
         ...
 
     def gone(self, code: int) -> None:
-        """The client has given the request up, or is gone itself. Nothing can be sent any more."""
+        """The client has cancelled the request or disconnected. Nothing more can be sent."""
         ...
 
     def writable(self) -> None:
-        """What waited to be sent has left."""
+        """All queued data has been sent."""
         ...
 
 
 class _Nobody:
-    """The receiver of what was received before, or given up."""
+    """The receiver of a request that is already received or cancelled. It ignores all events."""
 
     is_streaming = False
 
     def data(self, data: bytes) -> None:
-        """Nothing more comes."""
+        """Ignored."""
 
     def end(self) -> None:
-        """It was seen before."""
+        """Ignored."""
 
     def late(self) -> None:
-        """It was not."""
+        """Ignored."""
 
     def gone(self, code: int) -> None:
-        """The answer is given, and nobody else waits."""
+        """Ignored."""
 
     def writable(self) -> None:
-        """The answer has left."""
+        """Ignored."""
 
 
 NOBODY: Final = _Nobody()
 
 
 class Stream:
-    """What its `receiver` answers on: `answer` alone, or `begin`, `write` and `finish`."""
+    """A request. Its `receiver` responds with `answer`, or with `begin`, `write` and `finish`."""
 
     __slots__ = (
         "_connection",
@@ -123,48 +123,47 @@ class Stream:
         self.timeout = timeout
         """``grpc-timeout`` as the client wrote it; empty where there is none."""
         self.window = connection.stream_window
-        """Bytes that the client takes; may be negative (RFC 9113, section 6.9.2)."""
+        """The send window. It may be negative (RFC 9113, section 6.9.2)."""
         self.opened_at = connection.read_at
         """On the loop's clock."""
         self.is_received = False
-        """The request is whole, or its last part is being handed over."""
+        """The request is complete, or its last part is being delivered."""
         self.is_sent = False
-        """The answer is whole, and has left."""
+        """The response has been sent completely, or the stream is closed."""
         self.receiver: Receiver
         self._connection = connection
         self._room = STREAM_WINDOW
-        """Bytes that the client may still send."""
+        """The remaining receive window."""
         self._taken = 0
-        """Bytes that it does not know yet that it may send."""
+        """Consumed, but not yet returned to the client in a WINDOW_UPDATE."""
         self._received_bytes = 0
         self._is_over = False
         self._stalled_checks = 0
         self._waiting: deque[memoryview] | None = None
-        """Data that waits for a window; None: never any."""
+        """Data queued for lack of window. Created on first use."""
         self._waiting_bytes = 0
         self._counted_bytes = 0
-        """Of what waits, by the connection's place."""
+        """The queued bytes that are charged to the slot."""
         self._trailers: bytes | None = None
-        """The frame that ends the answer, once all data has left."""
+        """The frame that ends the response, held until all data has been sent."""
 
     @property
     def slot(self) -> ConnectionSlot:
-        """Of the connection."""
         return self._connection.slot
 
     @property
     def peer(self) -> str:
-        """Address of the caller, for people."""
+        """The remote address, for messages."""
         return self._connection.slot.peer
 
     @property
     def caller(self) -> Caller:
         return self._connection.slot.caller
 
-    # -- what comes in, said by the connection ----------------------------------------------------
+    # -- input, called by the connection ----------------------------------------------------------
 
     def receive(self, data: bytes, size: int) -> None:
-        """`size`: with the padding."""
+        """`size` includes the padding."""
         self._room -= size
         self._received_bytes += len(data)
         if self._room < 0:
@@ -195,15 +194,15 @@ class Stream:
             self._count_waiting()
         self.is_sent = True
         self.receiver.gone(code)
-        self.receiver = NOBODY  # no cycle is left
+        self.receiver = NOBODY  # break the cycle
 
     def unconsumed(self) -> int:
-        """Bytes of the body that nobody has taken, and now nobody will."""
+        """Close the receiving side, and return the bytes that will never be consumed."""
         self._is_over = True
         return STREAM_WINDOW - self._room - self._taken
 
     def consumed(self, size: int) -> None:
-        """`size` bytes of the body were taken: the client may send as many more."""
+        """Return `size` bytes to the receive windows."""
         if self._is_over:
             return
         self._connection.consumed(size)
@@ -232,10 +231,10 @@ class Stream:
             else:
                 self.receiver.late()
 
-    # -- the answer -------------------------------------------------------------------------------
+    # -- the response -----------------------------------------------------------------------------
 
     def answer(self, head: bytes, data: bytes, trailers: bytes | None) -> None:
-        """All of it at once: the blocks of its headers and of its trailers (None: it has none)."""
+        """Send a whole response. `head` and `trailers` are encoded header blocks."""
         connection, size = self._connection, len(data)
         if self.is_sent:
             return
@@ -265,22 +264,22 @@ class Stream:
         self._sent()
 
     def refuse(self, head: bytes) -> None:
-        """An answer that is the block of its headers alone."""
+        """Send a response that consists of headers only."""
         if not self.is_sent:
             ending = wire.END_HEADERS | wire.END_STREAM
             self._connection.send(frame(wire.HEADERS, ending, self.number, head))
             self._sent()
 
     def begin(self, head: bytes) -> None:
-        """Send the block of the answer's headers; data follows."""
+        """Send the response's headers; data follows."""
         if not self.is_sent:
             self._connection.floods.responses += 1
             self._connection.send(frame(wire.HEADERS, wire.END_HEADERS, self.number, head))
 
     def write(self, data: bytes) -> bool:
-        """Send `data` as the client takes it.
+        """Send `data` under flow control.
 
-        False: a part waits, and `Receiver.writable` follows.
+        Returns False if some is queued; `Receiver.writable` is called once it has been sent.
         """
         if self.is_sent:
             return False
@@ -298,7 +297,7 @@ class Stream:
         return not self._waiting_bytes
 
     def write_if_free(self, data: bytes) -> bool:
-        """Send something small, as an event for a watch. False: it was not taken."""
+        """Send a small frame, such as a watch event, if that needs no queueing."""
         connection, size = self._connection, len(data)
         if (
             not 0 < size <= _SMALL_BYTES
@@ -316,7 +315,7 @@ class Stream:
         return True
 
     def finish(self, trailers: bytes | None) -> None:
-        """End the answer, behind whatever waits."""
+        """End the response after any queued data."""
         if self.is_sent:
             return
         if trailers is None:
@@ -327,16 +326,16 @@ class Stream:
             self._send_trailers()
 
     def reset(self, code: Code) -> None:
-        """Give the request up."""
+        """Reset the stream, unless it is already complete."""
         if not self.is_sent or not self.is_received:
             self._connection.reset(self.number, code)
 
     def can_send(self) -> bool:
-        """Something waits, and the stream's window is open."""
+        """Whether data is queued and the stream's window is open."""
         return self._waiting_bytes > 0 and self.window > 0
 
     def send_waiting(self) -> int:
-        """Send a share of what waits, as far as the windows allow. Returns its bytes."""
+        """Send one quantum of queued data, as far as the windows allow. Returns its size."""
         connection, waiting = self._connection, self._waiting
         assert waiting is not None
         share = room = min(self.window, connection.send_window, _SHARE_BYTES, self._waiting_bytes)
@@ -368,7 +367,7 @@ class Stream:
         return share
 
     def _count_waiting(self) -> bool:
-        """Have the place know how much waits here. False: it has no room for that."""
+        """Charge the queued bytes to the slot. Returns False if they exceed the quota."""
         change = self._waiting_bytes - self._counted_bytes
         if change:
             try:
@@ -385,15 +384,15 @@ class Stream:
         self._sent()
 
     def _sent(self) -> None:
-        """The answer has left. What may still come of the request interests nobody."""
+        """The response is complete. The rest of the request, if any, is no longer needed."""
         self.is_sent = True
         self._connection.floods.responses += 1
         if self.is_received:
             self._connection.forget(self)
-            del self.receiver  # which has this stream: both are freed at once, without a search for cycles
+            del self.receiver  # break the cycle, so that both are freed immediately
         else:
             self._connection.reset(self.number, Code.NO_ERROR)
 
 
 Serve = Callable[[Stream], Receiver]
-"""Begins to answer a request whose headers have come."""
+"""Creates the receiver for a request whose headers have arrived."""

@@ -1,4 +1,4 @@
-"""The bytes of HTTP/2: types of frames, flags, errors, settings (RFC 9113, sections 4, 6, 7)."""
+"""HTTP/2 constants and frame encoding (RFC 9113, sections 4, 6 and 7)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ MAX_FRAME_SIZE: Final = 0x5
 MAX_HEADER_LIST_SIZE: Final = 0x6
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""What a client begins with (section 3.4)."""
+"""The client connection preface (section 3.4)."""
 
 WINDOW_MAX: Final = 2**31 - 1
 WINDOW_FIRST: Final = 65_535
@@ -63,7 +63,7 @@ class Code(IntEnum):
 
 
 class ConnectionFault(Exception):
-    """The other end broke a rule that ends the connection."""
+    """A protocol violation that ends the connection."""
 
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(text)
@@ -71,7 +71,7 @@ class ConnectionFault(Exception):
 
 
 class StreamFault(Exception):
-    """The other end broke a rule that ends one stream."""
+    """A protocol violation that ends one stream."""
 
     def __init__(self, stream: int, code: Code, text: str) -> None:
         super().__init__(text)
@@ -85,7 +85,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def without_padding(flags: int, payload: bytes) -> bytes:
-    """Raises `ConnectionFault`, as the next one does."""
+    """Strip a frame's padding. Raises `ConnectionFault`."""
     if not flags & PADDED:
         return payload
     if not payload or payload[0] >= len(payload):
@@ -94,7 +94,7 @@ def without_padding(flags: int, payload: bytes) -> bytes:
 
 
 def without_priority(stream: int, payload: bytes) -> bytes:
-    """The header block behind a priority, which is advice, and not taken."""
+    """Strip the priority fields, which are ignored. Raises `ConnectionFault`."""
     if len(payload) < 5:
         raise ConnectionFault(Code.FRAME_SIZE_ERROR, "HEADERS is too short for its priority fields")
     if U32.unpack_from(payload)[0] & STREAM_MASK == stream:
