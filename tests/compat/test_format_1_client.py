@@ -14,6 +14,7 @@ from replog.kv.store import KeyValueStore
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import SESSION
 from tests.compat.format_1 import Journal
+from tests.integration.cluster_of_nodes import until
 
 
 def old(kind, key, rest=b""):
@@ -48,6 +49,7 @@ def replies(tmp_path):
     async def exchange(machine, version, requests):
         cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}, tick_ms=2)
         async with Node(cluster, NodeConfig(node_id="n1", data_dir=tmp_path, preallocate=False), machine) as node:
+            await until(lambda: node.status().leader is not None)  # its first sync may be slow
             await node.read_barrier()
             async with grpc.aio.insecure_channel(node.bound_address, [("grpc.enable_http_proxy", 0)]) as channel:
                 call = channel.stream_stream(SESSION, pb.Requests.SerializeToString, pb.Replies.FromString)()

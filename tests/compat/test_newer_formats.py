@@ -22,6 +22,7 @@ from replog.storage.quorum_recovery import plan_lost_quorum_recovery
 from replog.storage.snapshots.format import decode_header, encode_header
 from replog.transport.handshake import Identity, describe
 from tests.compat.format_1 import files_in
+from tests.integration.cluster_of_nodes import until
 
 CLUSTER = ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}, tick_ms=2)
 NEWER = 99
@@ -36,6 +37,7 @@ async def write(directory, make):
     """A log and two snapshots: there would be an older one to fall back on."""
     async with Node(CLUSTER, config_of(directory), make()) as node:
         for _ in range(2):
+            await until(lambda: node.status().leader is not None)  # its first sync may be slow
             await node.propose_many([encode_put(b"key", b"value")])
             await node.take_snapshot()
 
