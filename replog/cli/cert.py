@@ -28,7 +28,7 @@ from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE
 from replog.security.description import describe, remaining, shown
 from replog.security.finding import DIRECTORY_DEFAULT, directories_with
 from replog.security.identity import Role
-from replog.security.revoking import revoke as revoke_certificates
+from replog.security.revocation import revoke as revoke_certificates
 from replog.server.local_certificates import certify
 from replog.system.ownership import keeping_owner
 from replog.validation import parsing

@@ -8,9 +8,18 @@ from typing import Annotated
 
 import typer
 
-from replog.cli import kv_together
+from replog.cli import kv_coordination
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.kv_asking import SECONDS, ask, consistency_of, for_programs, key_of, lease_of, value_of, write_item
+from replog.cli.kv_common import (
+    TIMEOUT_SECONDS,
+    ask,
+    consistency_of,
+    item_as_json,
+    key_of,
+    lease_of,
+    value_of,
+    write_item,
+)
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, Form, emit_one, say, write_data
 from replog.errors import ConfigError
@@ -31,7 +40,7 @@ Value = Annotated[str, typer.Argument(help="The value; '-' reads it from standar
 
 def register(root: typer.Typer) -> None:
     """Add `kv` to the command line."""
-    app.add_typer(kv_together.app)
+    app.add_typer(kv_coordination.app)
     root.add_typer(app)
 
 
@@ -48,7 +57,7 @@ def put(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Set KEY to VALUE, and print the new revision once the write is durable on a majority."""
@@ -70,7 +79,7 @@ def get(
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
     consistency: ConsistencyName = "linearizable",
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Print the value of KEY. Exits with 1 if it does not exist."""
@@ -82,7 +91,7 @@ def get(
     if item is None:
         raise NegativeAnswer(f"{key}: no such key")
     if as_json:
-        emit_one(Form.JSON, for_programs(item))
+        emit_one(Form.JSON, item_as_json(item))
     else:
         write_data(item.value)
         sys.stdout.flush()
@@ -94,7 +103,7 @@ def delete(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Delete KEY and print the new revision. Exits with 1 if the key does not exist."""
@@ -122,7 +131,7 @@ def cas(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Compare-and-set: set KEY to VALUE if a condition holds.
@@ -154,7 +163,7 @@ def scan(
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
     consistency: ConsistencyName = "linearizable",
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """List the keys that start with PREFIX, in byte order.
@@ -167,7 +176,7 @@ def scan(
         count = 0
         async for item in client.scan(os.fsencode(prefix), consistency=named, timeout=timeout):
             if as_json:
-                emit_one(Form.JSON, for_programs(item))
+                emit_one(Form.JSON, item_as_json(item))
             else:
                 write_item(item)
             count += 1

@@ -15,8 +15,8 @@ from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.description import WARNING_DAYS, remaining, valid_until
 from replog.security.finding import DIRECTORY_DEFAULT, chosen, of_local_cluster
+from replog.server.cluster_lock import is_stopped
 from replog.server.local import LocalCluster
-from replog.server.running import is_stopped
 from replog.text.escaping import quote
 from replog.validation import parsing
 

@@ -25,11 +25,11 @@ from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.finding import DIRECTORY_DEFAULT
+from replog.server.cluster_lock import lock_cluster
 from replog.server.config_file import known_variables
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import taken_port
 from replog.server.process import loop_factory
-from replog.server.running import held
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 from replog.types import NodeId
@@ -79,7 +79,7 @@ async def run_up(directory: str, count: int, port: int, *, insecure: bool = Fals
     if unused := known_variables(os.environ):
         say(f"not used, as these are for `replog serve`: {', '.join(unused)}", stderr=True)
     known = _known_cluster(directory, count, port, insecure=insecure)
-    with held(directory, known.nodes.values() if known is not None else ()):
+    with lock_cluster(directory, known.nodes.values() if known is not None else ()):
         if known is None:
             return await _run(LocalCluster.create(directory, count, port=port, secure=not insecure), directory)
         if choose_transport_security(known, insecure=insecure) and not insecure:

@@ -11,16 +11,16 @@ from typing import Any, Final
 import typer
 
 from replog.cli import kv, up
-from replog.cli.cluster import commands, running
+from replog.cli.cluster import commands, common
 from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.kv_asking import SECONDS, ask, key_of
+from replog.cli.kv_common import TIMEOUT_SECONDS, ask, key_of
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, say
 from replog.kv.commands import Delete, Deleted
 from replog.security.finding import CLUSTER_FILE, DIRECTORY_DEFAULT
+from replog.server.cluster_lock import lock_cluster
 from replog.server.local import LocalCluster
-from replog.server.running import held
 from replog.system.ownership import keeping_owner
 
 _HTTP_PORT_OFFSET: Final = 1000
@@ -57,7 +57,7 @@ def _up(**options: Any) -> None:
     directory, count, port = options["directory"], options["nodes"], options["port"]
     if port and not Path(directory, CLUSTER_FILE).exists():
         # Scripts that chose the ports expect /readyz and /metrics at a fixed distance from them.
-        with keeping_owner(directory), held(directory):
+        with keeping_owner(directory), lock_cluster(directory):
             cluster = LocalCluster.create(directory, count, port=port, secure=not options["insecure"])
             members = {"initial_members": dict(zip(cluster.nodes, cluster.addresses, strict=True))}
             for http_port, local in enumerate(cluster.nodes.values(), port + _HTTP_PORT_OFFSET):
@@ -70,7 +70,7 @@ def _delete(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Remove KEY; prints the revision that was removed. Exit code 1 when there was none."""
@@ -97,7 +97,7 @@ def _status(
     if not as_json:
         commands.status(endpoints, directory, certificates, timeout, as_json=False)
         return
-    statuses = running.ask(find_cluster(endpoints, directory, certificates), timeout, ClusterCalls.statuses)
+    statuses = common.ask(find_cluster(endpoints, directory, certificates), timeout, ClusterCalls.statuses)
     rows = [
         {"address": address, **(status if isinstance(status, dict) else {"unreachable": True})}
         for address, status in statuses.items()

@@ -25,7 +25,7 @@ from replog.filesystem import private
 from replog.security.finding import CLUSTER_FILE
 from replog.server.local_certificates import certify, client_files, renew
 from replog.server.local_files import LocalNode, free_ports, plan_nodes, read_cluster, write_cluster, write_node
-from replog.server.watch import Watch
+from replog.server.status_poller import StatusPoller
 from replog.types import NodeId
 
 SERVE: Final = (sys.executable, "-m", "replog_program", "serve")
@@ -66,7 +66,7 @@ class LocalCluster:
         self._processes: dict[NodeId, subprocess.Popen[bytes]] = {}
         self._unstarted: dict[NodeId, str] = {}
         """Why a process could not be made."""
-        self._watch = Watch(lambda: self.certificate_files or "")
+        self._poller = StatusPoller(lambda: self.certificate_files or "")
 
     # -- making and finding -----------------------------------------------------------------------
 
@@ -304,12 +304,12 @@ class LocalCluster:
         Fields as in `replog.node.status.NodeStatus`.
         """
         chosen = list(among if among is not None else self.nodes)
-        answers = await self._watch.statuses(self.nodes[node_id].address for node_id in chosen)
+        answers = await self._poller.statuses(self.nodes[node_id].address for node_id in chosen)
         return dict(zip(chosen, answers, strict=True))
 
     async def disconnect(self) -> None:
         """Close the connections of `statuses`. Call it before the loop ends."""
-        await self._watch.close()
+        await self._poller.close()
 
     def last_log_line(self, node_id: NodeId) -> str:
         try:

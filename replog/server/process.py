@@ -36,9 +36,9 @@ from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
 from replog.server.audit_file import audit_to
+from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import Configuration, unknown_variables
 from replog.server.local_files import write_atomically
-from replog.server.polling import Polling
 from replog.server.state_machine import make_machine
 from replog.text.loggers import escaped, named_logger
 
@@ -64,7 +64,7 @@ MakeNode = Callable[[Configuration], Node]
 def make_node(configuration: Configuration) -> Node:
     """The node that a configuration describes. Raises `ConfigError`."""
     machine = make_machine(configuration.process.app)
-    polling = Polling(configuration.process.poll_us / 1e6)
+    polling = BusyPoller(configuration.process.poll_us / 1e6)
     etcd = partial(EtcdApi, options=configuration.etcd, on_lone_read=polling.on_call)
     services = etcd if isinstance(machine, KeyValueStore) else None
     registry = CollectorRegistry()

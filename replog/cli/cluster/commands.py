@@ -11,8 +11,8 @@ from typing import Annotated
 import typer
 
 from replog.cli.cluster import offline
+from replog.cli.cluster.common import ask, checked_name, do_at_leader, show_report
 from replog.cli.cluster.members import member
-from replog.cli.cluster.running import ask, checked_name, do_at_leader, show_report
 from replog.cli.cluster.tables import print_status
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster

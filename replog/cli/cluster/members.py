@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import typer
 
 from replog.cli import values
-from replog.cli.cluster.running import checked_name, do_at_leader, show_report
+from replog.cli.cluster.common import checked_name, do_at_leader, show_report
 from replog.cli.cluster.tables import print_members
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
 from replog.cli.output import JSON_OPTION

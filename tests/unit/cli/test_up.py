@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from replog.server.cluster_lock import lock_cluster
 from replog.server.local import LocalCluster, free_ports
-from replog.server.running import held
 from tests.unit.cli.conftest import Replog
 
 
@@ -23,7 +23,7 @@ def test_a_second_up_names_the_process_that_runs_the_cluster_and_touches_nothing
     cluster = LocalCluster.create(str(tmp_path), 3)
     Path(cluster.node("n1").ready_path).write_text("{}")
 
-    with held(str(tmp_path)):
+    with lock_cluster(str(tmp_path)):
         before = files(tmp_path)
         refused = replog("up", "--dir", tmp_path)
 
@@ -36,7 +36,7 @@ def test_up_leaves_a_node_alone_that_somebody_runs_by_hand(replog: Replog, tmp_p
     local = LocalCluster.create(str(tmp_path), 3).node("n2")
     Path(local.ready_path).write_text("{}")
 
-    with held(local.data_dir):
+    with lock_cluster(local.data_dir):
         refused = replog("up", "--dir", tmp_path)
 
     assert refused.code == 2
@@ -68,7 +68,7 @@ def test_the_port_is_fixed_once_a_node_has_data(replog: Replog, tmp_path: Path) 
     cluster = LocalCluster.create(str(tmp_path), 3)
     first, other = cluster.addresses[0].rpartition(":")[2], free_ports(1)[0]
 
-    with held(str(tmp_path)):  # so that nothing is started
+    with lock_cluster(str(tmp_path)):  # so that nothing is started
         before = replog("up", "--dir", tmp_path, "--port", other)
         Path(cluster.node("n3").data_dir).mkdir()
         after = replog("up", "--dir", tmp_path, "--port", other)
@@ -93,7 +93,7 @@ def test_a_cluster_that_does_not_run_is_said_to_at_once(
 def test_a_cluster_that_starts_is_waited_for(replog: Replog, tmp_path: Path) -> None:
     LocalCluster.create(str(tmp_path), 1)
 
-    with held(str(tmp_path)):
+    with lock_cluster(str(tmp_path)):
         refused = replog("kv", "get", "a", "--dir", tmp_path, "--timeout", "0.1")
 
     assert "query: no node could answer in time; last: " in refused.err

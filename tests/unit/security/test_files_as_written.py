@@ -22,7 +22,7 @@ from replog.security import authority as own
 from replog.security.description import describe
 from replog.security.identity import Role, serial_of
 from replog.security.pem import read_certificates, write_certificates, write_keys
-from replog.security.revoking import revoke
+from replog.security.revocation import revoke
 from replog.security.trust import Trust, add_revoked, is_mark, read_revoked, read_shown
 from tests.certificates import Authority
 

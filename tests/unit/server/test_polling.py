@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from replog.errors import ConfigError
+from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import ProcessConfig
-from replog.server.polling import Polling
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,7 @@ async def test_the_loop_stays_awake_only_behind_a_call_that_came_soon(
     seconds: float, calls_at: list[float], polls: bool
 ) -> None:
     now = 0.0
-    polling = Polling(seconds, lambda: now)
+    polling = BusyPoller(seconds, lambda: now)
     seen = []
 
     for at in calls_at:

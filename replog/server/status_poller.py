@@ -13,7 +13,7 @@ from replog.security.finding import Tls
 ANSWER_SECONDS_MAX = 1.0
 
 
-class Watch:
+class StatusPoller:
     """The statuses of nodes by address (fields as in `replog.node.status.NodeStatus`).
 
     Close it on the loop on which it was used.

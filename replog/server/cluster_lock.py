@@ -33,7 +33,7 @@ class ClusterRuns(DirectoryLocked):
 
 
 @contextlib.contextmanager
-def held(directory: str, nodes: Iterable[LocalNode] = ()) -> Iterator[None]:
+def lock_cluster(directory: str, nodes: Iterable[LocalNode] = ()) -> Iterator[None]:
     """Keep every other `up` out of `directory`, which is made if it is missing.
 
     `nodes`: those that are there already. Raises `ClusterRuns`, also when only one of them runs;

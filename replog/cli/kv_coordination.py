@@ -13,7 +13,7 @@ import typer
 
 from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.kv_asking import SECONDS, ask, for_programs, key_of, lease_of, write_item
+from replog.cli.kv_common import TIMEOUT_SECONDS, ask, item_as_json, key_of, lease_of, write_item
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, Form, emit_one, say
 from replog.errors import ConfigError
@@ -82,7 +82,7 @@ def txn(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Atomically run --put, --delete and --get if every --if and --if-absent condition holds.
@@ -104,7 +104,7 @@ def txn(
     assert isinstance(decided, Decided)
     found = [item for result in decided.results if isinstance(result, Found) for item in result.items]
     if as_json:
-        items = [for_programs(item) for item in found]
+        items = [item_as_json(item) for item in found]
         emit_one(Form.JSON, {"succeeded": decided.succeeded, "revision": answer.revision, "items": items})
     else:
         for item in found:
@@ -136,7 +136,7 @@ def watch(
         async for item in client.watch(begin or b"\0", end_of(begin), since=since):
             change = "put" if item.version else "delete"
             if as_json:
-                emit_one(Form.JSON, {"change": change, **for_programs(item)})
+                emit_one(Form.JSON, {"change": change, **item_as_json(item)})
             else:
                 write_item(item, change.encode())
                 sys.stdout.flush()
@@ -153,7 +153,7 @@ def compact(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Discard the history before REVISION."""
@@ -179,7 +179,7 @@ def keep(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Set both limits for automatic compaction, for the whole cluster.
@@ -275,7 +275,7 @@ def grant(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Grant a lease and print its ID."""
@@ -292,7 +292,7 @@ def renew(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Reset a lease's TTL. Exits with 1 if the lease has expired."""
@@ -308,7 +308,7 @@ def revoke(
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
-    timeout: Timeout = SECONDS,
+    timeout: Timeout = TIMEOUT_SECONDS,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Revoke a lease and delete its keys."""

@@ -21,7 +21,7 @@ from replog.kv.commands import Item, check_key
 from replog.validation import parsing
 
 _T = TypeVar("_T")
-SECONDS: Final = 10.0
+TIMEOUT_SECONDS: Final = 10.0
 """Default timeout of a command."""
 
 
@@ -66,7 +66,7 @@ def write_item(item: Item, *before: bytes) -> None:
     write_data(*before, item.key, b"%d" % item.revision, item.value)
 
 
-def for_programs(item: Item) -> Json:
+def item_as_json(item: Item) -> Json:
     """Key and value as text if they are UTF-8, else as `key_base64` and `value_base64`."""
     fields: dict[str, object] = {}
     for name, data in (("key", item.key), ("value", item.value)):

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 
 
-class Polling:
+class BusyPoller:
     """Of one event loop."""
 
     def __init__(self, seconds: float, clock: Callable[[], float] = time.perf_counter) -> None:
