@@ -19,11 +19,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog.config import ClusterConfig, NodeConfig
 from replog.filesystem import FileSystem, OsFileSystem
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Storage
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 
 SWITCHES_FILE: Final = "disk.json"
 _FAILING: Final = Fault(kind="sync", number=0, error=errno.EIO, sticky=True)

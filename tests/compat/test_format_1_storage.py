@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog import ClusterConfig, NodeConfig, wal
 from replog.compat import format_1
 from replog.errors import (
@@ -23,7 +24,6 @@ from replog.errors import (
 )
 from replog.storage.data_directory import DiskStorage
 from replog.testing.disks.enumerator import CrashFault, enumerate_crashes
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.wal.format import codec_of

@@ -16,9 +16,9 @@ from replog.errors import ReplogError
 from replog.raft import AddLearner, AddVoter, CoreConfig, RemoveNode
 from replog.raft.messages import InstallSnapshot
 from replog.testing.cores.cluster import CoreCluster, CoreNode, members
-from replog.testing.cores.schedule import SMALL
 from replog.types import Membership, NodeId
 from tests.hunting import fresh_seeds
+from tests.property.schedule import SMALL
 
 VOTERS, JOINING = ("1", "2", "3"), ("4", "5")
 

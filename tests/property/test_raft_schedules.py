@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from replog.testing.cores.schedule import Schedule
 from tests.hunting import fresh_seeds
+from tests.property.schedule import Schedule
 
 KINDS: dict[str, dict[str, Any]] = {
     "three nodes": {"nodes": 3},

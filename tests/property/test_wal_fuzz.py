@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 
 from replog import wal
 from replog.errors import WalDamaged, WalError
-from replog.testing.disks.log_workloads import read_all
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions, codec_of
 from replog.wal.format.header import Header, encode_header
 from tests import hunting
+from tests.log_workloads import read_all
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 LIMIT = 1 << 20

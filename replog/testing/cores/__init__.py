@@ -1,5 +1,4 @@
 """Raft cores without disk or network, driven one step at a time.
 
-Begin with `cluster`, the smallest driver there is. `script` drives it by readable scripts,
-`schedule` at random.
+`cluster` is the minimal driver, and `script` controls it with readable scripts.
 """

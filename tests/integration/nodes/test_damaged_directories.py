@@ -20,12 +20,12 @@ from pathlib import Path
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFile, FaultyFileSystem
 from replog import wal
 from replog.errors import ReplogError
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem
 from replog.node.node import Node
 from replog.storage.data_directory import DiskStorage
-from replog.testing.disks.faulty_files import Fault, FaultyFile, FaultyFileSystem
 from tests.fault.operations.operating import replog
 from tests.integration.cluster_of_nodes import NodeCluster, until
 

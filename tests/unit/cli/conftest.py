@@ -12,8 +12,8 @@ import typer.main
 
 from replog import wal
 from replog.cli import main
-from replog.testing.disks.log_workloads import payload
 from replog.wal import WalOptions
+from tests.log_workloads import payload
 
 
 class Outcome(NamedTuple):

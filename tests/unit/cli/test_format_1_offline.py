@@ -6,13 +6,13 @@ import json
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog import ClusterConfig, NodeConfig
 from replog.errors import StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv.store import KeyValueStore
 from replog.storage.data_directory import DiskStorage
 from replog.testing import virtual_time
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.testing.shell.cluster import VirtualCluster
 from tests.compat.format_1 import CLUSTER_ID, EXPECTED, FIXTURES, Journal, copy, files_in, items_of, load
 

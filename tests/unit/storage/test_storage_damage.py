@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.cli.main import run
 from replog.config import NodeConfig
@@ -24,7 +25,6 @@ from replog.storage import hard_state
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
 from replog.storage.opening import wal_options
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import (
     CLUSTER,

@@ -12,6 +12,7 @@ from typing import BinaryIO
 
 import pytest
 
+from cluster.faulty_files import FaultyFileSystem
 from replog.errors import (
     DirectoryExposed,
     DirectoryLocked,
@@ -22,7 +23,6 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
 from replog.storage.process_runs import Met, Run
-from replog.testing.disks.faulty_files import FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import (
     CLUSTER,

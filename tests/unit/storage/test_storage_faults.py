@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from cluster.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
 from replog.errors import (
     DiskFull,
     ReplogError,
@@ -18,7 +19,6 @@ from replog.storage import hard_state
 from replog.storage.interface import Write
 from replog.storage.process_runs import Met, Run
 from replog.testing.disks.enumerator import Mark
-from replog.testing.disks.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import (
     VOTERS,

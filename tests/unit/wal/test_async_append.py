@@ -7,9 +7,9 @@ import gc
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import WalClosed, WalEntryTooLarge, WalFailed
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import WalOptions
 from tests.unit.wal.support import SMALL, WatchedFileSystem, all_of, new_log

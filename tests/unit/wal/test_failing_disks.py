@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import DiskFull, WalFailed
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import WalOptions
 from tests.unit.wal.support import (

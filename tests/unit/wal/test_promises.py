@@ -10,10 +10,10 @@ from types import FrameType
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import WalAppendDiscarded, WalFailed
 from replog.filesystem import Bytes, File
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import WalOptions
 from tests.unit.wal import support

@@ -10,9 +10,9 @@ from time import monotonic
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import ConfigError, WalFailed
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.wal.segment import INDEX_STRIDE_BYTES, SparseIndex
 from tests.unit.wal.support import SMALL, WatchedFileSystem, new_log, wait_for
 

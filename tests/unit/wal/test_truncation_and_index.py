@@ -6,10 +6,10 @@ import pytest
 
 from replog import wal
 from replog.errors import WalSequenceUnknown
-from replog.testing.disks.log_workloads import payload
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import WalOptions
 from replog.wal.segment import SparseIndex
+from tests.log_workloads import payload
 from tests.unit.wal.support import MIXED, WatchedFileSystem, all_of, new_log, path, reopened_after
 
 

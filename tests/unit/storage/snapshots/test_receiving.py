@@ -6,6 +6,7 @@ import zlib
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog.errors import DiskFull, MalformedMessage, StorageFailed
 from replog.storage.snapshots.format import (
     HEADER_BYTES_MAX,
@@ -13,7 +14,6 @@ from replog.storage.snapshots.format import (
     snapshot_name,
 )
 from replog.storage.snapshots.store import SnapshotStore, verify_file
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import Member, Membership, SnapshotMeta
 from tests.unit.storage.snapshots.support import DIRECTORY, Body, feed, meta_of, opened

@@ -12,13 +12,13 @@ from typing import BinaryIO
 
 import pytest
 
+from cluster.faulty_files import Fault, FaultyFileSystem
 from replog.errors import MalformedMessage, SnapshotDamaged, StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.storage.snapshots.format import (
     snapshot_name,
 )
 from replog.storage.snapshots.store import SnapshotStore, verify_file
-from replog.testing.disks.faulty_files import Fault, FaultyFileSystem
 from replog.testing.disks.memory_files import MemoryFileSystem
 from tests.unit.storage.snapshots.support import DIRECTORY, Body, meta_of, opened
 

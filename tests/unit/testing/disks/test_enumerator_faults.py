@@ -12,13 +12,13 @@ from functools import partial
 
 import pytest
 
+from cluster.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import DiskFull, StorageError, WalError
 from replog.testing.disks.enumerator import Image, Mark, Marked, RecordingFileSystem, check_record, record_run
-from replog.testing.disks.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
-from replog.testing.disks.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
 from replog.wal import ChecksumType, LengthEncoding
 from tests.hunting import sweep
+from tests.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
 
 OPTIONS = small_options(LengthEncoding.UINT32, ChecksumType.CRC32)
 CHANGES = tuple(kind for kind in CALL_KINDS if kind != "make_dirs")

@@ -15,7 +15,10 @@ import pytest
 from replog import wal
 from replog.filesystem import FileSystem
 from replog.testing.disks.enumerator import Coverage, Image, Mark, Marked, crash_images, enumerate_crashes, record_run
-from replog.testing.disks.log_workloads import (
+from replog.testing.disks.memory_files import MemoryFileSystem
+from replog.wal import ChecksumType, LengthEncoding
+from tests.hunting import sweep
+from tests.log_workloads import (
     DIRECTORY,
     WORKS,
     LogWorkload,
@@ -23,9 +26,6 @@ from replog.testing.disks.log_workloads import (
     append_over_two_rollovers,
     small_options,
 )
-from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.wal import ChecksumType, LengthEncoding
-from tests.hunting import sweep
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 PAIRS = list(zip(LengthEncoding, cycle(ChecksumType), strict=False))

@@ -16,8 +16,8 @@ from replog.errors import NotLeader, ReplogError
 from replog.raft import AddLearner, AddVoter, CoreConfig, MembershipChange, RemoveNode
 from replog.raft.messages import InstallSnapshot
 from replog.testing.cores.cluster import CoreCluster, CoreNode, members
-from replog.testing.cores.steps_forward import StepsForward
 from replog.types import Index, Membership, NodeId
+from tests.property.steps_forward import StepsForward
 
 SMALL: dict[str, Any] = {
     "heartbeat_ticks": 2,
