@@ -1,15 +1,16 @@
-# Three nodes of the replicated key-value store, each with its own volume.
+# A three-node cluster of the key-value store, with one volume per node.
 #
-#     docker compose up --build --detach                     (or the older: docker-compose up --build --detach)
+#     docker compose up --build --detach                     (the older docker-compose works too)
 #     docker compose exec node1 replog kv put greeting hello
 #     docker compose exec node3 replog kv get greeting
 #     docker compose --profile monitoring up --detach        (Prometheus on http://127.0.0.1:9090)
-#     docker compose --profile patroni up --build --detach   (PostgreSQL on three servers, which Patroni keeps available)
+#     docker compose --profile patroni up --build --detach   (three PostgreSQL servers with failover by Patroni)
 #     docker compose exec postgres1 patronictl list
 #     docker compose exec postgres1 psql
 #
-# Nobody gets in without a certificate. The service `certificates` makes them at the first `up`, and renews them at later
-# ones. The key that signs stays in its volume; each node has only its own. This makes one for you, in the directory `me`:
+# Clients and peers authenticate with mTLS. The `certificates` service issues the certificates at the first `up`, and
+# renews them at later ones. The CA key stays in that service's volume; each node mounts only its own key.
+# To issue a client certificate into the directory `me`, and use it from the host:
 #
 #     docker compose run --rm -T certificates 'replog cert client me --role admin --out /tmp/me >&2; tar c -C /tmp me' | tar x
 #     replog status --endpoints 127.0.0.1:7001 --certificates me
