@@ -82,7 +82,7 @@ class Queries:
         size = 0
         while True:
             some = first_answers_of(self._node.state_machine, requests[len(answers) :])
-            if isinstance(some[0], GeneratorType):  # a long query is always first and alone
+            if some and isinstance(some[0], GeneratorType):  # a long query is always first and alone
                 done: list[bytes | Exception] = [await self._time.finish(some[0])]
             else:
                 done = some  # type: ignore[assignment]
