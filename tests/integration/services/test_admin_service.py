@@ -226,7 +226,7 @@ async def test_a_new_member_that_does_not_take_part_is_named_with_the_reason() -
     async with operated(node) as admin:
         done = await admin.change_membership([add_voter("b", "b:1")])
 
-    assert done == f"b is a voter; but b does not take part yet: {refusal}"
+    assert done == f"b is a voter; but b is not participating yet: {refusal}"
 
 
 async def test_a_snapshot_is_told_with_its_index() -> None:
@@ -294,7 +294,9 @@ async def test_who_is_unknown_cannot_be_replaced() -> None:
 
 async def test_a_node_that_is_not_a_member_yet_needs_an_address() -> None:
     async with operated(OperatedNode()) as admin:
-        with pytest.raises(MalformedMessage, match="address: found '', allowed: host:port, because d is no member yet"):
+        with pytest.raises(
+            MalformedMessage, match="address: found '', allowed: host:port, because d is not a member yet"
+        ):
             await admin.replace("c", "d", "")
 
 
@@ -326,7 +328,7 @@ async def test_a_member_that_has_its_directory_is_not_made_a_learner() -> None:
     node.now = replace(node.now, membership=replace(node.now.membership, members=members), incarnations_seen={"c": 5})
     async with operated(node) as admin:
         assert await admin.readmit("c") == "c is a voter, with its current data directory"
-        with pytest.raises(MembershipRefused, match="a leads"):
+        with pytest.raises(MembershipRefused, match="a is the leader"):
             await admin.readmit("a")
 
     assert node.changes == []

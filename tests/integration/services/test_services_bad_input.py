@@ -86,7 +86,7 @@ HELLO = cpb.Request(id=0, hello=cpb.Hello(version=1))
         (requests(cpb.Request(id=1, hello=cpb.Hello(version=7))), "found 7"),
         (
             requests(cpb.Request(id=1, hello=cpb.Hello(version=1, cluster_id="other"))),
-            "found 'other', this node is of cluster 'test'",
+            "found 'other', this node belongs to cluster 'test'",
         ),
         (requests(HELLO, HELLO), "second hello"),
         (requests(HELLO, cpb.Request(id=1)), "unknown type"),
