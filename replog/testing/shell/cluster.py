@@ -30,9 +30,9 @@ from replog.client import ReplogClient
 from replog.config import KIB, MIB, ClusterConfig, NodeConfig
 from replog.errors import NodeStopped, UnknownNode
 from replog.node import on_sigterm
+from replog.node.driver.owner import Observer
 from replog.node.node import Node
 from replog.node.services.interfaces import MoreServices
-from replog.node.turns.owner import Observer
 from replog.objects.machine import Objects
 from replog.replica.replica import ReplicaConfig
 from replog.statemachine import StateMachine

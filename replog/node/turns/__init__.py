@@ -1,1 +1,0 @@
-"""Former location of `replog.node.driver`."""
