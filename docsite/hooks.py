@@ -28,3 +28,8 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
         page.meta["search"] = {"boost": 0.2}  # its many headings would outrank the guides
     source = {page: source for source, page in pages.ROOT_PAGES.items()}.get(path, f"docs/{path}")
     return reference.expand(pages.reindent_lists(pages.relink(markdown, reference.ROOT, source, path)))
+
+
+def on_page_content(html: str, **_: Any) -> str:
+    """Drop the `::` with which some docstrings introduce a code block."""
+    return html.replace("<p>::</p>", "").replace("::</p>", ":</p>")
