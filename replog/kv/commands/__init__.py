@@ -25,19 +25,26 @@ A range of keys begins at `key` and ends before `end`. An empty `end` means `key
 store can serve both kinds of clients.
 """
 
-from replog.kv.commands.answered import (
-    Answer,
-    CasResult,
-    Changed,
-    Decided,
-    Deleted,
-    Done,
-    Found,
-    Leased,
-    Result,
-    Written,
+from replog.kv.commands.encoding import (
+    GET,
+    LONG_PUT,
+    OTHER,
+    PUT,
+    PUT_HEAD_BYTES,
+    decode_answer,
+    decode_command,
+    decode_found,
+    decode_query,
+    decode_revision,
+    encode_answer,
+    encode_checked,
+    encode_command,
+    encode_get,
+    encode_put,
+    encode_query,
+    value_at,
 )
-from replog.kv.commands.asked import (
+from replog.kv.commands.requests import (
     ANSWER_BYTES_MAX,
     HISTORY_BYTES_MAX,
     KEY_BYTES_MAX,
@@ -75,24 +82,17 @@ from replog.kv.commands.asked import (
     is_within,
     only_reads,
 )
-from replog.kv.commands.encoding import (
-    GET,
-    LONG_PUT,
-    OTHER,
-    PUT,
-    PUT_HEAD_BYTES,
-    decode_answer,
-    decode_command,
-    decode_found,
-    decode_query,
-    decode_revision,
-    encode_answer,
-    encode_checked,
-    encode_command,
-    encode_get,
-    encode_put,
-    encode_query,
-    value_at,
+from replog.kv.commands.results import (
+    Answer,
+    CasResult,
+    Changed,
+    Decided,
+    Deleted,
+    Done,
+    Found,
+    Leased,
+    Result,
+    Written,
 )
 from replog.kv.commands.rights import for_admins
 

@@ -7,10 +7,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from replog.kv.commands.answered import (
-    Answer,
-)
-from replog.kv.commands.asked import (
+from replog.kv.commands.requests import (
     TOO_DEEP,
     Changes,
     Command,
@@ -20,6 +17,9 @@ from replog.kv.commands.asked import (
     Transaction,
     check_key,
     only_reads,
+)
+from replog.kv.commands.results import (
+    Answer,
 )
 
 _T = TypeVar("_T")

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import Final, get_args
 
-from replog.kv.commands.asked import Command
 from replog.kv.commands.encoding import OTHER
+from replog.kv.commands.requests import Command
 
 _OTHER: Final = bytes((OTHER,))
 _is_for_admins = re.compile(_OTHER + rb"(?![\x91-\x9f][\x01-\x07])").match

@@ -20,6 +20,7 @@ from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_co
 from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
+from replog.kv.etcd.batcher import RequestBatcher
 from replog.kv.etcd.clock import Clock
 from replog.kv.etcd.guard import Guard
 from replog.kv.etcd.methods import Call, Encoded, Method
@@ -27,8 +28,7 @@ from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.numbers import number_of
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
-from replog.kv.etcd.services.every import methods_of
-from replog.kv.etcd.together import Together
+from replog.kv.etcd.services.registry import methods_of
 from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
 from replog.kv.watch import WatchHub
@@ -116,8 +116,8 @@ class EtcdApi:
             else:
                 self.streaming[path] = partial(self._converse, method)
         by_path = {method.path: method for method in methods}
-        self._together = together = Together(self, by_path["KV/Put"], by_path["KV/Range"], on_lone_read)
-        self.unary |= {"/etcdserverpb.KV/Put": together.put, "/etcdserverpb.KV/Range": together.range}
+        self._batcher = batcher = RequestBatcher(self, by_path["KV/Put"], by_path["KV/Range"], on_lone_read)
+        self.unary |= {"/etcdserverpb.KV/Put": batcher.put, "/etcdserverpb.KV/Range": batcher.range}
         self._pages = JsonPages(self, methods)
         self.needs.update(self._pages.needs)
         self.needs[in_session("follow")] = Role.ADMIN  # the log has passwords, and the secret behind all tokens
@@ -153,7 +153,7 @@ class EtcdApi:
         while True:
             self.hub.look()
             self._clock.look(has_leader=self.has_leader)
-            self._together.look()
+            self._batcher.look()
             if not self.has_room(0):
                 self._raise_alarm()
             await asyncio.sleep(_LOOK_SECONDS)

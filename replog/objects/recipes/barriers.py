@@ -14,7 +14,7 @@ from replog.errors import ReplogError
 from replog.objects.binding import named
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.patience import call_until_answered
+from replog.objects.recipes.retry import call_until_answered
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import check_number, check_timeout, check_type

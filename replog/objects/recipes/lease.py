@@ -18,7 +18,7 @@ from uuid import uuid4
 from replog.errors import LeaseLost, NodeStopped, ReplogError
 from replog.objects.binding import named
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
-from replog.objects.recipes.patience import ANSWER_SECONDS, PAUSE_SECONDS, go_on, is_passing, to_its_end
+from replog.objects.recipes.retry import ANSWER_SECONDS, PAUSE_SECONDS, go_on, is_passing, to_its_end
 
 if TYPE_CHECKING:
     from replog.objects.access import ObjectAccess

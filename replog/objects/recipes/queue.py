@@ -17,7 +17,7 @@ from replog.errors import LeaseLost, ReplogError, UnknownCall
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.patience import ANSWER_SECONDS, call_until_answered, go_on, to_its_end
+from replog.objects.recipes.retry import ANSWER_SECONDS, call_until_answered, go_on, to_its_end
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 

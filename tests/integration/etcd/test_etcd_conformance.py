@@ -11,7 +11,7 @@ import pytest
 
 from replog.kv.commands import Put, Transaction, encode_put
 from replog.kv.etcd.methods import Call
-from replog.kv.etcd.services.every import methods_of
+from replog.kv.etcd.services.registry import methods_of
 from replog.net.http1 import Request
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb

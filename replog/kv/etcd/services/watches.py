@@ -20,7 +20,7 @@ from replog.kv.commands import TO_THE_END
 from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call, Method, next_message
 from replog.kv.etcd.plain import Headers, event, watch_id
-from replog.kv.etcd.services.telling import Telling
+from replog.kv.etcd.services.watch_responses import WatchResponseBuilder
 from replog.kv.versions import Version
 from replog.kv.watch import Watch, WatchQueue, in_parts
 from replog.net import streams
@@ -136,7 +136,7 @@ class _Watching:
         self._next_number = 0
         self._said: deque[pb.WatchResponse] = deque()
         """Answers to requests, which go before events."""
-        self._telling = Telling(stream, api.answers, call.client)
+        self._response = WatchResponseBuilder(stream, api.answers, call.client)
         self._has_said = asyncio.Event()
         self._progress_requests = 0
         self._seen = 0
@@ -300,14 +300,14 @@ class _Watching:
     async def _catch_up(self, watch: Watch) -> None:
         """Some revisions of a watch that begins in the past, or was too slow."""
         watched = self._by_watch[watch]
-        with self._telling as telling, self._api.hub.room_for_history() as bytes_max:
+        with self._response as response, self._api.hub.room_for_history() as bytes_max:
             while self._api.hub.has_history_of(watch):
                 versions = self._queue.catch_up(watch, bytes_max)
                 is_whole = not watch.skipped
                 is_cut = _GO_CLIENT not in self._call.metadata
                 await self._tell(watched, versions, watch.next - is_whole, is_cut_by_size=is_cut)
                 if is_whole:
-                    await telling.send()
+                    await response.send()
                     await asyncio.sleep(0)
                     return
                 await self._api.query_time.wait()
@@ -323,9 +323,9 @@ class _Watching:
     async def _send_events(self, watch: Watch, versions: list[Version], revision: int) -> None:
         watched = self._by_watch.get(watch)
         if watched is not None:  # it may be cancelled meanwhile
-            with self._telling as telling:
+            with self._response as response:
                 await self._tell(watched, versions, revision)
-                await telling.send()
+                await response.send()
 
     async def _tell(
         self, watched: _Watched, versions: list[Version], revision: int, *, is_cut_by_size: bool = True
@@ -339,7 +339,7 @@ class _Watching:
         *earlier, last = _batches(versions, watched, is_cut_by_size=is_cut_by_size and not watched.in_fragments)
         for batch in earlier:
             await self._add_events(watched, batch, batch[-1].revision)
-            await self._telling.send()
+            await self._response.send()
         await self._add_events(watched, last, revision)
 
     async def _add_events(self, watched: _Watched, versions: list[Version], revision: int) -> None:
@@ -352,7 +352,7 @@ class _Watching:
             if position:
                 await self._api.query_time.wait()
             data = b"".join([begins, *[event(version, with_previous=with_previous) for version in part]])
-            await self._telling.add(data, in_fragments=watched.in_fragments)
+            await self._response.add(data, in_fragments=watched.in_fragments)
 
     async def _send(self, response: pb.WatchResponse) -> None:
         await self._stream.write(response.SerializeToString())

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from replog.kv.commands.asked import Item
+from replog.kv.commands.requests import Item
 
 
 class Found(Struct, frozen=True, array_like=True, tag=1):

@@ -36,7 +36,7 @@ logger = named_logger("replog.etcd")
 _pack_revision: Final = struct.Struct("<Q").pack
 
 
-class Together:
+class RequestBatcher:
     def __init__(self, api: EtcdApi, put: Method, read: Method, on_lone_read: Callable[[], None]) -> None:
         """`put` and `read`: the methods for what is not plain."""
         self._api = api
@@ -260,7 +260,7 @@ class _Batch(Struct, eq=False):
     This happens within the owner's turn. So nothing may be raised: that would end the node.
     """
 
-    together: Together
+    batcher: RequestBatcher
     calls: Sequence[UnaryCall]
     asked: Sequence[bytes]
     """The command of each call, or the key that it reads."""
@@ -284,7 +284,7 @@ class _Batch(Struct, eq=False):
 
     def _end(self, tell: Callable[[Any], None], what: Any) -> None:
         self.is_done = True
-        self.together.end(self)
+        self.batcher.end(self)
         try:
             tell(what)
         except Exception:
@@ -293,10 +293,10 @@ class _Batch(Struct, eq=False):
 
 class _Puts(_Batch):
     def succeed(self, result: Sequence[Result]) -> None:
-        self.together.written(self, result)
+        self.batcher.written(self, result)
 
     def fail(self, error: BaseException) -> None:
-        self.together.not_written(self, error)
+        self.batcher.not_written(self, error)
 
 
 class _Reads(_Batch):
@@ -308,14 +308,14 @@ class _Reads(_Batch):
         if self.answers is not None and result <= self.answers_index:
             self.reply(self.answers)
         else:
-            self.together.answer_reads(self)
+            self.batcher.answer_reads(self)
 
     def reply(self, answers: dict[bytes, bytes]) -> None:
         for position, call in enumerate(self.calls):
             call.reply(answers[self.asked[position]])
 
     def fail(self, error: BaseException) -> None:
-        self.together.not_read(self, error)
+        self.batcher.not_read(self, error)
 
 
 def _revision_of(result: Result) -> int:

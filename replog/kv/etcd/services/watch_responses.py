@@ -30,7 +30,7 @@ _JOINED_BYTES_MAX: Final = 1024 * 1024
 _GOES_ON: Final = pb.WatchResponse(fragment=True).SerializeToString()
 
 
-class Telling:
+class WatchResponseBuilder:
     """Use it as a context: what was not sent then is forgotten."""
 
     def __init__(self, stream: Stream, answers: Quota, client: str) -> None:

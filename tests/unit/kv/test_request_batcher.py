@@ -11,8 +11,8 @@ import pytest
 
 from replog.errors import NotLeader
 from replog.kv.commands import encode_put
+from replog.kv.etcd.batcher import RequestBatcher
 from replog.kv.etcd.errors import refused
-from replog.kv.etcd.together import Together
 from replog.kv.store import KeyValueStore
 from replog.rpc.etcd import api_pb2 as pb
 
@@ -98,10 +98,10 @@ class FakeCall:
         self.ends.append(text)
 
 
-def make(on_lone_read: Callable[[], None] = lambda: None) -> tuple[FakeApi, Together]:
+def make(on_lone_read: Callable[[], None] = lambda: None) -> tuple[FakeApi, RequestBatcher]:
     api: Any = FakeApi()
     method: Any = None
-    return api, Together(api, method, method, on_lone_read)
+    return api, RequestBatcher(api, method, method, on_lone_read)
 
 
 def revision(number: int) -> bytes:
@@ -109,10 +109,10 @@ def revision(number: int) -> bytes:
 
 
 async def test_calls_of_one_iteration_share_a_batch() -> None:
-    api, together = make()
+    api, batcher = make()
     calls = [FakeCall() for _ in range(3)]
     for call in calls:
-        together.put(call, PUT)  # type: ignore[arg-type]
+        batcher.put(call, PUT)  # type: ignore[arg-type]
     assert not api.node.batches
     await asyncio.sleep(0)
 
@@ -125,10 +125,10 @@ async def test_calls_of_one_iteration_share_a_batch() -> None:
 
 @pytest.mark.parametrize(("confirmed_index", "value"), [(1, b"old"), (2, b"new")])
 async def test_an_answer_that_was_made_ahead_counts_if_it_is_new_enough(confirmed_index: int, value: bytes) -> None:
-    (api, together), call = make(), FakeCall()
+    (api, batcher), call = make(), FakeCall()
     api.store.apply_batch(1, 1, 0, [encode_put(b"k", b"old")])
     api.node.readable_index = 1
-    together.range(call, READ)  # type: ignore[arg-type]
+    batcher.range(call, READ)  # type: ignore[arg-type]
     await asyncio.sleep(0)
     assert not call.ends
 
@@ -139,36 +139,36 @@ async def test_an_answer_that_was_made_ahead_counts_if_it_is_new_enough(confirme
 
 
 async def test_who_comes_alone_again_does_not_wait_for_company() -> None:
-    api, together = make()
-    together.put(FakeCall(), PUT)  # type: ignore[arg-type]
+    api, batcher = make()
+    batcher.put(FakeCall(), PUT)  # type: ignore[arg-type]
     assert not api.node.batches
     await asyncio.sleep(0)
     api.node.batches[0].set_result([revision(2)])
     await asyncio.sleep(0)
 
-    together.range(FakeCall(), READ)  # type: ignore[arg-type]
+    batcher.range(FakeCall(), READ)  # type: ignore[arg-type]
     assert len(api.node.batches) == 2
 
-    together.put(FakeCall(), PUT)  # type: ignore[arg-type]  # while the read is under way
+    batcher.put(FakeCall(), PUT)  # type: ignore[arg-type]  # while the read is under way
     assert len(api.node.batches) == 2
     await asyncio.sleep(0)
     assert len(api.node.batches) == 3
 
 
 async def test_many_who_come_behind_a_lone_caller_share_a_batch_although_he_was_answered_at_once() -> None:
-    api, together = make()
+    api, batcher = make()
     for _ in range(2):
-        together.put(FakeCall(), PUT)  # type: ignore[arg-type]
+        batcher.put(FakeCall(), PUT)  # type: ignore[arg-type]
         await asyncio.sleep(0)
         api.node.batches.pop().set_result([revision(2)])
         await asyncio.sleep(0)
 
     api.node.at_once = [revision(3)]
-    together.put(FakeCall(), PUT)  # type: ignore[arg-type]
+    batcher.put(FakeCall(), PUT)  # type: ignore[arg-type]
     assert api.node.batches.pop().done()
     api.node.at_once = []
     for _ in range(3):
-        together.put(FakeCall(), PUT)  # type: ignore[arg-type]
+        batcher.put(FakeCall(), PUT)  # type: ignore[arg-type]
     assert not api.node.batches
     await asyncio.sleep(0)
 
@@ -177,23 +177,23 @@ async def test_many_who_come_behind_a_lone_caller_share_a_batch_although_he_was_
 
 
 async def test_what_takes_too_long_is_given_up_and_its_late_result_is_for_nobody() -> None:
-    api, together = make()
+    api, batcher = make()
     api.request_seconds_max = 0.0
     put, read = FakeCall(), FakeCall()
-    together.put(put, PUT)  # type: ignore[arg-type]
-    together.range(read, READ)  # type: ignore[arg-type]
+    batcher.put(put, PUT)  # type: ignore[arg-type]
+    batcher.range(read, READ)  # type: ignore[arg-type]
     await asyncio.sleep(0)
 
-    together.look()
+    batcher.look()
 
     assert put.ends == read.ends == ["etcdserver: request timed out"]
     assert all(waiter.done() for waiter in api.node.batches)
 
 
 async def test_puts_that_lose_their_leader_go_to_the_next_one() -> None:
-    api, together = make()
+    api, batcher = make()
     call = FakeCall()
-    together.put(call, PUT)  # type: ignore[arg-type]
+    batcher.put(call, PUT)  # type: ignore[arg-type]
     await asyncio.sleep(0)
 
     api.node.batches[0].set_exception(NotLeader("n2", "127.0.0.1:1"))
@@ -205,19 +205,19 @@ async def test_puts_that_lose_their_leader_go_to_the_next_one() -> None:
 
 async def test_reads_under_a_lease_are_answered_without_asking_the_node_and_a_lone_one_at_once() -> None:
     lone_reads: list[None] = []
-    api, together = make(lambda: lone_reads.append(None))
+    api, batcher = make(lambda: lone_reads.append(None))
     api.options = SimpleNamespace(lease_reads=True)
     api.holds_lease = True
     first, lone, *more = [FakeCall() for _ in range(5)]
-    together.range(first, READ)  # type: ignore[arg-type]
+    batcher.range(first, READ)  # type: ignore[arg-type]
     await asyncio.sleep(0)
     assert len(first.ends) == 1
     await asyncio.sleep(0)
 
-    together.range(lone, READ)  # type: ignore[arg-type]
+    batcher.range(lone, READ)  # type: ignore[arg-type]
     assert len(lone.ends) == 1
     for call in more:
-        together.range(call, READ)  # type: ignore[arg-type]
+        batcher.range(call, READ)  # type: ignore[arg-type]
     assert len(lone_reads) == 1
     api.holds_lease = False
     await asyncio.sleep(0)
@@ -227,10 +227,10 @@ async def test_reads_under_a_lease_are_answered_without_asking_the_node_and_a_lo
 
 
 async def test_among_other_puts_each_plain_one_gets_its_own_revision() -> None:
-    api, together = make()
+    api, batcher = make()
     first, leased, last = FakeCall(), FakeCall(), FakeCall()
     for call, request in ((first, PUT), (leased, PUT + b"\x18\x01"), (last, PUT)):
-        together.put(call, request)  # type: ignore[arg-type]
+        batcher.put(call, request)  # type: ignore[arg-type]
     await asyncio.sleep(0)
 
     api.node.batches[0].set_result([revision(200), revision(205)])
