@@ -1,4 +1,4 @@
-"""How a hunt (`-m hunt`) goes on: with seeds that no hunt had before, until its time is up."""
+"""Seeds and parameters of the long tests (`-m hunt`)."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ from typing import Final
 import pytest
 
 SECONDS: Final = float(os.environ.get("REPLOG_HUNT_SECONDS", "60"))
-"""The budget of each hunt."""
+"""The time budget of each seed sweep."""
+FIRST_SEED: Final = os.environ.get("REPLOG_HUNT_SEED")
+"""Where each sweep begins. CI sets it, so that its result does not depend on luck."""
 
 
 def fresh_seeds() -> Iterator[int]:
-    """At least one. A failure has to name its seed: the next hunt has others."""
+    """At least one. A failure has to name its seed, as the next run may have others."""
     deadline = time.monotonic() + SECONDS
-    seed = time.time_ns() // 1000
+    seed = int(FIRST_SEED) if FIRST_SEED else time.time_ns() // 1000
     yield seed
     while time.monotonic() < deadline:
         seed += 1
