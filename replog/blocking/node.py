@@ -285,7 +285,7 @@ def start_thread(node: AsyncNode, started: LoopThread | None) -> LoopThread:
     """A thread for `node`, which stops it at its end."""
     name = node.config.node_id
     if started is not None:
-        raise RuntimeError(f"{name}: a node is started once; make a new one")
+        raise RuntimeError(f"{name}: a node can be started only once; create a new Node")
     thread = LoopThread(name, node.stop, lambda: NodeStopped(f"{name} has stopped"))
     thread.start()
     return thread

@@ -217,7 +217,7 @@ def test_a_full_disk_leaves_the_directory_as_it_was():
         (with_hard_state(N1, durable_index=LAST + 1), CommittedEntriesLost, "was durable"),
         (with_tail(N1, old_frames(LAST + 1, 1, term=99)), HardStateDamaged, "older than the log"),
         (with_tail(N1, old_frames(LAST + 1, 1, term=1)), WalDamaged, "has term 1"),
-        (with_tail(N1, old_frames(LAST + 2, 1)), WalDamaged, "belongs"),
+        (with_tail(N1, old_frames(LAST + 2, 1)), WalDamaged, "expected entry"),
         (with_tail(N1, old_frames(LAST + 1, 1, kind=4)), WalDamaged, "kind 4"),
         (with_tail(N1, old_frames(LAST + 1, 1, kind=3)), WalDamaged, "not JSON"),
         (files_of("kv/n2"), IdentityMismatch, "n2"),

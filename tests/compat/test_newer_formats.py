@@ -173,6 +173,7 @@ async def test_a_newer_status_is_refused_by_name(tmp_path, monkeypatch):
 
 async def test_an_unknown_key_value_command_is_refused_with_the_version(tmp_path):
     async with Node(CLUSTER, config_of(tmp_path), KeyValueStore()) as node:
+        await until(lambda: node.status().cluster_version == 3)
         for result in await node.propose_many([bytes([NEWER]), b"\2\x91" + bytes([NEWER])]):
             assert "newer than cluster version 3, upgrade" in result.message
 

@@ -6,6 +6,7 @@ import importlib
 import json
 import pkgutil
 import sys
+import warnings
 
 import pytest
 from prometheus_client import generate_latest
@@ -42,8 +43,10 @@ def test_a_moved_module_has_the_names_of_its_successor(old, new, monkeypatch):
 @pytest.mark.parametrize(("old", "new"), NAMES.items())
 def test_a_moved_name_is_the_same_object(old, new):
     module, _, name = old.rpartition(".")
+    with warnings.catch_warnings(action="ignore"):  # a deprecated module warns at its first import
+        holder = importlib.import_module(module)
     with deprecated(old):
-        found = getattr(importlib.import_module(module), name)
+        found = getattr(holder, name)
     assert found is pkgutil.resolve_name(new)
 
 

@@ -106,7 +106,7 @@ def lose_the_end(data: Path) -> None:
 
 
 REFUSED: dict[str, tuple[Callable[[Path], None], str]] = {
-    "hard state rotted": (lambda data: flip(data / "hard_state", 20), "hard_state: checksum is"),
+    "hard state rotted": (lambda data: flip(data / "hard_state", 20), "hard_state: checksum mismatch"),
     "hard state lost": (lambda data: (data / "hard_state").unlink(), "hard_state: missing"),
     "entry rotted": (lambda data: flip(segments(data)[1], 200), "damaged entry"),
     "segment lost": (lambda data: segments(data)[1].unlink(), "the previous segment, .* ends at sequence"),

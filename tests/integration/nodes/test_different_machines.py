@@ -56,7 +56,7 @@ def test_a_node_that_cannot_read_the_snapshot_of_another_machine_says_where_it_i
 
             with pytest.raises(
                 ReplogError,
-                match=r"snapshot in data may be of another .*: put data aside, start n1 .* `replog member readmit n1`",
+                match=r"snapshot in data may be from another .*: move data aside, start n1 .* `replog member readmit n1`",
             ):
                 await cluster.start("n1")
 

@@ -118,7 +118,7 @@ async def test_a_node_with_hostile_keys_in_a_hostile_directory(replog, capsys, m
     with LocalCluster.create(HOSTILE, 1, secure=True, node={"segment_bytes_max": 65536}) as cluster:
         cluster.start_all()
         await cluster.wait_serving()
-        up._say_how_to_talk_to_it(cluster, HOSTILE)
+        up._print_usage_hints(cluster, HOSTILE)
         hints = [
             words_of(line) for line in harmless(capsys.readouterr().out).splitlines() if re.search("--dir|--cert", line)
         ]
