@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from pytest_asyncio import is_async_test
 
 from replog.text import loggers
@@ -23,6 +24,9 @@ from tests.stall_free_clock import StallFreeClock
 # How long an example takes says how busy the machine is.
 settings.register_profile("replog", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("replog")
+# Hypothesis would parse all of replog for constants to try, which takes each worker ten seconds on
+# a fresh clone and makes its examples depend on what other tests have imported.
+providers.is_local_module_file = lambda _path: False
 
 # Tests start hundreds of processes, and each would compile all of replog for itself.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

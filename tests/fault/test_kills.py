@@ -52,6 +52,7 @@ async def assert_nothing_is_lost(cluster: LocalCluster, record: Record) -> None:
     assert all(held == first for held in states.values())
 
 
+@pytest.mark.hunt
 async def test_any_node_may_be_killed_under_load_and_comes_back(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     async with running(cluster):

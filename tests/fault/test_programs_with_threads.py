@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
 
 _START = """
 import gc, os, sys
@@ -69,17 +69,14 @@ def test_a_program_that_closes_nothing_ends_in_order_and_without_a_word(tmp_path
     assert run(_START, tmp_path / "n1") == (0, "", "")
 
 
-@pytest.mark.hunt
 def test_a_child_ends_as_usual_and_the_node_of_its_parent_goes_on(tmp_path: Path) -> None:
     assert run(_START + _FORKS, tmp_path / "n1") == (0, "0\nTrue False\n", "")
 
 
-@pytest.mark.hunt
 def test_a_child_that_leaves_the_blocks_of_its_parent_closes_and_releases_nothing(tmp_path: Path) -> None:
     assert run(_START + _FORKS_IN_BLOCKS, tmp_path / "n1") == (0, "7 True True\n", "")
 
 
-@pytest.mark.hunt
 def test_a_program_that_ends_while_a_peer_is_away_says_nothing_of_its_own_threads(tmp_path: Path) -> None:
     status, _, log = run(_A_PEER_IS_AWAY, tmp_path)
 

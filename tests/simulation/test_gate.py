@@ -74,7 +74,7 @@ MET: dict[str, tuple[str, ...]] = {
 
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 20 * SEEDS_MAX)
-@pytest.mark.parametrize("profile", sweep(ALL_PROFILES, always=["crash-loop", "everything"]))
+@pytest.mark.parametrize("profile", sweep(ALL_PROFILES, always=["everything"]))
 def test_all_properties_hold_under_the_weather_of(profile: str) -> None:
     seeds = events = operations = 0
     first_seed = FIRST_SEED + LATER.get(profile, 0)

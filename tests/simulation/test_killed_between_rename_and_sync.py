@@ -17,6 +17,7 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.types import HardState
+from tests.hunting import sweep
 
 
 def open_storage(disk: VirtualDisk) -> DiskStorage:
@@ -31,7 +32,7 @@ def open_storage(disk: VirtualDisk) -> DiskStorage:
     )
 
 
-@pytest.mark.parametrize("operations", range(8))
+@pytest.mark.parametrize("operations", sweep(range(8), always=[3]))
 def test_a_hard_state_that_a_restart_has_read_survives_the_next_power_cut(operations: int) -> None:
     disk = VirtualDisk(Random(operations))
     storage = open_storage(disk)

@@ -13,6 +13,8 @@ from tests.hunting import fresh_seeds
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.upgrade_storm import upgrade_storm
 
+pytestmark = pytest.mark.hunt
+
 SEEDS = range(6)
 
 
@@ -30,7 +32,6 @@ def storms(count: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
 def test_what_callers_of_both_versions_were_told_holds_after_a_storm() -> None:
     met: Counter[str] = Counter()
     for seed in SEEDS:
@@ -40,7 +41,6 @@ def test_what_callers_of_both_versions_were_told_holds_after_a_storm() -> None:
         assert met[outcome] > len(SEEDS), f"storms with next to no {outcome!r} are no evidence"
 
 
-@pytest.mark.hunt
 @pytest.mark.timeout(0)
 def test_hunt_for_a_storm_in_which_an_upgrade_breaks_a_promise() -> None:
     for seed in fresh_seeds():

@@ -11,6 +11,8 @@ from cluster.chaos.users.clients import Kept, Workload
 from replog.kv.commands import Item
 from replog.testing.histories.history import Operation, dump
 
+pytestmark = pytest.mark.hunt
+
 
 @pytest.fixture
 def workload(tmp_path: Path) -> Workload:

@@ -21,6 +21,8 @@ from tests.hunting import sweep
 from tests.unit.testing import machines
 from tests.unit.testing.machines import COMMANDS, QUERIES, Reminds, Teams
 
+pytestmark = pytest.mark.hunt
+
 HERE = "tests.unit.testing.machines"
 
 
@@ -43,7 +45,6 @@ def fault_of(
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
 def test_a_sound_state_machine_passes_and_the_report_says_what_was_tried() -> None:
     report = check_state_machine(Teams, COMMANDS, queries=QUERIES, seeds=3)
 
@@ -58,7 +59,6 @@ def test_a_sound_state_machine_passes_and_the_report_says_what_was_tried() -> No
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
 def test_commands_may_be_drawn_by_a_function_and_the_state_machine_be_named() -> None:
     report = check_state_machine(f"{HERE}:Teams", machines.draw, queries=QUERIES, seeds=1)
 
@@ -87,7 +87,6 @@ def test_what_differs_between_processes_is_found(machine: type[StateMachine], wo
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
 def test_a_clock_in_whole_days_is_found_because_the_clocks_are_days_apart() -> None:
     fault = fault_of(machines.ReadsTheClockInDays, processes=True)
 
@@ -101,7 +100,6 @@ def test_a_sound_state_machine_shows_the_same_in_all_processes() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
 def test_snapshots_whose_bytes_may_differ_are_not_compared_if_asked() -> None:
     report = check_state_machine(
         machines.OrderOfASetInItsSnapshot, COMMANDS, queries=QUERIES, seeds=1, compare_snapshots=False
@@ -285,7 +283,6 @@ def test_a_state_machine_that_acts_when_time_passes_is_judged_by_the_same_time()
     check_state_machine(Reminds, [b"a", b"b"], queries=[b""], seeds=1, processes=False)
 
 
-@pytest.mark.hunt
 @pytest.mark.slow
 def test_the_simulators_own_state_machine_passes() -> None:
     commands = [b"1 put a x", b"2 cas a y x", b"3 delete a", b"4 cas a z q", b"5 poison a", b"6 put b x"]

@@ -13,7 +13,7 @@ from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
 from replog.testing.simulator.world.faults import Weather
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.hunt, pytest.mark.slow]
 
 BY_NAME = {mutant.name: mutant for mutant in ALL}
 STORMY = Weather(
@@ -48,7 +48,6 @@ def failing(mutant: Mutant, weather: Weather = STORMY, storm_seconds: float = 2.
         "old-term entry committed by counting",
     ],
 )
-@pytest.mark.hunt
 def test_a_failure_is_shrunk_to_less_that_breaks_the_same_property(name: str) -> None:
     with planted(BY_NAME[name]):
         report = failing(BY_NAME[name])

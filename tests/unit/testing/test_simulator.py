@@ -18,6 +18,8 @@ from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.simulator.world.coverage import EXPECTED, STRIKES, Coverage
 from replog.testing.simulator.world.faults import ALL_PROFILES, DIRECTED, PROFILES, Weather, draw_weather
 
+pytestmark = pytest.mark.hunt
+
 # --- Replay
 
 
@@ -177,7 +179,6 @@ def test_what_was_never_met_is_named() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
 def test_a_hunt_in_two_processes_finds_what_one_process_finds() -> None:
     plan = Hunt(profiles=("crash-loop", "calm"), seeds_max=3, first_seed=7, storm_seconds=1.0)
     outcomes: list[tuple[str, int]] = []

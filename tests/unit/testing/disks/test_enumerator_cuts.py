@@ -19,6 +19,8 @@ from replog.wal import ChecksumType, LengthEncoding, WalOptions
 from tests.hunting import sweep
 from tests.log_workloads import payload, read_all, small_options
 
+pytestmark = pytest.mark.hunt
+
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 PAIRS = list(zip(LengthEncoding, cycle(ChecksumType), strict=False))
 """Every encoding and every checksum, but not each with each: neither knows of the other."""

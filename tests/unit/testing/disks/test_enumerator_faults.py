@@ -20,6 +20,8 @@ from replog.wal import ChecksumType, LengthEncoding
 from tests.hunting import sweep
 from tests.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
 
+pytestmark = pytest.mark.hunt
+
 OPTIONS = small_options(LengthEncoding.UINT32, ChecksumType.CRC32)
 CHANGES = tuple(kind for kind in CALL_KINDS if kind != "make_dirs")
 

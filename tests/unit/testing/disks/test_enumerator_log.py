@@ -27,6 +27,8 @@ from tests.log_workloads import (
     small_options,
 )
 
+pytestmark = pytest.mark.hunt
+
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 PAIRS = list(zip(LengthEncoding, cycle(ChecksumType), strict=False))
 """Every encoding and every checksum, but not each with each: neither knows of the other."""
@@ -174,7 +176,6 @@ def test_the_oracle_finds_an_acknowledged_entry_that_is_missing() -> None:
         enumerate_crashes(acknowledge_too_early, case.check)
 
 
-@pytest.mark.hunt
 @pytest.mark.slow
 @pytest.mark.timeout(0)
 def test_hunt_for_a_crash_that_breaks_a_promise() -> None:

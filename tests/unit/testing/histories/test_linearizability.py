@@ -20,6 +20,8 @@ from replog.testing.histories.models import RegisterModel
 from replog.testing.histories.verdict import Verdict
 from tests.unit.testing.histories.histories import concurrent_history, hard_history
 
+pytestmark = pytest.mark.hunt
+
 
 def op(
     client: str, kind: str, args: tuple[Any, ...], result: Any, start: float, end: float = NEVER, outcome: Any = "ok"
@@ -177,7 +179,6 @@ def test_one_undecided_key_leaves_the_history_undecided() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
 def test_what_a_search_remembers_does_not_grow_with_the_length_of_the_history() -> None:
     """A budget of configurations bounds the memory only if each of them is small."""
     quiet = [op("q", "put", (1,), None, number, number + 0.5) for number in range(-6_000, -2)]
@@ -304,7 +305,6 @@ def test_the_lenient_search_refutes_nothing_that_holds(history: list[Operation])
 
 
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.hunt
 def test_many_lost_answers_on_few_values_do_not_hide_a_wrong_one(seed: int) -> None:
     """Which of the lost writes were done can be explained in many ways.
 

@@ -13,6 +13,8 @@ import pytest
 
 from replog.testing.shell import VirtualLoop, network, run
 
+pytestmark = pytest.mark.hunt
+
 NAMES = ("n1", "n2", "n3", "n4")
 
 
