@@ -1,11 +1,11 @@
-"""The key-value store: its client, its lock, and the state machine to embed in a `replog.Node`.
+"""The key-value store: a client, a distributed lock, and the state machine for a `replog.Node`.
 
 ::
 
     async with KeyValueClient(replog.ReplogClient(["10.0.0.1:7000"])) as store:
         await store.put(b"greeting", b"hello")
 
-`commands` has all commands and their encoding. The other modules of this package are internal.
+`commands` defines all commands and their encoding. The other modules of this package are internal.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""The key-value store as its users see it: keys and values instead of bytes of commands."""
+"""`KeyValueClient`: the typed client of the key-value store."""
 
 from __future__ import annotations
 
@@ -45,21 +45,21 @@ from replog.validation.arguments import NUMBER_MAX, WrongArgument, check_bytes, 
 _R = TypeVar("_R", bound=Result)
 _PAUSE_SECONDS_MIN: Final = 0.01
 _PAUSE_SECONDS_MAX: Final = 0.2
-"""Between two requests of a watch that has to poll, as at a node of an older release."""
+"""Backoff limit for a watch that has to poll, as it does against a node of an older release."""
 _AGE_SECONDS_MAX: Final = 2.0
-"""A watch leaves a node whose state is older. That one may be cut off from its peers."""
+"""A watch leaves a node whose state is older than this, because it may be partitioned."""
 
 
 class KeyValueClient:
-    """Commands and queries over a `ReplogClient`, with its errors.
+    """A client of the key-value store, built on a `ReplogClient` and raising the same errors.
 
-    Reads are linearizable unless another consistency is named. Keys and values are `bytes`, and
-    nothing else, as with `ReplogClient`. What the store refuses raises `CommandFailed`, or
-    `QueryFailed`; its `kind` is the name of an error in `replog.kv.errors`.
+    Keys and values must be `bytes`. Reads are linearizable by default. A request that the store
+    rejects raises `CommandFailed` or `QueryFailed`, whose `kind` is the name of an error in
+    `replog.kv.errors`.
     """
 
     def __init__(self, client: ReplogClient) -> None:
-        """Takes the client over: closing this closes it."""
+        """Take ownership of `client`: `close` closes it too."""
         check_type("client", client, ReplogClient)
         self.client = client
         self._long_polls = LongPolls(client._attempts, client._timeout, client._enter)
@@ -67,7 +67,9 @@ class KeyValueClient:
     # -- writing ----------------------------------------------------------------------------------
 
     async def put(self, key: bytes, value: bytes, *, lease: int = 0, timeout: float | None = None) -> int:
-        """Returns the new revision. The key ends with `lease`, if one is named."""
+        """Set `key` and return the new revision. With `lease`, the key is deleted when that
+        ends.
+        """
         check_bytes("key", key)
         check_bytes("value", value)
         if lease:
@@ -76,7 +78,7 @@ class KeyValueClient:
         return commands.decode_revision(await self.client.propose(commands.encode_put(key, value), timeout=timeout))
 
     async def put_many(self, items: Sequence[tuple[bytes, bytes]], *, timeout: float | None = None) -> list[int]:
-        """Put all items in one batch; returns their revisions in order."""
+        """Put all items in one batch and return their revisions in order."""
         check_sequence("items", items, "(key, value)")
         for position, item in enumerate(items):
             check_sequence(f"items[{position}]", item, "key and value")
@@ -94,7 +96,7 @@ class KeyValueClient:
         return revisions
 
     async def delete(self, key: bytes, *, timeout: float | None = None) -> int:
-        """Returns the revision of the deletion, 0 when there was nothing to delete."""
+        """Delete `key` and return the revision of the deletion, or 0 if the key was absent."""
         check_bytes("key", key)
         answer = await self.ask(Delete(commands.check_key(key)), timeout=timeout)
         return answer.revision if _result(answer, Deleted).count else 0
@@ -102,7 +104,9 @@ class KeyValueClient:
     async def compare_and_set(
         self, key: bytes, value: bytes, expected: bytes | int | None, *, timeout: float | None = None
     ) -> CasResult:
-        """Set `key` if it has the expected value, or revision, or is absent (None)."""
+        """Atomically set `key` if it matches `expected`: a value, a revision, or None for
+        absent.
+        """
         check_bytes("key", key)
         check_bytes("value", value)
         if expected is not None and not isinstance(expected, (bytes, int)):
@@ -127,10 +131,10 @@ class KeyValueClient:
         *,
         timeout: float | None = None,
     ) -> Answer:
-        """Do all of `success` if every comparison holds, otherwise all of `failure`.
+        """Atomically run `success` if every comparison holds, and `failure` otherwise.
 
-        The answer has a `Decided`, with a result for each operation that was done. A transaction
-        that writes in no branch is a linearizable read: it needs only the reader role.
+        The answer's `result` is a `Decided`, with one result per executed operation. A transaction
+        that writes in neither branch is a linearizable read and needs only the reader role.
         """
         transaction = Transaction(list(compare), list(success), list(failure))
         payload = commands.encode_checked(transaction)
@@ -138,40 +142,42 @@ class KeyValueClient:
             try:
                 return commands.decode_answer(await self.client.query(payload, timeout=timeout))
             except QueryFailed as error:
-                if error.kind != commands.InvalidCommand.__name__:  # older nodes take it only as a command
+                if error.kind != commands.InvalidCommand.__name__:  # older nodes accept it only as a command
                     raise CommandFailed(error.kind, error.detail) from None
         return commands.decode_answer(await self.client.propose(payload, timeout=timeout))
 
     async def ask(self, command: Command, *, timeout: float | None = None) -> Answer:
-        """Have any command done; see `replog.kv.commands`."""
+        """Propose any command of `replog.kv.commands` and return its answer."""
         return commands.decode_answer(await self.client.propose(commands.encode_checked(command), timeout=timeout))
 
     # -- leases -----------------------------------------------------------------------------------
 
     async def grant(self, ttl: int, *, timeout: float | None = None) -> int:
-        """Make a lease that ends after `ttl` seconds without a renewal. Returns its number."""
+        """Create a lease that expires after `ttl` seconds without a renewal, and return its ID."""
         check_number("ttl", ttl, 1, TTL_SECONDS_MAX)
         lease = commands.draw_lease()
         await self.ask(Grant(lease, ttl), timeout=timeout)
         return lease
 
     async def renew(self, lease: int, *, timeout: float | None = None) -> bool:
-        """Whether there was still such a lease. Then it has its full time again."""
+        """Reset a lease to its full TTL. Returns False if the lease no longer exists."""
         _check_lease(lease)
         return _result(await self.ask(Renew(lease), timeout=timeout), Leased).ttl > 0
 
     async def revoke(self, lease: int, *, timeout: float | None = None) -> None:
-        """End a lease, and its keys with it."""
+        """Revoke a lease and delete the keys attached to it."""
         _check_lease(lease)
         await self.ask(Revoke(lease), timeout=timeout)
 
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
-        """Forget what was replaced or deleted before `revision`. This needs the role admin."""
+        """Discard versions that were replaced or deleted before `revision`. Needs the admin
+        role.
+        """
         check_number("revision", revision)
         await self._ask_as_admin(Compact(revision), timeout)
 
     async def _ask_as_admin(self, command: Compact | Keep, timeout: float | None) -> None:
-        """In a batch of its own: a refusal is for all commands of a batch."""
+        """Send `command` in its own batch, because a permission error fails the whole batch."""
         (result,) = await self.client.propose_many([commands.encode_checked(command)], timeout=timeout)
         if not isinstance(result, bytes):
             raise CommandFailed(result.kind, result.message)
@@ -180,9 +186,9 @@ class KeyValueClient:
     async def keep_history(
         self, *, revisions: int = 0, size_bytes: int = HISTORY_BYTES_MAX, timeout: float | None = None
     ) -> None:
-        """Set both limits at which the store compacts by itself; 0: no limit. For admins.
+        """Set both limits for automatic compaction; 0 means no limit. Needs the admin role.
 
-        It forgets the older half of its history when one of them is reached.
+        When either limit is reached, the store discards the older half of its history.
         """
         check_number("revisions", revisions)
         check_number("size_bytes", size_bytes)
@@ -193,7 +199,7 @@ class KeyValueClient:
     async def get(
         self, key: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> Item | None:
-        """None: the key is absent."""
+        """Return the item of `key`, or None if the key is absent."""
         check_bytes("key", key)
         page = await self.range(Range(key=commands.check_key(key)), consistency=consistency, timeout=timeout)
         items = _result(page, Found).items
@@ -202,7 +208,7 @@ class KeyValueClient:
     async def get_value(
         self, key: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> bytes | None:
-        """As `get`, but the value alone, which is quicker."""
+        """Return only the value of `key`, or None if the key is absent. Faster than `get`."""
         check_bytes("key", key)
         answer = await self.client.query(commands.encode_get(key), consistency=consistency, timeout=timeout)
         found = commands.decode_found(answer)
@@ -211,7 +217,7 @@ class KeyValueClient:
     async def range(
         self, wanted: Range, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> Answer:
-        """The answer has a `Found`."""
+        """Read one page of a key range. The answer's `result` is a `Found`."""
         check_type("wanted", wanted, Range)
         answer = await self.client.query(commands.encode_query(wanted), consistency=consistency, timeout=timeout)
         return commands.decode_answer(answer)
@@ -219,10 +225,10 @@ class KeyValueClient:
     async def scan(
         self, prefix: bytes = b"", *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> AsyncIterator[Item]:
-        """Every key that begins with `prefix`, in the order of bytes.
+        """Iterate over all keys that start with `prefix`, in byte order.
 
-        They are read in pages, all at one revision unless the reads are stale. `timeout`: seconds
-        for each page.
+        Keys are fetched in pages, all at one revision unless `consistency` is `"stale"`. `timeout`
+        applies to each page.
         """
         check_bytes("prefix", prefix)
         begin, end, revision = prefix or b"\0", commands.end_of(prefix), 0
@@ -239,15 +245,16 @@ class KeyValueClient:
                 revision = revision or answer.revision
 
     async def watch(self, key: bytes, end: bytes = b"", *, since: int = 0) -> AsyncGenerator[Item, None]:
-        """Every write to a range, in order, until you stop; a deletion has the version 0.
+        """Yield every write to a key or range, in revision order. A deletion has version 0.
 
-        `end`: as `replog.kv.commands` has it; `end_of` makes it for a prefix. `since`: the first
-        revision that counts; 0: what comes from now on. The node pushes each write as it
+        `end` is the exclusive end of the range; `end_of` computes it for a prefix. `since` is the
+        first revision to report; 0 reports only new writes. The node pushes each write as it
         applies it, and the watch resumes on another node after a failure.
 
-        Raises `QueryFailed` when what comes next is forgotten (``RevisionCompacted``): `since` was
-        too old, or you were half a minute or 8 MiB of writes behind a compaction. Then read the
-        keys, and watch on from the revision of that answer. Raises `ClientClosed` after `close`.
+        Raises `QueryFailed` of kind `RevisionCompacted` if the next revision has been compacted:
+        `since` was too old, or the watch lagged a compaction by 30 seconds or 8 MiB of writes. To
+        recover, read the keys and watch from the revision of that answer. Raises `ClientClosed`
+        after `close`.
         """
         check_bytes("key", key)
         check_bytes("end", end)
@@ -270,7 +277,7 @@ class KeyValueClient:
             changed = _result(answer, Changed)
             if changed.items or clock() - asked >= _PAUSE_SECONDS_MAX:
                 pause = _PAUSE_SECONDS_MIN
-            elif changed.following > answer.revision:  # nothing to tell, yet the node did not wait
+            elif changed.following > answer.revision:  # no events, yet the node did not wait
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             for item in changed.items:
@@ -290,7 +297,7 @@ class KeyValueClient:
 
 
 def _check_lease(lease: object) -> None:
-    """etcd's clients may choose a negative one."""
+    """Negative IDs are valid, because etcd clients may choose them."""
     check_number("lease", lease, -NUMBER_MAX - 1)
 
 

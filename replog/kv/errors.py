@@ -1,6 +1,6 @@
-"""Why the key-value store refuses what it understands. Nothing was changed then.
+"""Errors for well-formed requests that the key-value store rejects. The state is unchanged.
 
-A proposal that is refused raises `CommandFailed`, whose `kind` is the name of one of these.
+A rejected proposal raises `CommandFailed`, whose `kind` is the name of one of these classes.
 """
 
 from __future__ import annotations
@@ -9,64 +9,64 @@ from replog.errors import CallerError
 
 
 class StoreRefusal(CallerError):
-    """The store cannot do this. Look at its subclasses."""
+    """Base class of the errors with which the store rejects a well-formed request."""
 
 
 class RevisionCompacted(StoreRefusal):
-    """What was there at that revision is forgotten. Read anew, from the present."""
+    """The revision has been compacted. Read again at the current revision."""
 
     def __init__(self, revision: int, compacted: int) -> None:
         super().__init__(f"revision {revision} is forgotten; the oldest one that is known is {compacted}")
 
 
 class RevisionInFuture(StoreRefusal):
-    """There is no such revision yet. Ask for one that an answer has named."""
+    """The revision does not exist yet. Use one that the store has returned."""
 
     def __init__(self, revision: int, newest: int) -> None:
         super().__init__(f"revision {revision} is not there yet; the newest one is {newest}")
 
 
 class LeaseUnknown(StoreRefusal):
-    """The lease has ended, or there was never one. Ask for a new one."""
+    """The lease has expired, was revoked or never existed. Grant a new one."""
 
     def __init__(self, lease: int) -> None:
         super().__init__(f"lease {lease} has ended, or there was never one")
 
 
 class LeaseExists(StoreRefusal):
-    """There is a lease with this number. Draw another one."""
+    """A lease with this ID already exists. Choose another ID."""
 
     def __init__(self, lease: int) -> None:
         super().__init__(f"there is a lease {lease} already")
 
 
 class NotACopy(StoreRefusal):
-    """What another store has written cannot be taken over. Do it with a new cluster."""
+    """This store cannot import another store's keys and revisions. Use a new cluster."""
 
 
 class KeyUnknown(StoreRefusal):
-    """A put keeps the value or the lease of a key that is absent. Name both."""
+    """A put tried to keep the value or lease of an absent key. Specify both."""
 
     def __init__(self, key: bytes) -> None:
         super().__init__(f"key {key[:64]!r} is absent, so it has nothing to keep")
 
 
 class KeyWrittenTwice(StoreRefusal):
-    """A transaction writes a key twice. Leave one of them out."""
+    """A transaction writes the same key twice. Remove one of the writes."""
 
     def __init__(self, key: bytes) -> None:
         super().__init__(f"key {key[:64]!r} is written twice")
 
 
 class AnswerTooLarge(StoreRefusal):
-    """A command would answer with too many items. Read them by queries, in pages."""
+    """The result of a command would exceed the size limit. Read the items with paged queries."""
 
     def __init__(self, limit: int) -> None:
         super().__init__(f"the answer would have more than {limit} bytes")
 
 
 class TooManyOperations(StoreRefusal):
-    """A transaction has too many parts. Make several of it."""
+    """A transaction has too many operations or comparisons. Split it."""
 
     def __init__(self, limit: int, parts: str = "operations or comparisons") -> None:
         self.limit, self.parts = limit, parts
@@ -74,7 +74,7 @@ class TooManyOperations(StoreRefusal):
 
 
 class TooManyKeys(StoreRefusal):
-    """The ranges of a transaction have too many keys together. Make several transactions of it."""
+    """The ranges of a transaction cover too many keys in total. Split the transaction."""
 
     def __init__(self, limit: int) -> None:
         super().__init__(f"several ranges in a transaction have more than {limit} keys together")

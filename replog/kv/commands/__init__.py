@@ -1,7 +1,7 @@
-"""What can be asked of the key-value store, and the bytes of it.
+"""The commands, queries and results of the key-value store, and their encoding.
 
-A put of a key and a value is the most frequent command, and a get the most frequent query. They
-have bytes of their own. Everything else is one of the classes below in msgpack, behind a byte::
+A plain put and a get are the most frequent requests, so they have a compact encoding. Everything
+else is a kind byte followed by one of this package's classes in msgpack::
 
     command    | 1 u8 | key length u8 | key | value ...        a put
                | 3 u8 | key length u16 | key | value ...       a put of a longer key
@@ -12,17 +12,16 @@ have bytes of their own. Everything else is one of the classes below in msgpack,
                | 2 u8 | msgpack ...                            `Range`, `Changes`, or a
                                                                `Transaction` that only reads
     answer     | revision u64 | value ...                      to a get; revision 0: absent
-               | msgpack of an `Answer` ...
+               | msgpack of an `Answer` ...                    to any other
 
-Numbers are little-endian.
+Integers are little-endian.
 
-The *revision* is that of the whole store. It begins at 1 and grows by one with each command that
-changes something. All that a transaction writes has the same revision. So revisions say which of
-two writes came first.
+The *revision* is a store-wide counter that orders all writes. It starts at 1 and increases by one
+with each command that changes a key. All writes of a transaction share one revision.
 
-A range of keys begins at `key` and ends before `end`. An empty `end` means `key` alone, and
-``b"\\0"`` (`TO_THE_END`) all keys from `key` on. These are etcd's words and rules, so that one
-store can serve both kinds of clients.
+A key range includes `key` and excludes `end`. An empty `end` selects only `key`, and `TO_THE_END`
+(a single zero byte) selects all keys from `key` on. These are etcd's terms and rules, so that one
+store can serve both kinds of client.
 """
 
 from replog.kv.commands.encoding import (

@@ -1,4 +1,4 @@
-"""Commands that change users and roles. `replog.kv.auth` has what they do."""
+"""Commands that change users and roles. `replog.kv.auth` applies them."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ class Permission(Struct, frozen=True, array_like=True):
 
 
 class SetAuth(Struct, frozen=True, array_like=True, tag=20):
-    """Turn it on or off."""
+    """Enable or disable authentication."""
 
     is_on: bool
     secret: bytes
-    """With which tokens are signed from now on, unless it is on already."""
+    """The key for signing tokens. Ignored if authentication is already enabled."""
 
 
 class AddUser(Struct, frozen=True, array_like=True, tag=21):

@@ -1,4 +1,4 @@
-"""The bytes of commands, queries and their answers; `replog.kv.commands` has their layout."""
+"""Encoding of commands, queries and results. `replog.kv.commands` documents the layout."""
 
 from __future__ import annotations
 
@@ -46,25 +46,25 @@ def encode_put(key: bytes, value: bytes) -> bytes:
 
 
 def value_at(key: bytes) -> int:
-    """Where the value begins in what `encode_put` makes for `key`."""
+    """The offset of the value in the payload that `encode_put` returns for `key`."""
     size = len(key)
     return size + (PUT_HEAD_BYTES if size < _LONG_KEY_BYTES_MIN else _LONG_HEAD.size)
 
 
 def encode_command(command: Command) -> bytes:
-    """Raises `InvalidCommand` for numbers that are too large."""
+    """Encode a command. Raises `InvalidCommand` if an integer exceeds 64 bits."""
     return _encoded(command)
 
 
 def encode_checked(command: Command) -> bytes:
-    """As `encode_command`. Raises `InvalidCommand` for wrong types, too, as a node would."""
+    """Like `encode_command`, but also raise `InvalidCommand` for wrong types, as a node would."""
     payload = _encoded(command)
     decode_command(payload)
     return payload
 
 
 def decode_command(payload: bytes) -> Command:
-    """The command in an entry's payload. Raises `InvalidCommand`."""
+    """Decode an entry's payload. Raises `InvalidCommand`."""
     kind = payload[0] if payload else 0
     if kind == OTHER:
         return _decoded(_commands, payload)
@@ -84,12 +84,12 @@ def encode_get(key: bytes) -> bytes:
 
 
 def encode_query(wanted: Range | Changes | Transaction) -> bytes:
-    """Raises `InvalidCommand` for numbers that are too large."""
+    """Encode a query. Raises `InvalidCommand` if an integer exceeds 64 bits."""
     return _encoded(wanted)
 
 
 def decode_query(request: bytes) -> bytes | Range | Changes | Transaction:
-    """The key of a get, or another query. Raises `InvalidCommand`."""
+    """Decode a query; a get is returned as its key. Raises `InvalidCommand`."""
     kind = request[0] if request else 0
     if kind == GET:
         return check_key(request[1:])
@@ -106,7 +106,7 @@ def encode_answer(answer: Answer) -> bytes:
 
 
 def decode_answer(data: bytes) -> Answer:
-    """Raises `InvalidCommand`."""
+    """Decode an `Answer`. Raises `InvalidCommand`."""
     try:
         return _answers.decode(data)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -114,14 +114,14 @@ def decode_answer(data: bytes) -> Answer:
 
 
 def decode_revision(result: bytes) -> int:
-    """Result of a put."""
+    """Decode the result of a plain put."""
     if len(result) != 8:
         raise _foreign(f"result of {len(result)} bytes; a revision has 8")
     return int.from_bytes(result, "little")
 
 
 def decode_found(answer: bytes) -> tuple[int, bytes] | None:
-    """What a get found: revision and value; None: the key is absent."""
+    """Decode the answer to a get as revision and value, or None if the key is absent."""
     if len(answer) < 8:
         raise _foreign(f"answer of {len(answer)} bytes; that of a get has at least 8")
     revision = int.from_bytes(answer[:8], "little")
@@ -140,7 +140,7 @@ def _encoded(asked: Command | Range | Changes) -> bytes:
 
 
 def _too_large(asked: msgspec.Struct) -> str:
-    """Where its number is that cannot be encoded, as in ``Transaction.compare[0].expected``."""
+    """The path of the integer that overflows, such as `Transaction.compare[0].expected`."""
     parts: list[tuple[str, Any]] = [(type(asked).__name__, asked)]
     for where, part in parts:
         if isinstance(part, msgspec.Struct):
@@ -158,5 +158,6 @@ def _decoded(decoder: msgspec.msgpack.Decoder[_T], data: bytes) -> _T:
     except msgspec.MsgspecError as error:
         raise InvalidCommand(f"request of {len(data)} bytes: {error}") from None
     except RecursionError:
-        # How deep Python gets depends on who calls it, so no node may say more than another one.
+        # The depth reached depends on the call stack, so the message must not mention it: every
+        # node has to return the same error.
         raise InvalidCommand(TOO_DEEP) from None

@@ -1,4 +1,4 @@
-"""What can be asked of the key-value store."""
+"""Commands and queries of the key-value store, and their limits."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from replog.kv.commands.auth import AuthCommand
 
 KEY_BYTES_MAX: Final = 2**16 - 1
 OPERATIONS_MAX: Final = 5_000
-"""Of a transaction with all its comparisons and branches. A node may allow fewer in etcd's API."""
+"""Per transaction, counting all comparisons and branches. The etcd API may allow fewer."""
 KEYS_LOOKED_AT_MAX: Final = 100_000
-"""By the ranges of a transaction together. One range alone may have more."""
+"""Total over the ranges of a transaction. A single range may cover more."""
 PAGE_ITEMS_MAX: Final = 10_000
 PAGE_BYTES_MAX: Final = 1024 * 1024
-"""Keys and values in one answer, bytes; well under a gRPC message.
+"""Size of the keys and values in one page, well below the gRPC message limit.
 
-One item larger than this is answered alone.
+A larger item is returned in a page of its own.
 """
 ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Keys and values in the answer to one command. Nodes keep it until the client has it."""
+"""Size of the keys and values in a command's result, which nodes cache for client retries."""
 HISTORY_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Default. What is live comes on top of it."""
+"""The default history limit. Live keys do not count towards it."""
 TTL_SECONDS_MAX: Final = 9_000_000_000
 TO_THE_END: Final = b"\0"
 _NESTED_MAX: Final = 16
@@ -33,25 +33,22 @@ TOO_DEEP: Final = f"transactions within transactions; allowed are {_NESTED_MAX}"
 
 
 class InvalidCommand(CallerError):
-    """The bytes are no command or query of the key-value store, or break a limit.
-
-    Correct the request.
-    """
+    """The request is malformed or exceeds a limit of the key-value store. Correct the request."""
 
 
 class Item(Struct, frozen=True, array_like=True, gc=False):
-    """A key as it was left by a write."""
+    """One version of a key, with its value and metadata."""
 
     key: bytes
     revision: int
-    """Of the write."""
+    """The revision of this write (etcd's `mod_revision`)."""
     value: bytes
     created: int = 0
-    """Revision of the write that has made the key, after it was absent."""
+    """The revision at which the key was last created (etcd's `create_revision`)."""
     version: int = 1
-    """So often it was written since; 0: this is a deletion."""
+    """The number of writes since the key was created; 0 marks a deletion."""
     lease: int = 0
-    """The key ends with this lease; 0: with none."""
+    """The ID of the lease that the key is attached to; 0 for none."""
 
 
 class Order(IntEnum):
@@ -61,7 +58,7 @@ class Order(IntEnum):
 
 
 class Field(IntEnum):
-    """Of an item: what is compared, or sorted by."""
+    """The field of an `Item` to compare or sort by."""
 
     VERSION = 0
     CREATED = 1
@@ -79,49 +76,49 @@ class Relation(IntEnum):
 
 
 class Range(Struct, frozen=True, array_like=True, tag=1, kw_only=True):
-    """The items of a range, in the order of their keys unless another one is named."""
+    """Read the items of a key range, sorted by key unless `order` and `field` say otherwise."""
 
     key: bytes
     end: bytes = b""
     limit: int = 0
-    """At most so many; 0: all."""
+    """The maximum number of items; 0 for no limit."""
     revision: int = 0
-    """As they were at this revision; 0: as they are."""
+    """The revision to read at; 0 for the current one."""
     order: Order = Order.NONE
     field: Field = Field.KEY
-    """Sort by this."""
+    """The field to sort by."""
     keys_only: bool = False
-    """Leave the values out."""
+    """Omit the values."""
     count_only: bool = False
     revision_min: int = 0
     revision_max: int = 0
     created_min: int = 0
     created_max: int = 0
-    """Only items whose numbers are within these; 0: no limit."""
+    """These four bounds filter items by `revision` and `created`, inclusively; 0 for no bound."""
     bytes_max: int = PAGE_BYTES_MAX
-    """Keys and values have at most so many bytes together, unless a single item is larger."""
+    """The maximum total size of keys and values. A single larger item is still returned."""
 
 
 class Changes(Struct, frozen=True, array_like=True, tag=11):
-    """What was written to a range, from the revision `since` on."""
+    """Query the writes to a key range, starting at revision `since`."""
 
     key: bytes
     end: bytes
     since: int
     skipped: int = 0
-    """From `Changed`."""
+    """Copied from the previous `Changed`."""
     goes_on: bool = False
-    """The caller has followed the writes up to here. So he also gets what was compacted lately."""
+    """The caller is continuing a watch, so recently compacted writes are returned too."""
 
 
 class Put(Struct, frozen=True, array_like=True, tag=2):
     key: bytes
     value: bytes | None
-    """None: leave it as it is."""
+    """None keeps the current value."""
     lease: int | None = 0
-    """None: leave it as it is."""
+    """The lease to attach; 0 for none. None keeps the current lease."""
     previous: bool = False
-    """Answer with what was there before."""
+    """Return the previous item."""
 
 
 class Delete(Struct, frozen=True, array_like=True, tag=3):
@@ -131,9 +128,9 @@ class Delete(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Compare(Struct, frozen=True, array_like=True):
-    """Holds if it does so for each key of the range.
+    """A transaction condition, which holds if it is true for every key in the range.
 
-    An absent key has zeroes, and no value that could be compared.
+    The numeric fields of an absent key are 0, and comparing its value always fails.
     """
 
     key: bytes
@@ -144,7 +141,7 @@ class Compare(Struct, frozen=True, array_like=True):
 
 
 class Transaction(Struct, frozen=True, array_like=True, tag=4):
-    """All of `success` if each comparison holds, otherwise all of `failure`."""
+    """Atomically run `success` if every comparison holds, and `failure` otherwise."""
 
     compare: list[Compare]
     success: list[Range | Put | Delete | Transaction]
@@ -152,10 +149,10 @@ class Transaction(Struct, frozen=True, array_like=True, tag=4):
 
 
 class Grant(Struct, frozen=True, array_like=True, tag=5):
-    """Make a lease. It ends after `ttl` seconds without a renewal, and its keys with it."""
+    """Create a lease. After `ttl` seconds without a renewal it expires and its keys are deleted."""
 
     lease: int
-    """Drawn by who asks, at random."""
+    """The lease ID, chosen randomly by the caller."""
     ttl: int
 
 
@@ -168,39 +165,39 @@ class Revoke(Struct, frozen=True, array_like=True, tag=7):
 
 
 class Compact(Struct, frozen=True, array_like=True, tag=8):
-    """Forget what was replaced or deleted up to `revision`."""
+    """Discard the versions that were replaced or deleted up to `revision`."""
 
     revision: int
 
 
 class Keep(Struct, frozen=True, array_like=True, tag=9):
-    """How much history the store keeps by itself; 0: no limit. It may be half of that at times."""
+    """Set the limits for automatic compaction, which halves the history; 0 means no limit."""
 
     revisions: int
     size_bytes: int
 
 
 class Adopt(Struct, frozen=True, array_like=True, tag=12):
-    """Take over what was written to another store, with its revisions; see `replog.kv.adoption`."""
+    """Import writes from another store, keeping their revisions. See `replog.kv.adoption`."""
 
     source: int
-    """Which store it is; 0: this was all."""
+    """The ID of the source store; 0 finishes the import."""
     revision: int
-    """Of the other store once `items` were written, and of this one from now on."""
+    """The source's revision after `items`, which becomes this store's revision."""
     items: list[Item]
-    """Newer than what is here, in the order of their revisions. A deletion has the version 0."""
+    """Writes newer than this store's, in revision order. A deletion has version 0."""
     leases: list[tuple[int, int]] = []
-    """Numbers and seconds of those that are missing here."""
+    """ID and TTL in seconds of the leases that this store lacks."""
     is_complete: bool = False
-    """Nothing that was written in between is left out, so older revisions can be read."""
+    """No intermediate write is omitted, so older revisions stay readable."""
     has_all_leases: bool = False
-    """`leases` are all there are. Those here get their seconds; others without keys end."""
+    """`leases` is complete: listed leases get its TTLs, and unlisted leases without keys end."""
 
 
 class Alarm(Struct, frozen=True, array_like=True, tag=10):
-    """Note that something is wrong, or is not any more.
+    """Raise or clear an alarm.
 
-    Meanwhile the memory of what is compacted is freed at once, and not half a minute later.
+    While an alarm is raised, compacted versions are freed immediately instead of after 30 seconds.
     """
 
     member: int
@@ -213,32 +210,32 @@ Command = Operation | Grant | Renew | Revoke | Compact | Keep | Adopt | Alarm | 
 
 
 def check_key(key: bytes) -> bytes:
-    """Raise `InvalidCommand` unless `key` may be one."""
+    """Return `key`, or raise `InvalidCommand` if it is empty or too long."""
     if not 1 <= len(key) <= KEY_BYTES_MAX:
         raise InvalidCommand(f"key of {len(key)} bytes; allowed are 1 to {KEY_BYTES_MAX}")
     return key
 
 
 def end_of(prefix: bytes) -> bytes:
-    """The `end` of the range of all keys that begin with `prefix`."""
+    """Return the `end` of the range of all keys that start with `prefix`."""
     begin = prefix.rstrip(b"\xff")
     return begin[:-1] + bytes((begin[-1] + 1,)) if begin else TO_THE_END
 
 
 def is_within(key: bytes, begin: bytes, end: bytes) -> bool:
-    """Whether the range from `begin` to `end` has `key`."""
+    """Whether the range from `begin` to `end` contains `key`."""
     if not end:
         return key == begin
     return key >= begin and (end == TO_THE_END or key < end)
 
 
 def draw_lease() -> int:
-    """A number for a new lease."""
+    """Generate a random lease ID."""
     return secrets.randbelow(2**63 - 1) + 1
 
 
 def only_reads(transaction: Transaction) -> bool:
-    """Whether no branch writes, on any level."""
+    """Whether no branch writes, including those of nested transactions."""
     nested = [transaction]
     for each in nested:
         for operation in (*each.success, *each.failure):

@@ -1,4 +1,4 @@
-"""What the key-value store answers."""
+"""Results of the key-value store's commands and queries."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from replog.kv.commands.requests import Item
 class Found(Struct, frozen=True, array_like=True, tag=1):
     items: list[Item]
     count: int
-    """Of the whole range, whatever the limits."""
+    """The number of keys in the whole range, regardless of limits."""
     more: bool = False
-    """There are more than the limits allowed."""
+    """Whether a limit truncated `items`."""
 
 
 class Written(Struct, frozen=True, array_like=True, tag=2):
@@ -28,27 +28,27 @@ class Deleted(Struct, frozen=True, array_like=True, tag=3):
 
 class Decided(Struct, frozen=True, array_like=True, tag=4):
     succeeded: bool
-    """Which branch was taken."""
+    """True if the `success` branch ran, False if the `failure` branch did."""
     results: list[Found | Written | Deleted | Decided]
 
 
 class Leased(Struct, frozen=True, array_like=True, tag=5):
     lease: int
     ttl: int
-    """In seconds; 0: there is no such lease."""
+    """The TTL in seconds; 0 if the lease does not exist."""
 
 
 class Changed(Struct, frozen=True, array_like=True, tag=7):
     items: list[Item]
-    """In the order of their revisions; a deletion has the version 0."""
+    """The writes in revision order. A deletion has version 0."""
     following: int
-    """Ask from this revision on for what comes next."""
+    """The `since` of the next `Changes` query."""
     skipped: int = 0
-    """... and say this then. Above 0: `items` ends within that revision, which has many keys."""
+    """The `skipped` of the next query. Nonzero if `items` ends in the middle of a revision."""
 
 
 class Done(Struct, frozen=True, array_like=True, tag=6):
-    """There is nothing more to say."""
+    """The result of a command that returns no data."""
 
 
 Result = Found | Written | Deleted | Decided | Leased | Changed | Done
@@ -56,11 +56,11 @@ Result = Found | Written | Deleted | Decided | Leased | Changed | Done
 
 class Answer(Struct, frozen=True, array_like=True):
     revision: int
-    """Of the store, once this was done."""
+    """The store's revision after the request."""
     result: Result
 
 
 class CasResult(NamedTuple):
     swapped: bool
     revision: int
-    """The new one if it was swapped, otherwise the one that was found (0: absent)."""
+    """The new revision if swapped, otherwise the key's current revision (0 if absent)."""

@@ -1,7 +1,7 @@
-"""Which commands are for admins: all but those of keys and leases.
+"""Detects the commands that need the admin role: all except key and lease commands.
 
-Nothing is decoded for this. msgpack has several spellings of one command, so a writer may use the
-shortest one alone, which every encoder writes.
+Payloads are not decoded. msgpack can encode one command in several ways, so a writer may use only
+the shortest form, which every encoder produces.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from replog.kv.commands.requests import Command
 
 _OTHER: Final = bytes((OTHER,))
 _is_for_admins = re.compile(_OTHER + rb"(?![\x91-\x9f][\x01-\x07])").match
-"""A writer's is a short array that begins with a tag from that of `Range` to that of `Revoke`."""
+"""A writer's command is a fixarray that starts with a tag between `Range`'s and `Revoke`'s."""
 _tag_of = itemgetter(slice(2, 3))
 _NAMES: Final = {bytes((kind.__struct_config__.tag,)): kind.__name__ for kind in get_args(Command)}
 
 
 def for_admins(payloads: Sequence[bytes]) -> str:
-    """The names of those commands that need an admin, for the audit log; empty: none does."""
+    """The names of the commands that need the admin role, for the audit log; empty if none."""
     if not payloads or max(payloads) < _OTHER:  # plain puts
         return ""
     found = filter(_is_for_admins, payloads)

@@ -1,4 +1,4 @@
-"""What can be set of etcd's API. The defaults are etcd's."""
+"""Settings of the etcd API. The defaults match etcd's."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ VERSION: Final = "3.5.30"
 STORAGE_VERSION: Final = "3.5.0"
 """The schema of the database file that `Snapshot` returns."""
 _OVERHEAD_BYTES: Final = MIB // 2
-"""A message may be so much larger than its request is in the log. etcd allows the same."""
+"""How much larger a message may be than its encoded command. etcd allows the same overhead."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdOptions:
-    """The section ``[etcd]`` of a configuration. Each node may have its own."""
+    """The `[etcd]` section of the configuration. It may differ between nodes."""
 
     request_bytes_max: int = 3 * 512 * 1024
-    """Of one request, as it is in the log, where the cluster's `entry_bytes_max` counts as well."""
+    """Maximum size of a request as stored in the log. `entry_bytes_max` also applies."""
     operations_max: int = 128
-    """Of a transaction, nested ones included."""
+    """Maximum number of operations in a transaction, including nested ones."""
     progress_seconds: float = 600.0
-    """How often quiet watches that want it are told how far they are."""
+    """Interval of progress notifications for idle watches that request them."""
     quota_bytes: int = 2 * 1024 * 1024 * 1024
-    """Keys, values and history. Above it, nothing but deletions and compactions is taken."""
+    """Quota for keys, values and history. Above it, only deletions and compactions are accepted."""
     token_seconds: float = 12 * 3600.0
-    """How long a user who has shown his password need not show it again."""
+    """Lifetime of an authentication token."""
     lease_reads: bool = False
-    """Let the leader answer reads by its lease, without asking the other nodes.
+    """Serve reads from the leader's lease, without a quorum round trip.
 
-    That holds as long as no clock runs more than `lease_drift_percent` faster than another one.
+    This is safe as long as no clock runs more than `lease_drift_percent` faster than another.
     """
 
     @property
     def message_bytes_max(self) -> int:
-        """A larger one is refused unparsed: millions of fields would hold the loop."""
+        """Larger messages are rejected unparsed: millions of fields would stall the event loop."""
         return self.request_bytes_max + _OVERHEAD_BYTES
 
     def __post_init__(self) -> None:
