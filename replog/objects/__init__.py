@@ -1,9 +1,11 @@
-"""Replicated objects: plain classes whose objects are the same on every node.
+"""Replicated objects: plain Python classes whose instances have the same state on every node.
 
-`replicated` is what you write, `access` how you use it through a node or a client. `machine` is the
-state machine behind both. The bytes of a call are in `calls`, those of the state in `state`.
-`versions` keeps old and new versions of an application from having different states. `recipes` has
-what is ready for use: counters, dicts, sets, queues, locks, elections and barriers.
+Subclass `Replicated` and mark its methods with `command` and `query`, or use the recipes: counters,
+dicts, sets, queues, locks, elections and barriers.
+
+Internally, `access` is the API of nodes and clients, `machine` is the state machine, `calls` and
+`state` encode calls and state, and `versions` keeps different versions of an application from
+diverging.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""`ObjectAccess`: how a program uses replicated objects, through its node or through a client."""
+"""`ObjectAccess`: the replicated-object API shared by nodes and clients."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ _R = TypeVar("_R")
 Consistency = Literal["linearizable", "lease", "stale"]
 _ANNOUNCE_PAUSE_SECONDS: Final = 0.02
 _NOT_RAISED: Final = (StopIteration, StopAsyncIteration, ReplogError)
-"""Python allows the first two in no coroutine. Those of replog say what happened to a request."""
+"""Coroutines cannot raise the first two. replog's own errors describe a request's outcome."""
 
 
 class Caller:
-    """Calls methods of replicated objects with other options than usual."""
+    """Calls methods of replicated objects with custom options. See `ObjectAccess.options`."""
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class Caller:
 
 @attributes.of_object_access
 class ObjectAccess(ABC):
-    """What `replog.Node` and `replog.ReplogClient` have in common."""
+    """The replicated-object API of `replog.Node` and `replog.ReplogClient`."""
 
     @abstractmethod
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
@@ -128,29 +128,30 @@ class ObjectAccess(ABC):
 
     @abstractmethod
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
-        """As a linearizable `query`. Also returns the index of the state that gave the answer."""
+        """Run a linearizable `query`; return its answer and the log index of the state it read."""
 
     @abstractmethod
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
-        """What `changes` is made of: the next commands that were applied behind `since`.
+        """Return the next commands applied after index `since`. `changes` is built on this.
 
-        There may be none yet; go on behind `Page.upto` then. Raises `UnknownCall` if the cluster
-        has no object with one of the names in `objects`.
+        The page may be empty; continue from `Page.upto`. Raises `UnknownCall` if a name in
+        `objects` is unknown to the cluster.
         """
 
     _objects_ready = True
-    """Objects can be used at once. Otherwise `_before_objects` is called first."""
+    """If False, `_before_objects` must be awaited before objects are used."""
 
     async def _before_objects(  # noqa: B027 - a client has nothing to do
         self, timeout: float | None = None, *, reads: bool = False
     ) -> None:
-        """Wait until the cluster knows this node's commands.
+        """Wait until this node's commands have been announced to the cluster.
 
-        `reads`: do not wait, as no query needs that. Raises where there can be no objects.
+        With `reads`, do not wait: queries need no announcement. Raises if the node cannot host
+        objects.
         """
 
     def _in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
-        """`call` as members can read it that are still to be upgraded; None if there is no way."""
+        """Re-encode `call` for members that are not upgraded yet; None if that is impossible."""
         return None
 
     @cached_property
@@ -158,58 +159,66 @@ class ObjectAccess(ABC):
         return Caller(self)
 
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> Coroutine[Any, Any, _R]:
-        """Run a command on every node: ``await node.call(flags.put, "dark", True)``.
+        """Run a command on every node: `await node.call(flags.put, "dark", True)`.
 
-        Returns what the method returns, once a majority holds the command on its synced disks. What
-        the method raises is raised here: as the same exception if the module of its class or Python
-        knows it, otherwise as `CommandFailed`. Nothing has changed then.
+        Returns the method's result once the command is durable on a majority. If the method raises,
+        the state is unchanged and the exception is re-raised here. It keeps its type if that is a
+        builtin or is visible in the module of the object's class, and becomes `CommandFailed`
+        otherwise.
 
-        Raises `TypeError` for wrong arguments, `UpgradePending`, and what `propose` raises.
+        Also raises `TypeError` for wrong arguments, `UpgradePending`, and the errors of `propose`.
         """
         return self._caller.call(method, *args, **kwargs)
 
     def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> Coroutine[Any, Any, _R]:
-        """Ask a query: ``await node.read(flags.get, "dark")``.
+        """Run a linearizable query: `await node.read(flags.get, "dark")`.
 
-        The answer knows every command that was acknowledged before. Raises what the method raises,
-        as `call` does, and what `query` raises.
+        The result reflects every command acknowledged before the call. Exceptions of the method are
+        re-raised as in `call`. Also raises the errors of `query`.
         """
         return self._caller.read(method, *args, **kwargs)
 
     def read_with_index(
         self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
     ) -> Coroutine[Any, Any, tuple[_R, Index]]:
-        """As `read`, and the index of the state that gave the answer, to follow it from there::
+        """Like `read`, but also return the log index of the state that was read.
 
-        flags_now, index = await node.read_with_index(flags.all)
-        async for change in node.changes(flags, since=index): ...
+        Pass the index to `changes` to follow the state without a gap::
+
+            flags_now, index = await node.read_with_index(flags.all)
+            async for change in node.changes(flags, since=index): ...
         """
         return self._caller.read_with_index(method, *args, **kwargs)
 
     def changes(self, *objects: Replicated, since: Index | None = None) -> Changes:
-        """Every command that was applied, once, in order: ``async for change in node.changes():``.
+        """Iterate over applied commands, in order and once each: `async for c in node.changes():`.
 
-        `since`: begin behind this index, as of the last `Change` that was seen. 0: with the first
-        one. None: with what is new from now on. Commands that raised are left out, as nothing has
-        changed. `objects`: only their calls. Without them, a node gives the calls of all its
-        objects, and a client or a node with a `StateMachine` every command as bytes.
+        Iteration starts after index `since`, typically that of the last `Change` seen. 0 starts at
+        the first command, and None reports only new ones. Commands that raised are omitted, because
+        they changed nothing.
 
-        Who is slow or was away misses nothing, as long as the log has it. The loop raises
-        `HistoryCompacted` if not, `IndexUnknown` if the log does not go as far as `since`, as that
-        of a cluster that was made anew, `UnknownCall` if the cluster has no such object, and
-        `NodeStopped` when the node ends. Of a client also `Unavailable`, if no node could be
-        reached for as long as its `timeout`.
+        `objects` selects whose calls are reported. By default a node reports the calls of all its
+        objects, while a client or a node with a `StateMachine` reports every command as bytes.
+
+        A slow or disconnected consumer misses nothing as long as the log retains the entries.
+        Iteration raises:
+
+        - `HistoryCompacted` if the entries have been compacted;
+        - `IndexUnknown` if the log ends before `since`, as in a recreated cluster;
+        - `UnknownCall` if the cluster has no such object;
+        - `NodeStopped` when the node stops;
+        - `Unavailable` if a client cannot reach any node within its `timeout`.
         """
         begin = since if since is not None else self._newest_index()
         return Changes(self.follow, begin, objects or self._own_objects())
 
     def _own_objects(self) -> Sequence[Replicated] | None:
-        """The objects to follow if none is named; None: everything."""
+        """The objects to follow by default; None for all commands."""
         return None
 
     @abstractmethod
     def _newest_index(self) -> Index | asyncio.Future[Index]:
-        """What is acknowledged now is not behind it, and what is called from now on is."""
+        """An index at or after every acknowledged command, and before every future one."""
 
     def options(
         self,
@@ -218,10 +227,9 @@ class ObjectAccess(ABC):
         consistency: Consistency = "linearizable",
         max_age: float | None = None,
     ) -> Caller:
-        """`call` and `read` with other options, as in ``node.options(timeout=2).call(flags.put,
-        ...)``.
+        """Return a `Caller` with custom options: `node.options(timeout=2).call(flags.put, ...)`.
 
-        They mean what they mean for `propose` and `query`.
+        The options have the same meaning as for `propose` and `query`.
         """
         return Caller(self, timeout=timeout, consistency=consistency, max_age=max_age)
 
@@ -229,47 +237,50 @@ class ObjectAccess(ABC):
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
     ) -> bool:
-        """Wait until a query gives something true, for at most `seconds`. Returns whether it does.
+        """Wait up to `seconds` for a query to return a true value, and return whether it did.
 
-        A node looks at its own state whenever that changes, and so does the one that a client asks.
+        The query is re-evaluated on the node's local state whenever that changes. For a client, the
+        node that it contacts does this.
         """
 
     # -- what every cluster has -------------------------------------------------------------------
 
     def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = "") -> Lock:
-        """A lock of the whole cluster: ``async with node.lock("report", ttl=10) as lease:``.
+        """Return a distributed lock: `async with node.lock("report", ttl=10) as lease:`.
 
-        It renews itself. If its holder dies, the next one gets it within `ttl` seconds. `timeout`:
-        how long to wait for it (None: as long as it takes; 0: not at all), then `TimeoutError`.
-        `identifier`: what `Lock.contenders` shows of this one.
+        The lock is renewed automatically. If its holder dies, the next waiter gets it within `ttl`
+        seconds. Acquiring it raises `TimeoutError` after `timeout` seconds (None waits forever, 0
+        does not wait). `identifier` names this contender in `Lock.contenders`.
         """
         return Lock(self, name, ttl=ttl, limit=1, timeout=timeout, identifier=identifier)
 
     def semaphore(
         self, name: str, limit: int, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = ""
     ) -> Lock:
-        """As `lock`, for up to `limit` holders at a time. All must give the same limit."""
+        """Like `lock`, but for up to `limit` concurrent holders. All must pass the same limit."""
         return Lock(self, name, ttl=ttl, limit=limit, timeout=timeout, identifier=identifier)
 
     def election(self, name: str, *, ttl: float = 10.0, identifier: str = "") -> Election:
-        """One leader among all who take part: ``async for leading in node.election("cron"):``."""
+        """Return a leader election: `async for leading in node.election("cron"):`."""
         return Election(lambda: self.lock(name, ttl=ttl, identifier=identifier))
 
     def barrier(self, name: str) -> Barrier:
-        """A barrier that everybody waits at until it is removed."""
+        """Return a barrier that blocks its waiters until it is removed."""
         return Barrier(self, name)
 
     def double_barrier(self, name: str, count: int, *, ttl: float = 10.0) -> DoubleBarrier:
-        """A barrier at which `count` participants begin together, and end together."""
+        """Return a barrier at which `count` participants start together and finish together."""
         return DoubleBarrier(self, name, count, ttl=ttl)
 
     def job(self, queue: Queue[_R], *, ttl: float = 30.0, timeout: float | None = None) -> Working[_R]:
-        """The next job of a queue: ``async with node.job(queue) as job: await send(job.item)``."""
+        """Take the next job of a queue: `async with node.job(queue) as job: await
+        send(job.item)`.
+        """
         return Working(self, queue, ttl=ttl, timeout=timeout)
 
 
 def query_of(method: object) -> Method:
-    """What is known of a bound method. Raises `WrongArgument` unless it is a query."""
+    """Describe a bound method. Raises `WrongArgument` unless it is a query."""
     return _method(method, "query", "call")
 
 
@@ -281,7 +292,7 @@ def _method(method: object, kind: str, other: str) -> Method:
 
 
 def exception_of(failure: CommandFailed | QueryFailed, method: Method) -> Exception:
-    """What `method` has raised on the nodes, as the caller shall see it."""
+    """Reconstruct for the caller the exception that `method` raised on the nodes."""
     if failure.kind == UPGRADE_PENDING:
         return UpgradePending(failure.detail)
     for own in (UnknownCall, WrongClass):
@@ -295,20 +306,20 @@ def exception_of(failure: CommandFailed | QueryFailed, method: Method) -> Except
         argument = ast.literal_eval(text) if kind is KeyError else text  # its text is the `repr` of the key
         error = kind(argument)
         if str(error) != text:
-            raise ValueError  # it makes its text from other arguments  # noqa: TRY301
-    except Exception:  # noqa: BLE001 - a constructor of the application, which wants other arguments
+            raise ValueError  # it formats its own message # noqa: TRY301
+    except Exception:  # noqa: BLE001 - an application's constructor may take other arguments
         try:
             error = kind.__new__(kind)
             error.args = (text,)
             if text not in str(error):
-                error.add_note(text)  # it makes its text from attributes, as `UnicodeDecodeError` does
-        except Exception:  # noqa: BLE001 - it cannot be without what only the constructor gets
+                error.add_note(text)  # it formats its message from attributes, like `UnicodeDecodeError`
+        except Exception:  # noqa: BLE001 - it cannot exist without its constructor arguments
             return failure
     return error
 
 
 def _known_exception(name: str, scope: Mapping[str, Any]) -> type[Exception] | None:
-    """The exception class that code with the names of `scope` would call `name`."""
+    """Resolve the exception class `name` in `scope`, the builtins or the modules in `scope`."""
     modules = [each for each in scope.values() if isinstance(each, ModuleType)]
     for found in (scope.get(name), getattr(builtins, name, None), *(vars(each).get(name) for each in modules)):
         if isinstance(found, type) and issubclass(found, Exception):

@@ -1,4 +1,4 @@
-"""`Changes`: what was applied, as an endless loop, with calls in a readable form."""
+"""`Changes`: the feed of applied commands, with calls decoded."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ class Change:
     """A command that was applied."""
 
     index: Index
-    """Its place in the log. `changes(since=index)` goes on behind it."""
+    """The command's log index. `changes(since=index)` resumes after it."""
     time: Time
-    """The cluster's clock: milliseconds since its first entry."""
+    """The cluster time, in milliseconds since the first entry."""
     command: bytes
-    """As it stands in the log."""
+    """The payload as stored in the log."""
     name: str
-    """Of a replicated object's command: ``Flags.put``. Otherwise empty."""
+    """The name of a replicated object's command, such as `Flags.put`; otherwise empty."""
     arguments: Mapping[str, Any]
-    """All arguments of that call by name, also those that the caller left out.
+    """All arguments of the call by name, including defaults.
 
-    If this program does not know the command, they are named ``1``, ``2`` and so on.
+    If this application does not know the command, they are named `1`, `2` and so on.
     """
 
     def __str__(self) -> str:
@@ -43,10 +43,10 @@ class Change:
 
 
 class Changes:
-    """The changes behind `index`: ``async for change in changes:``.
+    """An async iterator over the commands applied after `index`.
 
-    The loop waits for the next change, and ends only with an error. Leave it with ``break``; it can
-    be begun again, and goes on where it was.
+    Iteration waits for the next change and ends only with an error. After a `break`, iterating
+    again resumes at the same position.
     """
 
     def __init__(
@@ -55,12 +55,12 @@ class Changes:
         since: Index | asyncio.Future[Index],
         objects: Sequence[Replicated] | None,
     ) -> None:
-        """`follow`: see `ObjectAccess.follow`. `since`: a future if it has to be asked for.
+        """`follow` is `ObjectAccess.follow`. `since` is a future if it has to be fetched first.
 
-        `objects`: whose calls to give; None: every command as bytes.
+        `objects` selects whose calls to report; None reports every command as bytes.
         """
         self.index: Index | None = None
-        """All changes up to here were given. None: that is not known before the first step."""
+        """All changes up to this index have been delivered. May be None before the first step."""
         self._begin: asyncio.Future[Index] | None = None
         if isinstance(since, asyncio.Future):
             self._begin = since
@@ -115,7 +115,7 @@ _NO_ARGUMENTS: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
 class _Calls:
-    """Reads calls of some objects' commands."""
+    """Decodes calls to the commands of some objects."""
 
     def __init__(self, objects: Sequence[Replicated]) -> None:
         for each in objects:
@@ -133,7 +133,7 @@ class _Calls:
         self._decode = decoder(methods)
 
     def read(self, command: Applied) -> Change | None:
-        """None if it is a call of another object."""
+        """Returns None for a call to another object."""
         try:
             call = self._decode(command.payload)
         except msgspec.DecodeError:

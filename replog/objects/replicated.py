@@ -1,4 +1,4 @@
-"""`Replicated`: a plain class whose objects are the same on every node.
+"""`Replicated`: the base class of objects that have the same state on every node.
 
 ::
 
@@ -16,8 +16,8 @@
         def get(self, name: str) -> bool:
             return self.flags.get(name, False)
 
-Without a cluster it is an ordinary object: ``Flags().put("dark", True)``. Once a node has it, only
-`Node.call` runs its commands. Calling one directly raises, as it would change this node alone.
+Without a cluster it is an ordinary object: `Flags().put("dark", True)`. Once a node hosts it, its
+commands run only through `Node.call`. A direct call raises, because it would change one replica.
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ MARK: Final = "__replog__"
 
 @dataclass(frozen=True, slots=True)
 class Exported:
-    """What a decorator has noted of a method."""
+    """What `command` or `query` records about a method."""
 
     kind: Literal["command", "query"]
     function: Callable[..., Any]
-    """As it was written, without the check of the caller."""
+    """The undecorated function, without the check against direct calls."""
     since: int = 1
     undo: bool = True
 
 
 class Binding(Protocol):
-    """What ties an object to a node."""
+    """The link between an object and a node."""
 
     on_notify: Callable[[tuple[str, ...]], None] | None
 
@@ -60,27 +60,28 @@ class Binding(Protocol):
     def is_hosted(self) -> bool: ...
     @property
     def applying(self) -> int:
-        """The thread that may run commands of the object directly; 0: none may."""
+        """The ID of the thread that may run the object's commands directly; 0 for none."""
 
 
 class Replicated:
-    """Subclass this. All attributes that `__init__` sets are the state, private ones too.
+    """Base class of replicated objects.
 
-    `replog.objects.state` says which types they may have. An object begins as it is given to the
-    node, so all nodes must make it alike.
+    All attributes that `__init__` sets, including private ones, form the replicated state.
+    `replog.objects.state` lists the supported types. The object passed to a node is the initial
+    state, so every node must construct it identically.
     """
 
     __slots__ = ("_replog", "_replog_cache")
     _replog: Binding | None
-    """None: the object belongs to no node."""
+    """None if the object is not bound to a node."""
     _replog_cache: Any
-    """For the collections: data that is derived from the state, and is not part of it."""
+    """Data that the collections derive from the state. It is not replicated."""
     _replog_names: ClassVar[Mapping[str, Any]] = {}
-    """Names of the function in which the class was made: its annotations may use them."""
+    """Local names of the function that defined the class, for resolving its annotations."""
     _replog_known: ClassVar[dict[Any, Any]] = {}
-    """What was found out about this very class, so that it is done once."""
+    """Cached introspection results for this class; not inherited."""
 
-    if not TYPE_CHECKING:  # a type checker shall see the subclass's `__init__` alone
+    if not TYPE_CHECKING:  # type checkers should see only the subclass's `__init__`
 
         def __new__(cls, *_: Any, **__: Any) -> Self:
             made = super().__new__(cls)
@@ -91,27 +92,27 @@ class Replicated:
         super().__init_subclass__(**options)
         cls._replog_known = {}
         frame = sys._getframe(1)
-        if frame.f_code.co_flags & CO_NEWLOCALS:  # the class is made in a function, and not in a module
+        if frame.f_code.co_flags & CO_NEWLOCALS:  # the class is defined in a function
             types = {name: value for name, value in frame.f_locals.items() if _may_annotate(value)}
             cls._replog_names = {**cls._replog_names, **types}
 
     def advance(self, time: int) -> None:
-        """The cluster's clock has moved to `time`, in milliseconds since the cluster began.
+        """Called when the cluster clock reaches `time`, in milliseconds since the cluster began.
 
-        Override it for what expires. It runs on every node alike, as a command does: before the
-        first command that has this time. Also override `wakes_at`.
+        Override this and `wakes_at` to implement expiry. Like a command, it runs on every node and
+        must be deterministic. It is called before the first command with this time.
         """
 
     def wakes_at(self) -> int | None:
-        """When `advance` next has something to do; None: not before another command."""
+        """Return the cluster time at which `advance` next has work, or None if it has none."""
         return None
 
     def __getstate__(self) -> object:
-        """A copy belongs to no node."""
+        """Copies are not bound to a node."""
         return dict(vars(self))
 
     def __repr__(self) -> str:
-        """Without an address of memory, which would differ from node to node."""
+        """Omit the memory address, which would differ between nodes."""
         return f"<{type(self).__name__}>"
 
 
@@ -134,16 +135,16 @@ def command(function: _F, /) -> _F: ...
 @overload
 def command(*, since: int = 1, undo: bool = True) -> Callable[[_F], _F]: ...
 def command(function: Any = None, /, *, since: int = 1, undo: bool = True) -> Any:
-    """A method that changes the state. It runs on every node, in the same order.
+    """Mark a method that changes the state. It runs on every node, in the same order.
 
-    So it must do the same everywhere: no clock, no randomness, no order of a set, nothing from
-    outside. If it raises, its changes are taken back, and the caller gets the exception.
+    The method must be deterministic: no clocks, randomness, set iteration order or external input.
+    If it raises, its changes are rolled back and the caller receives the exception.
 
-    `since`: the version of the application that brought it. It is refused with `UpgradePending`
-    until every member of the cluster has it.
+    `since` is the application version that introduced the command. Calls fail with `UpgradePending`
+    until every member of the cluster runs that version.
 
-    `undo`: False for a command that changes nothing before it raises. Then there is nothing to take
-    back, which saves time with a large state.
+    `undo=False` disables rollback, which is faster for a large state. Use it only if the method
+    changes nothing before it raises.
     """
     if type(since) is not int or since < 1:
         raise WrongClass(f"@command(since={since!r}): a version is a whole number from 1 on")
@@ -169,18 +170,18 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True) -> An
 
 
 def query(function: _F, /) -> _F:
-    """A method that reads the state, and changes nothing. `Node.read` calls it."""
+    """Mark a method that reads the state without changing it. Call it with `Node.read`."""
     _check_method("query", function)
     setattr(function, MARK, Exported("query", function))
     return function
 
 
 def set_state(instance: Replicated, attributes: dict[str, Any]) -> None:
-    """Give an object another state, in one step: other threads may be reading it."""
+    """Replace an object's state atomically, because other threads may be reading it."""
     instance.__dict__ = attributes  # type: ignore[misc]  # each subclass has a `__dict__`
 
 
 def exported(method: object) -> Exported | None:
-    """What was noted of `method`; None: it has no decorator."""
+    """The record of `method`'s decorator, or None if it has none."""
     found = getattr(method, MARK, None)
     return found if isinstance(found, Exported) else None

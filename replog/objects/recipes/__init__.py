@@ -1,7 +1,7 @@
-"""What comes with replicated objects, for use as it is.
+"""Ready-made replicated objects and coordination primitives.
 
-`collections` and `queue` are classes that a node is given. Each node also has `locks` and
-`barriers`, which `lease`, `election` and the barriers themselves use through it.
+`collections` and `queue` hold classes that an application passes to a node. Every node also hosts
+the objects of `locks` and `barriers`, which back locks, elections and barriers.
 """
 
 from replog.objects.recipes.collections import Counter, Dict, Set

@@ -1,4 +1,4 @@
-"""`Barrier` and `DoubleBarrier`, with the names and behaviour of kazoo's."""
+"""`Barrier` and `DoubleBarrier`. Their names and behaviour follow kazoo."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from replog.objects.access import ObjectAccess
 
 BARRIERS_NAME: Final = "replog_barriers"
-"""Each node has this object, beside those of the application."""
+"""Every node hosts this object in addition to the application's."""
 _RENEWALS: Final = 3
 
 
@@ -31,11 +31,11 @@ class Meeting(msgspec.Struct):
     """One round of a double barrier."""
 
     number: int
-    """Larger than that of any round before."""
+    """Larger than that of every earlier round."""
     count: int
-    """So many have to enter."""
+    """The number of participants that must enter."""
     ends: dict[str, int] = {}
-    """Who takes part, and until when his place holds if he does not renew it."""
+    """The expiry time of each participant, by owner."""
     open: bool = False
 
 
@@ -64,7 +64,7 @@ class Barriers(Replicated):
 
     @command(undo=False)
     def remove(self, name: str) -> bool:
-        """Let everybody pass. Returns whether it was closed."""
+        """Open the barrier. Returns whether it was closed."""
         was_closed = name in self.closed
         self.closed.pop(name, None)
         notify(self, name)
@@ -77,9 +77,9 @@ class Barriers(Replicated):
 
     @command(undo=False)
     def enter(self, name: str, owner: str, count: int, ttl_ms: int) -> int:
-        """Take part in the next round, or renew the place.
+        """Join the next round, or renew the participation.
 
-        Returns the number of the round once `count` take part, and 0 before.
+        Returns the round's number once `count` participants have joined, and 0 before.
         """
         if count < 1 or not 0 < ttl_ms <= TTL_MS_MAX:
             raise ValueError(f"found count {count} and ttl_ms {ttl_ms}, allowed: 1 or more, and 1 to {TTL_MS_MAX}")
@@ -102,7 +102,7 @@ class Barriers(Replicated):
 
     @command(undo=False)
     def leave(self, name: str, owner: str) -> None:
-        """Take part no more. The round is over when all have left."""
+        """Leave the round. It ends when all participants have left."""
         meeting = self.meetings.get(name)
         if meeting is not None and meeting.ends.pop(owner, None) is not None:
             if not meeting.ends:
@@ -113,7 +113,7 @@ class Barriers(Replicated):
     @query
     @keyed(1)
     def has_begun(self, name: str, owner: str) -> bool:
-        """Whether all are there, or whether `owner` could enter the next round now."""
+        """Whether the round of `owner` has begun, or `owner` could now join the next one."""
         meeting = self.meetings.get(name)
         return meeting is None or meeting.open == (owner in meeting.ends)
 
@@ -138,7 +138,7 @@ class Barriers(Replicated):
 
 
 class Barrier:
-    """Everybody who comes to it waits while it is there: `create`, `remove`, `wait`."""
+    """A distributed barrier: `wait` blocks from `create` until `remove`."""
 
     def __init__(self, access: ObjectAccess, name: str) -> None:
         check_type("name", name, str)
@@ -147,15 +147,15 @@ class Barrier:
         self._barriers = named(BARRIERS_NAME, Barriers())
 
     async def create(self) -> bool:
-        """Put it up. Returns False if it was there."""
+        """Create the barrier. Returns False if it already exists."""
         return await self._access.call(self._barriers.create, self.name)
 
     async def remove(self) -> bool:
-        """Take it away, and let everybody pass. Returns False if it was not there."""
+        """Remove the barrier and release all waiters. Returns False if it did not exist."""
         return await self._access.call(self._barriers.remove, self.name)
 
     async def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is removed, at most for `timeout` seconds. Returns whether it is."""
+        """Wait up to `timeout` seconds for the barrier's removal. Returns False on timeout."""
         check_timeout(timeout)
         if timeout is not None:
             return await self._access.wait_for(timeout, self._barriers.is_open, self.name)
@@ -165,15 +165,15 @@ class Barrier:
 
 
 class DoubleBarrier:
-    """`count` participants begin together and end together.
+    """A distributed barrier at which `count` participants start together and finish together.
 
     ::
 
-        async with node.double_barrier("import", 3):     # waits until three are here
+        async with node.double_barrier("import", 3):     # waits until three have entered
             await import_my_part()
                                                          # waits until all have finished
 
-    A participant that dies counts as one that has left, after `ttl` seconds.
+    A participant that dies is treated as having left after `ttl` seconds.
     """
 
     def __init__(self, access: ObjectAccess, name: str, count: int, *, ttl: float) -> None:

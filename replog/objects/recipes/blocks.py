@@ -1,4 +1,4 @@
-"""`Blocks`: one object in the ``with`` of several tasks or threads at once."""
+"""`Blocks`: state for a context manager that several tasks or threads use concurrently."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _T = TypeVar("_T")
 
 
 class Blocks(Generic[_T]):
-    """What each of them has taken, by user: a task or a thread."""
+    """A stack of acquired resources per user, which is a task or a thread."""
 
     def __init__(self) -> None:
         self._by_user: dict[object, list[_T]] = {}
@@ -17,10 +17,10 @@ class Blocks(Generic[_T]):
         self._by_user.setdefault(user, []).append(taken)
 
     def leave(self, user: object) -> _T:
-        """What `user` has taken last.
+        """Pop the resource that `user` acquired last.
 
-        Another one than who has entered may leave, as with fixtures of tests. He gets what was
-        taken first.
+        A block may be exited by a user that did not enter it, as test fixtures do. That pops from
+        the stack of the earliest user.
         """
         if not self._by_user:
             raise RuntimeError("this is the end of a `with` block that nobody has entered")

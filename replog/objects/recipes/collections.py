@@ -1,7 +1,7 @@
-"""`Counter`, `Dict` and `Set`, with the names of PySyncObj's and of Python's own.
+"""`Counter`, `Dict` and `Set`. Method names follow PySyncObj and Python's builtins.
 
-None of them changes anything before it raises. Reading the object itself, as in ``"a" in prices``,
-asks the state of this node, which may be behind. `Node.read` sees every acknowledged change.
+No command changes anything before it raises. Direct reads, such as `"a" in prices`, use the local
+replica and may be stale. `Node.read` is linearizable.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _OLDEST_MAX: Final = 1024
 
 
 class Counter(Replicated):
-    """A number. It has 64 bits, and raises `OverflowError` beyond them."""
+    """A replicated signed 64-bit counter. Leaving that range raises `OverflowError`."""
 
     value: int
 
@@ -29,7 +29,7 @@ class Counter(Replicated):
 
     @command(undo=False)
     def set(self, value: int) -> int:
-        """Returns the new value, as all commands here do."""
+        """Set the counter. Like all its commands, this returns the new value."""
         self.value = _counted(value)
         return value
 
@@ -57,10 +57,7 @@ def _counted(value: int) -> int:
 
 
 class Dict(Replicated, Generic[_K, _V]):
-    """A dict: ``Dict[str, int]()`` has texts as keys and numbers as values.
-
-    Keys stay in the order of their arrival.
-    """
+    """A replicated dict that keeps insertion order. Give its types as in `Dict[str, int]()`."""
 
     data: dict[_K, _V]
 
@@ -69,7 +66,7 @@ class Dict(Replicated, Generic[_K, _V]):
 
     @command(undo=False)
     def reset(self, data: dict[_K, _V]) -> None:
-        """Replace everything."""
+        """Replace the contents with `data`."""
         self.data = data
 
     @command(undo=False)
@@ -78,7 +75,7 @@ class Dict(Replicated, Generic[_K, _V]):
 
     @command(undo=False)
     def setdefault(self, key: _K, default: _V) -> _V:
-        """The value of `key`, which is `default` if it had none."""
+        """Set `key` to `default` if it is absent, and return its value."""
         return self.data.setdefault(key, default)
 
     @command(undo=False)
@@ -87,7 +84,7 @@ class Dict(Replicated, Generic[_K, _V]):
 
     @command(undo=False)
     def pop(self, key: _K, default: _V | None = None) -> _V | None:
-        """Remove `key`, and return its value."""
+        """Remove `key` and return its value, or `default` if it is absent."""
         return self.data.pop(key, default)
 
     @command(undo=False)
@@ -131,9 +128,9 @@ class Dict(Replicated, Generic[_K, _V]):
 
 
 class Set(Replicated, Generic[_T]):
-    """A set: ``Set[str]()`` has texts.
+    """A replicated set. Give its item type as in `Set[str]()`.
 
-    They stay in the order of their arrival, which is the same everywhere.
+    Items keep their insertion order, so iteration is the same on every node.
     """
 
     data: dict[_T, None]
@@ -143,13 +140,13 @@ class Set(Replicated, Generic[_T]):
 
     @command(undo=False)
     def reset(self, data: Collection[_T]) -> None:
-        """Replace everything."""
+        """Replace the contents with `data`."""
         self.data = dict.fromkeys(data)
         self._replog_cache = None
 
     @command(undo=False)
     def add(self, item: _T) -> bool:
-        """Returns whether it is new."""
+        """Add `item` and return whether it was new."""
         is_new = item not in self.data
         self.data[item] = None
         return is_new
@@ -160,13 +157,13 @@ class Set(Replicated, Generic[_T]):
 
     @command(undo=False)
     def remove(self, item: _T) -> None:
-        """Raises `KeyError` if it is not there."""
+        """Remove `item`. Raises `KeyError` if it is absent."""
         del self.data[item]
         self._oldest().pop(item, None)
 
     @command(undo=False)
     def discard(self, item: _T) -> bool:
-        """Returns whether it was there."""
+        """Remove `item` and return whether it was present."""
         was_there = item in self.data
         self.data.pop(item, None)
         self._oldest().pop(item, None)

@@ -1,4 +1,4 @@
-"""`Election`: exactly one of all who take part does the work."""
+"""`Election`: leader election among an application's processes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _R = TypeVar("_R")
 
 
 class Election:
-    """Says when this participant begins to lead, and when it has lost that.
+    """A leader election that reports when this participant gains and loses leadership.
 
     ::
 
@@ -21,28 +21,28 @@ class Election:
             while leading:
                 await run_what_is_due()
 
-    Each item is a `Lease`, which is true while this one leads. When that is over it comes once
-    more, and is false. So both ways work: to do the work in the loop as above, or to start and stop
-    something that runs by itself (``if leading: start() else: stop()``).
+    Each item is a `Lease`, which is true while this participant leads. When leadership is lost, the
+    same lease is yielded again, now false. So you can either work inside the loop, as above, or
+    control a background service with `if leading: start() else: stop()`.
 
-    Who leaves the loop gives up leadership.
+    Leaving the loop resigns leadership.
     """
 
     def __init__(self, make_lock: Callable[[], Lock]) -> None:
-        """Who takes part twice needs two locks."""
-        make_lock()  # a wrong argument raises now, and not where the election begins
+        """`make_lock` is a factory because each candidacy needs its own lock."""
+        make_lock()  # validate the arguments now rather than at the first use
         self._make_lock = make_lock
 
     async def run(self, function: Callable[_P, Awaitable[_R]], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        """Wait until this one leads, call `function`, and give up leadership when it returns.
+        """Wait for leadership, call `function`, and resign when it returns.
 
-        If leadership is lost before, `function` is cancelled, and `LeaseLost` is raised.
+        If leadership is lost first, `function` is cancelled and `LeaseLost` is raised.
         """
         async with self._make_lock():
             return await function(*args, **kwargs)
 
     async def contenders(self) -> list[str]:
-        """The identifiers of all who take part; the first one leads."""
+        """Return the identifiers of all participants, the leader first."""
         return await self._make_lock().contenders()
 
     async def __aiter__(self) -> AsyncIterator[Lease]:
@@ -52,6 +52,6 @@ class Election:
             try:
                 yield lease
                 await lease.lost.wait()
-                yield lease  # at once: to give the lock back may take long, if the cluster is out of reach
+                yield lease  # before the release, which is slow if the cluster is unreachable
             finally:
                 await lock.release()

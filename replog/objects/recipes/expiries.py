@@ -1,4 +1,4 @@
-"""`Expiries`: what ends next, for replicated objects with things that expire."""
+"""`Expiries`: a deadline heap for replicated objects."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ import msgspec
 
 Key = tuple[str, str]
 EndOf = Callable[[Key], int | None]
-"""When the thing with this key ends now; None: it is gone."""
+"""Returns the current deadline of a key, or None if the key is gone."""
 _ITEMS_MIN: Final = 1_024
 
 
 class Expiries(msgspec.Struct):
-    """A heap of ends. A thing that was renewed keeps its old item until that comes to the top.
+    """A min-heap of deadlines with lazy updates: a stale item stays until it reaches the top.
 
-    Invariant after `settle`: the first item is the next end.
+    Invariant after `settle`: the first item is the next deadline.
     """
 
     heap: list[tuple[int, Key]] = []
     items_max: int = _ITEMS_MIN
-    """With more items the heap is made anew, without those that nobody needs."""
+    """Above this size the heap is rebuilt without its stale items."""
 
     def add(self, until: int, key: Key) -> None:
-        """Something new ends at `until`, or something known ends sooner than before."""
+        """Record the deadline of a new key, or an earlier deadline of a known one."""
         heappush(self.heap, (until, key))
 
     def settle(self, end_of: EndOf) -> None:
-        """Call it after each change of an end."""
+        """Restore the invariant. Call this after every change of a deadline."""
         heap = self.heap
         if len(heap) > self.items_max:
             ends = ((end_of(key), key) for key in {key: None for _, key in heap})
@@ -49,5 +49,5 @@ class Expiries(msgspec.Struct):
         return self.heap[0][0] if self.heap else None
 
     def due(self, time: int) -> Key | None:
-        """The key of something that has ended at `time`. Remove it and `settle`, then ask again."""
+        """A key that has expired by `time`. Remove it and `settle` before calling again."""
         return self.heap[0][1] if self.heap and self.heap[0][0] <= time else None

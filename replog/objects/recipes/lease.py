@@ -1,9 +1,8 @@
-"""Holding a lock: renewal, and noticing its loss before another holder can get it.
+"""The holder's side of a lock: renewing it, and detecting its loss before another holder gets it.
 
-The holder reads its own clock before it sends a renewal, and counts from there. The cluster counts
-from when it receives the renewal, which is later, by a clock that is never faster than real time.
-So the holder's time is over first, whatever is lost on the way. It also gives up a part of that
-time, because two clocks may differ.
+The holder measures the TTL from just before it sends a renewal. The cluster measures it from when
+it receives the renewal, on a clock that never runs faster than real time. So the holder's deadline
+comes first, whichever messages are lost. The holder also leaves a margin for clock drift.
 """
 
 from __future__ import annotations
@@ -24,30 +23,32 @@ if TYPE_CHECKING:
     from replog.objects.access import ObjectAccess
 
 _SHARE_USED: Final = 0.9
-"""Of the time that the cluster gives, the holder uses so much."""
+"""The fraction of the TTL that the holder relies on."""
 RENEWALS: Final = 3
-"""So often a lock is renewed in the time for which it is given. All but one may fail."""
+"""Renewals per TTL. All but one may fail."""
 _CONNECT_SECONDS: Final = 2.0
-"""An attempt to acquire gets at least so long, as it may have to connect and find the leader."""
+"""Minimum timeout of an attempt to acquire, which may have to connect and find the leader."""
 _LEAVE_SECONDS: Final = 1.0
-"""For giving a lock back. If that fails, it expires by itself."""
+"""Timeout for releasing a lock. If the release fails, the lock expires."""
 
 
 class Lease:
-    """A lock that is held. It is true while that is so: ``while lease: ...``."""
+    """A held lock. It is true for as long as the lock is held: `while lease: ...`."""
 
     def __init__(self, name: str, token: int, seconds: Callable[[], float]) -> None:
         self.name = name
         self.token = token
-        """Larger than those of all earlier holders. Send it along to whatever the lock protects."""
+        """A fencing token, larger than all earlier holders'. Pass it to the protected resource."""
         self.lost = asyncio.Event()
-        """Set when the lock is not held any more: it was lost, or released."""
+        """Set when the lock is lost or released."""
         self._seconds = seconds
         self._ends = 0.0
 
     @property
     def remaining(self) -> float:
-        """Seconds for which the lock is certainly held if no renewal succeeds any more."""
+        """Seconds for which the lock is guaranteed to be held even if no further renewal
+        succeeds.
+        """
         return 0.0 if self.lost.is_set() else max(0.0, self._ends - self._seconds())
 
     def __bool__(self) -> bool:
@@ -64,23 +65,23 @@ class LeaseKeeper(ABC):
     """
 
     def __init__(self, name: str, ttl: float, description: str) -> None:
-        """`description`: what `LeaseLost` calls the lock."""
+        """`description` names the lock in `LeaseLost`."""
         self.name = name
         self.lease: Lease | None = None
-        """None: the lock is not held."""
+        """None while the lock is not held."""
         self._ttl = ttl
         self._description = description
         self._tasks: list[asyncio.Task[None]] = []
-        """They run while the lock is held."""
+        """Background tasks that run while the lock is held."""
         self._timer: asyncio.TimerHandle | None = None
         self._block: asyncio.Task[object] | None = None
-        """The task that is in ``async with``; it is cancelled when the lock is lost."""
+        """The task inside `async with`, which is cancelled when the lock is lost."""
         self._cancelling = 0
         self._has_cancelled = False
 
     @abstractmethod
     async def _renew_once(self, timeout: float) -> bool:
-        """False: the cluster no longer has the lock. Raises `ReplogError`."""
+        """Returns False if the cluster no longer has the lock. Raises `ReplogError`."""
 
     @abstractmethod
     async def _leave(self, timeout: float) -> None:
@@ -96,14 +97,14 @@ class LeaseKeeper(ABC):
     # -- keeping it -------------------------------------------------------------------------------
 
     def _extend(self, lease: Lease, sent: float) -> None:
-        """The cluster has renewed the lock, in answer to what was sent at `sent`."""
+        """Extend the deadline after a successful renewal that was sent at time `sent`."""
         lease._ends = sent + _SHARE_USED * self._ttl
         if self._timer is not None:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_at(lease._ends, self._lose)
 
     async def _renew(self, lease: Lease, sent: float) -> None:
-        """`sent`: when the cluster was last asked."""
+        """`sent` is when the last renewal was sent."""
         clock = asyncio.get_running_loop().time
         while not lease.lost.is_set():
             await asyncio.sleep(max(sent + self._ttl / RENEWALS - clock(), 0.0))
@@ -114,7 +115,7 @@ class LeaseKeeper(ABC):
                         self._lose()
                         return
                 except NodeStopped:
-                    self._lose()  # nobody can renew it any more
+                    self._lose()  # it can no longer be renewed
                     return
                 except ReplogError:
                     await asyncio.sleep(min(PAUSE_SECONDS, self._ttl / 10))
@@ -123,7 +124,7 @@ class LeaseKeeper(ABC):
                 break
 
     def _lose(self) -> None:
-        """Another one may get the lock soon."""
+        """Mark the lock as lost, because another contender may get it soon."""
         if self.lease is None or self.lease.lost.is_set():
             return
         self.lease.lost.set()
@@ -134,7 +135,7 @@ class LeaseKeeper(ABC):
     # -- giving it back ---------------------------------------------------------------------------
 
     async def release(self) -> None:
-        """Give the lock to the next one. If no node can be reached, it expires by itself."""
+        """Release the lock. If no node is reachable, it expires after its TTL."""
         await to_its_end(self._release())
 
     async def _release(self) -> None:
@@ -152,14 +153,14 @@ class LeaseKeeper(ABC):
             await self._leave(min(self._ttl, _LEAVE_SECONDS))
 
     def enter_block(self) -> None:
-        """The task that runs now shall be cancelled if the lock is lost."""
+        """Arrange for the current task to be cancelled if the lock is lost."""
         self._block = asyncio.current_task()
         self._has_cancelled = False
         self._cancelling = self._block.cancelling() if self._block is not None else 0
 
     async def leave_block(self, error: BaseException | None) -> None:
         """Release the lock. Raises `LeaseLost` if it was lost before."""
-        # The block may have held the event loop, so that nobody could cancel it.
+        # The block may have stalled the event loop, so that it could not be cancelled.
         was_lost = self.lease is not None and not self.lease
         block, self._block = self._block, None
         cancelled = self._has_cancelled and block is not None and block.uncancel() <= self._cancelling
@@ -194,12 +195,12 @@ class Holder(LeaseKeeper):
             return await self._wait(clock, gives_up)
         except BaseException as error:
             leaving = go_on(self._release())
-            if error.__cause__ is None:  # else no node answers, and the caller has waited long enough
+            if error.__cause__ is None:  # otherwise the cluster is unreachable: do not wait any longer
                 await asyncio.shield(leaving)
             raise
 
     async def _wait(self, clock: Callable[[], float], gives_up: float) -> Lease:
-        """Renew the place until it has the lock."""
+        """Keep renewing the queue position until the lock is granted."""
         first = True
         failure: ReplogError | None = None
         while True:
@@ -208,7 +209,7 @@ class Holder(LeaseKeeper):
                 raise TimeoutError(f"{self.name}: {failure or 'others held the lock all the time'}") from failure
             try:
                 patience = max(self._ttl / RENEWALS, _CONNECT_SECONDS)
-                if sent < gives_up:  # else it is only asked whether the lock is free
+                if sent < gives_up:  # otherwise this is a non-blocking attempt
                     patience = min(patience, max(gives_up - sent, ANSWER_SECONDS if first else 0.01))
                 token = await self._access.options(timeout=patience).call(
                     self._locks.enter, self.name, self._owner, self._ttl_ms, self._limit, self._identifier
@@ -225,10 +226,10 @@ class Holder(LeaseKeeper):
             if token:
                 if clock() - sent < self._ttl / 2:
                     return self._hold(token, sent)
-                continue  # the answer came so late that the lock could be lost at once
+                continue  # the response was so late that the lock could expire immediately
             seconds = min(self._ttl / RENEWALS, gives_up - clock())
             if seconds > 0:
-                # What this state says may be long over. Only the next `enter` gives the lock.
+                # This read may be stale. Only the next `enter` grants the lock.
                 await self._access.wait_for(seconds, self._locks.token, self.name, self._owner)
 
     async def _renew_once(self, timeout: float) -> bool:

@@ -1,4 +1,4 @@
-"""`Lock` and `Semaphore`, with the names and behaviour of kazoo's and of Python's own."""
+"""`Lock`, which is also the semaphore. Its names and behaviour follow kazoo and Python's locks."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
 
 
 class Lock:
-    """A lock of the whole cluster, or one of several places (`limit`).
+    """A distributed lock, or a semaphore if `limit` is greater than 1.
 
     ::
 
         async with node.lock("report", ttl=10) as lease:
             await write_report(fencing_token=lease.token)
 
-    If it is lost while the block runs, the block is cancelled, and `LeaseLost` is raised.
+    If the lock is lost while the block runs, the block is cancelled and `LeaseLost` is raised.
 
-    Many tasks may use one object, and wait for each other as for a lock of Python's.
+    Tasks may share one `Lock`; they exclude each other as with `asyncio.Lock`.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class Lock:
         )
         self._locks = named(LOCKS_NAME, Locks())
         self._holders: dict[object, Holder] = {}
-        """By task. They hold the lock, or wait for it."""
+        """The tasks or threads that hold or wait for the lock."""
         self._blocks = Blocks[tuple[object, Holder]]()
 
     @overload
@@ -55,10 +55,10 @@ class Lock:
     @overload
     async def acquire(self, blocking: bool, timeout: float | None = None) -> Lease | None: ...
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> Lease | None:
-        """Wait for the lock; those who came first get it first. Then renew it until `release`.
+        """Acquire the lock, in FIFO order, and keep renewing it until `release`.
 
-        Raises `TimeoutError` after `timeout` seconds (None: that of the lock; 0: do not wait).
-        `blocking`: False: do not wait, and return None if somebody holds it.
+        Raises `TimeoutError` after `timeout` seconds (None uses the lock's own timeout, 0 does not
+        wait). With `blocking=False`, returns None instead of waiting if the lock is held.
         """
         return await self._acquire_for(asyncio.current_task(), blocking, timeout)
 
@@ -82,14 +82,13 @@ class Lock:
             raise
 
     async def release(self) -> None:
-        """Give the lock to the next one. If no node can be reached, it expires by itself.
+        """Release the lock. If no node is reachable, it expires after its TTL.
 
-        Another task than the one that has acquired it may do so, if that is the only one.
+        Any task may release the lock if exactly one task holds it through this object.
         """
         await self._release_for(asyncio.current_task())
 
     async def _release_for(self, user: object) -> None:
-        """As `_acquire_for`."""
         if user not in self._holders:
             holding = [each for each, holder in self._holders.items() if holder.lease is not None]
             if len(holding) != 1:
@@ -118,13 +117,13 @@ class Lock:
 
     @property
     def is_acquired(self) -> bool:
-        """Whether this object holds the lock now, for any task."""
+        """Whether any task currently holds the lock through this object."""
         return any(holder.lease for holder in self._holders.values())
 
     async def contenders(self) -> list[str]:
-        """The identifiers of all who hold the lock or wait for it, in their order."""
+        """Return the identifiers of all holders and waiters, in queue order."""
         return await self._access.read(self._locks.contenders, self.name)
 
     async def lease_holders(self) -> list[str]:
-        """The identifiers of those who hold it."""
+        """Return the identifiers of the current holders."""
         return await self._access.read(self._locks.lease_holders, self.name)

@@ -1,12 +1,12 @@
-"""Who holds which lock, and who waits for it. The state behind `Lock`, `Semaphore` and `Election`.
+"""The replicated state behind locks, semaphores and elections.
 
-Everybody has a place in the queue of a lock, whether he holds it or waits. The first ones hold it,
-as many as its limit says. A place has to be renewed, or it expires by the cluster's clock, on every
-node alike. So a lock whose holder has died goes to the next one by itself.
+Each lock has a FIFO queue of contenders, of which the first `limit` hold it. A contender that is
+not renewed expires by the cluster clock, identically on every node, so the lock of a dead holder
+passes to the next waiter.
 
-Each time somebody gets a lock he gets a token that is larger than all before. Whatever the lock
-protects can refuse a smaller token than the largest that it has seen: it is from a holder who does
-not know yet that he has lost the lock (Kleppmann, "How to do distributed locking").
+Each grant carries a fencing token larger than all earlier ones. The protected resource can reject a
+token below the largest it has seen, which comes from a holder that has not yet noticed losing the
+lock (Kleppmann, "How to do distributed locking").
 """
 
 from __future__ import annotations
@@ -22,37 +22,37 @@ from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import WrongArgument
 
 LOCKS_NAME: Final = "replog_locks"
-"""Each node has this object, beside those of the application."""
+"""Every node hosts this object in addition to the application's."""
 TTL_MS_MAX: Final = 7 * 24 * 3600 * 1000
 TTL_SECONDS_MIN: Final = 1
-"""An election takes a second or two, and nobody can renew a lock meanwhile."""
+"""A leader election takes a second or two, during which no lock can be renewed."""
 _NAME_CHARACTERS_MAX: Final = 512
 
 
 def check_ttl(ttl: object) -> None:
-    """Raise `WrongArgument` unless a lock or a job can be held for `ttl` seconds."""
+    """Raise `WrongArgument` unless `ttl` is a valid TTL in seconds for a lock or job."""
     seconds = ttl if isinstance(ttl, int | float) and not isinstance(ttl, bool) else 0
     if not TTL_SECONDS_MIN <= seconds <= TTL_MS_MAX / 1000:
         raise WrongArgument("ttl", ttl, f"a number of seconds from {TTL_SECONDS_MIN} to {TTL_MS_MAX // 1000}")
 
 
 class Place(msgspec.Struct):
-    """One who holds a lock or waits for it."""
+    """A contender: a holder of a lock, or a waiter."""
 
     identifier: str
-    """For people."""
+    """A label for display."""
     until: int
-    """It expires at this time of the cluster."""
+    """The cluster time at which the contender expires."""
     token: int = 0
-    """0: it waits."""
+    """The fencing token; 0 while waiting."""
 
 
 class Queue(msgspec.Struct):
-    """Those who want one lock. Invariant: there is one at least."""
+    """The contenders for one lock. Invariant: there is at least one."""
 
     limit: int
     places: dict[str, Place]
-    """By owner, in the order in which they came. Invariant: the first `limit` have a token."""
+    """By owner, in arrival order. Invariant: the first `limit` have a token."""
 
 
 class Locks(Replicated):
@@ -71,7 +71,7 @@ class Locks(Replicated):
 
     @command(undo=False)
     def enter(self, name: str, owner: str, ttl_ms: int, limit: int = 1, identifier: str = "") -> int:
-        """Take a place in the queue, or renew it. Returns the token, or 0 while it waits."""
+        """Join the queue or renew the position. Returns the token, or 0 while waiting."""
         if not 0 < ttl_ms <= TTL_MS_MAX:
             raise ValueError(f"ttl_ms: found {ttl_ms}, allowed: 1 to {TTL_MS_MAX}")
         if max(len(name), len(owner), len(identifier)) > _NAME_CHARACTERS_MAX:
@@ -90,14 +90,14 @@ class Locks(Replicated):
             if len(queue.places) <= limit:
                 self._give(name, owner, place)
         elif until < place.until:
-            self.expiries.add(until, (name, owner))  # it ends sooner than it did, so its item is too late
+            self.expiries.add(until, (name, owner))  # the existing heap item would fire too late
         place.until = until
         self.expiries.settle(self._end_of)
         return place.token
 
     @command(undo=False)
     def renew(self, name: str, owner: str, ttl_ms: int) -> bool:
-        """Whether the owner still holds the lock. If so, for `ttl_ms` from now."""
+        """Extend a held lock to `ttl_ms` from now. Returns False if `owner` does not hold it."""
         queue = self.queues.get(name)
         place = queue.places.get(owner) if queue is not None else None
         if queue is None or place is None or not place.token:
@@ -107,7 +107,7 @@ class Locks(Replicated):
 
     @command(undo=False)
     def leave(self, name: str, owner: str) -> bool:
-        """Give up the place. Returns whether there was one."""
+        """Leave the queue. Returns whether `owner` was in it."""
         queue = self.queues.get(name)
         place = queue.places.pop(owner, None) if queue is not None else None
         if queue is None or place is None:
@@ -123,20 +123,20 @@ class Locks(Replicated):
     @query
     @keyed(2)
     def token(self, name: str, owner: str) -> int:
-        """That of the owner; 0: it waits, or has no place."""
+        """The fencing token of `owner`, or 0 if it does not hold the lock."""
         queue = self.queues.get(name)
         place = queue.places.get(owner) if queue is not None else None
         return place.token if place is not None else 0
 
     @query
     def contenders(self, name: str) -> list[str]:
-        """The identifiers of all who hold the lock or wait for it, in their order."""
+        """The identifiers of all holders and waiters, in queue order."""
         queue = self.queues.get(name)
         return [place.identifier for place in queue.places.values()] if queue is not None else []
 
     @query
     def lease_holders(self, name: str) -> list[str]:
-        """The identifiers of those who hold the lock."""
+        """The identifiers of the current holders."""
         queue = self.queues.get(name)
         places = takewhile(lambda place: place.token, queue.places.values()) if queue is not None else ()
         return [place.identifier for place in places]

@@ -1,6 +1,6 @@
-"""`Queue`: jobs that are given out again if nobody confirms them in time.
+"""`Queue`: a job queue with at-least-once delivery.
 
-The names are those of kazoo's `LockingQueue` where it has them.
+Method names follow kazoo's `LockingQueue` where it has an equivalent.
 """
 
 from __future__ import annotations
@@ -28,43 +28,44 @@ _T = TypeVar("_T")
 _RENEWALS: Final = 3
 _WAIT_SECONDS: Final = 60.0
 _ELECTION_SECONDS: Final = 3.0
-"""Who does not want to wait for a job has to wait for an answer, also during an election."""
+"""How long a non-blocking worker waits for a response, enough to outlast a leader election."""
 _PAUSE_MS_MIN: Final = 1_000
 _PAUSE_MS_MAX: Final = 3_600_000
-"""After its first failure a job rests for the shorter time, then for twice as long each time."""
+"""The limits of the exponential backoff before a failed job is retried."""
 FAILURES_MAX: Final = 20
-"""Then a job is set aside. With these pauses that takes eight hours, as long as a night."""
+"""Failures after which a job is set aside. With the backoff, that takes about eight hours."""
 
 
 class Job(msgspec.Struct, Generic[_T]):
-    """An item of a queue, as it was given out."""
+    """A queue item with its delivery metadata."""
 
     number: int
     item: _T
     attempt: int = 0
-    """How often it was given out. Above 1 an earlier worker may have done a part of it."""
+    """The number of deliveries. Above 1, an earlier worker may have done part of the job."""
     priority: int = 100
     failures: int = 0
-    """How often its worker has raised an exception, or was not heard of any more."""
+    """How many times a worker raised an exception or let the job's TTL expire."""
 
 
 class Queue(Replicated, Generic[_T]):
-    """Jobs in the order of their priority (a lower number comes first), then of their arrival.
+    """A replicated priority queue of jobs, with at-least-once delivery.
 
-    ``Queue[Mail]()`` holds items of the type `Mail`. Use it with `ObjectAccess.job`, or by hand:
-    `get`, then `consume` or `release`.
+    Lower priority numbers come first, and equal ones in FIFO order. `Queue[Mail]()` holds items of
+    type `Mail`. Take jobs with `ObjectAccess.job`, or manually with `get` followed by `consume` or
+    `release`.
     """
 
     jobs: dict[int, Job[_T]]
-    """By number, until they are consumed."""
+    """The pending and running jobs, by number."""
     ready: list[tuple[int, int]]
-    """A heap of priorities and numbers: what `get` may give out."""
+    """A heap of the priority and number of each job that `get` can deliver."""
     ends: dict[int, int]
-    """By number, of those that were given out: when they are given out again."""
+    """The redelivery deadline of each running job, by number."""
     rests: dict[int, int]
-    """By number, of those that have failed: when they are given out again."""
+    """The retry time of each failed job, by number."""
     set_aside: dict[int, Job[_T]]
-    """By number, those that have failed too often."""
+    """The dead-letter jobs, which failed too often, by number."""
     last_number: int
     time: int
     expiries: Expiries
@@ -81,7 +82,7 @@ class Queue(Replicated, Generic[_T]):
 
     @command(undo=False)
     def put(self, item: _T, priority: int = 100) -> int:
-        """Returns the number of the job."""
+        """Enqueue `item` and return its job number."""
         self.last_number += 1
         self.jobs[self.last_number] = Job(self.last_number, item, 0, priority)
         heappush(self.ready, (priority, self.last_number))
@@ -89,12 +90,12 @@ class Queue(Replicated, Generic[_T]):
 
     @command(undo=False)
     def put_all(self, items: list[_T], priority: int = 100) -> list[int]:
-        """Put all of them, or none. Returns the numbers of the jobs."""
+        """Enqueue all `items` atomically and return their job numbers."""
         return [self.put(item, priority) for item in items]
 
     @command(undo=False)
     def get(self, ttl_ms: int = 30_000) -> Job[_T] | None:
-        """Take the next job, for so many milliseconds; None: there is none now."""
+        """Claim the next job for `ttl_ms` milliseconds. Returns None if no job is ready."""
         if not 0 < ttl_ms <= TTL_MS_MAX:
             raise ValueError(f"ttl_ms: found {ttl_ms}, allowed: 1 to {TTL_MS_MAX}")
         if not self.ready:
@@ -107,7 +108,7 @@ class Queue(Replicated, Generic[_T]):
 
     @command(undo=False)
     def extend(self, number: int, attempt: int, ttl_ms: int) -> bool:
-        """Keep a job for longer. False: it was given to somebody else, or is done."""
+        """Extend a claim to `ttl_ms` from now. Returns False if this attempt no longer holds it."""
         if not 0 < ttl_ms <= TTL_MS_MAX:
             raise ValueError(f"ttl_ms: found {ttl_ms}, allowed: 1 to {TTL_MS_MAX}")
         if not self._is_held(number, attempt):
@@ -117,7 +118,7 @@ class Queue(Replicated, Generic[_T]):
 
     @command(undo=False)
     def consume(self, number: int, attempt: int) -> bool:
-        """The job is done. False: it was given to somebody else, or is done already."""
+        """Acknowledge a job as done. Returns False if this attempt no longer holds it."""
         if not self._is_held(number, attempt):
             return False
         del self.jobs[number], self.ends[number]
@@ -126,10 +127,10 @@ class Queue(Replicated, Generic[_T]):
 
     @command(undo=False)
     def release(self, number: int, attempt: int, failed: bool = False) -> bool:
-        """The job is not done, and somebody else may get it now. False as for `consume`.
+        """Return an unfinished job to the queue. Returns False if this attempt no longer holds it.
 
-        `failed`: it rests before, for a second at first, and longer each time. In the end it is set
-        aside.
+        With `failed`, the job is retried with exponential backoff, starting at one second. After 20
+        failures it is set aside.
         """
         if not self._is_held(number, attempt):
             return False
@@ -145,7 +146,7 @@ class Queue(Replicated, Generic[_T]):
 
     @command(undo=False)
     def retry(self, number: int) -> bool:
-        """Give a job that was set aside out again. False: there is none."""
+        """Requeue a job that was set aside. Returns False if there is no such job."""
         job = self.set_aside.pop(number, None)
         if job is None:
             return False
@@ -156,27 +157,27 @@ class Queue(Replicated, Generic[_T]):
 
     @command(undo=False)
     def discard(self, number: int) -> bool:
-        """Forget a job that was set aside. False: there is none."""
+        """Delete a job that was set aside. Returns False if there is no such job."""
         return self.set_aside.pop(number, None) is not None
 
     @query
     def failed(self) -> list[Job[_T]]:
-        """The jobs that were set aside, as they have failed too often."""
+        """Return the jobs that were set aside after too many failures (the dead letters)."""
         return list(self.set_aside.values())
 
     @query
     def qsize(self) -> int:
-        """Jobs that are not done, without those that were set aside."""
+        """Return the number of unfinished jobs, excluding those that were set aside."""
         return len(self.jobs)
 
     @query
     def has_job(self) -> bool:
-        """Whether `get` would give one."""
+        """Return whether `get` would deliver a job."""
         return bool(self.ready)
 
     @query
     def _has_job_for_worker(self) -> bool:
-        """As `has_job`, but each job wakes only one of the callers that wait for this at a node."""
+        """Like `has_job`, but each job wakes only one of a node's waiters."""
         return self.has_job()
 
     def __len__(self) -> int:
@@ -191,7 +192,7 @@ class Queue(Replicated, Generic[_T]):
             number = int(key[0])
             if self.rests.pop(number, None) is not None:
                 self._give_back(number)
-            else:  # nobody has heard of its worker
+            else:  # the claim has expired
                 del self.ends[number]
                 if self._may_go_on(number):
                     self._give_back(number)
@@ -214,7 +215,7 @@ class Queue(Replicated, Generic[_T]):
         heappush(self.ready, (self.jobs[number].priority, number))
 
     def _may_go_on(self, number: int) -> bool:
-        """Count a failure. False: it was the last one, and the job is set aside."""
+        """Count a failure. Returns False if that sets the job aside."""
         job = self.jobs[number]
         job.failures += 1
         if job.failures < FAILURES_MAX:
@@ -228,13 +229,13 @@ class Queue(Replicated, Generic[_T]):
 
 
 class Working(Generic[_T]):
-    """One job, taken for the time of a block. See `ObjectAccess.job`.
+    """A context manager that claims one job for the duration of a block. See `ObjectAccess.job`.
 
-    The job is done when the block ends. If the block raises, the job is given out again after a
-    pause, which grows with each failure; at once if the block was cancelled. If this process dies,
-    or cannot reach the cluster, it is given out again after `ttl` seconds.
+    The job is acknowledged when the block ends. If the block raises, the job is redelivered with
+    exponential backoff; if it is cancelled, immediately. If the process dies or cannot reach the
+    cluster, the job is redelivered after `ttl` seconds.
 
-    Many tasks may use one object. Each gets jobs of its own.
+    Tasks may share one object; each gets its own jobs.
     """
 
     def __init__(self, access: ObjectAccess, queue: Queue[_T], *, ttl: float, timeout: float | None) -> None:
@@ -248,7 +249,7 @@ class Working(Generic[_T]):
         self._blocks = Blocks[tuple[Job[_T], asyncio.Task[None]]]()
 
     async def __aenter__(self) -> Job[_T]:
-        """Raises `TimeoutError` if there is no job in time."""
+        """Claim a job. Raises `TimeoutError` if none arrives in time."""
         return await self._enter_for(asyncio.current_task())
 
     async def _enter_for(self, user: object) -> Job[_T]:
@@ -272,7 +273,7 @@ class Working(Generic[_T]):
         return await self._access.wait_for(seconds, self._queue.has_job)
 
     async def _get(self, gives_up: float) -> Job[_T] | None:
-        """If an answer is lost, its job is given out again after `ttl`."""
+        """If a response is lost, its job is redelivered after `ttl`."""
         getting = go_on(call_until_answered(self._access, self._queue.get, self._ttl_ms))
         least = _ELECTION_SECONDS if self._timeout == 0 else ANSWER_SECONDS
         patience = max(gives_up - asyncio.get_running_loop().time(), least)
@@ -287,10 +288,10 @@ class Working(Generic[_T]):
         return getting.result()
 
     async def _refuse(self, getting: asyncio.Task[Job[_T] | None]) -> None:
-        """The worker was cancelled, or has given up, while he got a job."""
+        """Release a job that arrives after its worker was cancelled or timed out."""
         await asyncio.wait([getting], timeout=self._ttl)
         if getting.cancel():
-            return  # a job that comes now is given out again after `ttl`
+            return  # a job that arrives later is redelivered after `ttl`
         with suppress(ReplogError):
             job = getting.result()
             if job is not None:
@@ -306,11 +307,11 @@ class Working(Generic[_T]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Raises `LeaseLost` if the job was given to somebody else meanwhile."""
+        """Finish the job. Raises `LeaseLost` if the claim was lost meanwhile."""
         await self._leave_for(asyncio.current_task(), kind)
 
     async def _leave_for(self, user: object, kind: type[BaseException] | None) -> None:
-        """As `_enter_for`. `kind`: of what the block has raised."""
+        """`kind` is the type of the exception that the block raised."""
         job, renewing = self._blocks.leave(user)
         renewing.cancel()
         await to_its_end(self._end(job, kind))
@@ -318,7 +319,7 @@ class Working(Generic[_T]):
     async def _end(self, job: Job[_T], kind: type[BaseException] | None) -> None:
         if kind is not None:
             with suppress(ReplogError):
-                failed = issubclass(kind, Exception)  # who is cancelled has not failed
+                failed = issubclass(kind, Exception)  # cancellation is not a failure
                 await self._access.call(self._queue.release, job.number, job.attempt, failed)
         elif not await self._access.call(self._queue.consume, job.number, job.attempt):
             raise LeaseLost(f"job {job.number}")

@@ -1,7 +1,4 @@
-"""Work for locks and queues that goes on until it is done.
-
-What is called more than once must do no harm then.
-"""
+"""Retries and cancellation shielding for the recipes. Retried calls must be safe to repeat."""
 
 from __future__ import annotations
 
@@ -17,15 +14,15 @@ if TYPE_CHECKING:
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 PAUSE_SECONDS: Final = 0.5
-"""Between two attempts while no leader answers."""
+"""The delay between attempts while no leader responds."""
 ANSWER_SECONDS: Final = 0.5
-"""For the cluster's first answer, also if the caller gives up sooner."""
+"""Minimum wait for the cluster's first response, even if the caller's timeout is shorter."""
 _going_on: Final = set[asyncio.Task[Any]]()
-"""Keeps what nobody waits for any more."""
+"""Strong references to background tasks."""
 
 
 def go_on(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
-    """Begin `work`, which nobody has to wait for."""
+    """Run `work` as a background task."""
     task = asyncio.get_running_loop().create_task(work)
     _going_on.add(task)
     task.add_done_callback(_going_on.discard)
@@ -33,19 +30,19 @@ def go_on(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
 
 
 async def to_its_end(work: Coroutine[Any, Any, _R]) -> _R:
-    """Do `work`, which goes on when the caller is cancelled."""
+    """Await `work`, shielded from the caller's cancellation."""
     return await asyncio.shield(go_on(work))
 
 
 def is_passing(error: ReplogError) -> bool:
-    """Whether the next attempt may succeed without anybody doing something."""
+    """Whether `error` is transient, so that a retry may succeed without intervention."""
     return isinstance(error, TryLater | OutcomeUnknown) and not isinstance(error, UpgradePending | ClientClosed)
 
 
 async def call_until_answered(
     access: ObjectAccess, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
 ) -> _R:
-    """As `ObjectAccess.call`, also while no majority can be reached."""
+    """Like `ObjectAccess.call`, but retry transient errors such as a loss of quorum."""
     while True:
         try:
             return await access.call(method, *args, **kwargs)
