@@ -187,3 +187,19 @@ async def test_an_own_storage_without_the_newer_members_still_compacts_its_log()
         assert node.status().first_index > 1
     finally:
         await node.stop()
+
+
+def test_the_store_workloads_of_62e0f62_are_part_of_the_installed_package():
+    names = (
+        "Channel",
+        "ChannelFailed",
+        "EtcdStore",
+        "NativeStore",
+        "Refused",
+        "SharedKeys",
+        "Store",
+        "Talk",
+        "Unclear",
+    )
+    for name in names:
+        assert pkgutil.resolve_name(f"replog.testing.stores:{name}").__module__.startswith("replog.")

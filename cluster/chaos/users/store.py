@@ -14,11 +14,11 @@ from random import Random
 from typing import Final
 
 from cluster.chaos.users.etcd_channel import GrpcChannel
-from cluster.stores import EtcdStore, NativeStore, SharedKeys, Store
 from replog.client.client import ReplogClient
 from replog.errors import ReplogError
 from replog.kv.client import KeyValueClient
 from replog.testing.histories.history import Operation, dump
+from replog.testing.stores import EtcdStore, NativeStore, SharedKeys, Store
 
 HISTORY_OPERATIONS: Final = 500
 """Beside what watches have seen. It is judged in some seconds."""

@@ -16,7 +16,6 @@ from functools import partial
 from google.protobuf.json_format import MessageToJson
 from grpc_health.v1 import health_pb2
 
-from cluster.stores import ChannelFailed
 from replog.kv.commands import Changes, encode_get, encode_query
 from replog.node.services.health import CHECK, WATCH
 from replog.objects.access import query_of
@@ -25,6 +24,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.failures import error_of
 from replog.rpc.methods import HEALTH, PROTOCOL_VERSION, SESSION, admin_method
 from replog.testing.shell.cluster import PORT
+from replog.testing.stores import ChannelFailed
 from tests.simulation.gate.states import COUNTER, KEY, LOCKS
 from tests.simulation.shell_storm.grpc_client import UNAVAILABLE, Connection
 

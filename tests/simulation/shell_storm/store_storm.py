@@ -9,7 +9,6 @@ from random import Random
 from typing import Final
 from unittest.mock import patch
 
-from cluster.stores import EtcdStore, NativeStore, SharedKeys, Store
 from replog.config import TEST_MIN
 from replog.kv import watch
 from replog.kv.client import KeyValueClient
@@ -20,6 +19,7 @@ from replog.testing.histories import Verdict, check_store
 from replog.testing.shell import VirtualLoop, run
 from replog.testing.shell.cluster import PORT, VirtualCluster
 from replog.testing.shell.running import virtual_loop
+from replog.testing.stores import EtcdStore, NativeStore, SharedKeys, Store
 from tests.simulation.shell_storm.grpc_client import GrpcClient
 from tests.simulation.shell_storm.ledger import Broken, Witness
 from tests.simulation.shell_storm.weather import Weather, end

@@ -20,8 +20,8 @@ from contextlib import aclosing
 from random import Random
 from typing import Any, Final
 
-from cluster.stores.access import Gone, Refused, Store, Unclear
 from replog.testing.histories.history import NEVER, Operation, Outcome
+from replog.testing.stores.access import Gone, Refused, Store, Unclear
 
 KEYS: Final = "abcd"
 _END: Final = "end"

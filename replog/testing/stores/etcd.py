@@ -8,9 +8,9 @@ from typing import Any, Final, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
-from cluster.stores.access import Gone, Refused, Unclear, shown
 from replog.kv.commands import Item, end_of
 from replog.rpc.etcd import api_pb2 as pb
+from replog.testing.stores.access import Gone, Refused, Unclear, shown
 
 _M = TypeVar("_M", bound=Message)
 _LEASE_LOST: Final = "etcdserver: requested lease not found"
@@ -67,7 +67,7 @@ class Channel(Protocol):
 
 
 class EtcdStore:
-    """See `cluster.stores.access.Store`."""
+    """See `replog.testing.stores.access.Store`."""
 
     def __init__(self, channel: Channel, prefix: bytes) -> None:
         """Takes the channel over."""

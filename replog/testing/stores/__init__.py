@@ -5,9 +5,9 @@ client (`NativeStore`) or by etcd's API (`EtcdStore`). `replog.testing.histories
 the history.
 """
 
-from cluster.stores.access import Refused, Store, Unclear
-from cluster.stores.etcd import Channel, ChannelFailed, EtcdStore, Talk
-from cluster.stores.native import NativeStore
-from cluster.stores.shared_keys import SharedKeys
+from replog.testing.stores.access import Refused, Store, Unclear
+from replog.testing.stores.etcd import Channel, ChannelFailed, EtcdStore, Talk
+from replog.testing.stores.native import NativeStore
+from replog.testing.stores.shared_keys import SharedKeys
 
 __all__ = ["Channel", "ChannelFailed", "EtcdStore", "NativeStore", "Refused", "SharedKeys", "Store", "Talk", "Unclear"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final
 
-from cluster.stores.access import STATE_ERRORS, Gone, Refused, Unclear, shown
 from replog.errors import CommandFailed, OutcomeUnknown, QueryFailed, ReplogError, TryElsewhere, TryLater
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import (
@@ -26,6 +25,7 @@ from replog.kv.commands import (
     Transaction,
     end_of,
 )
+from replog.testing.stores.access import STATE_ERRORS, Gone, Refused, Unclear, shown
 
 FIELDS: Final = {
     "version": Field.VERSION,
@@ -38,7 +38,7 @@ RELATIONS: Final = {"=": Relation.EQUAL, ">": Relation.GREATER, "<": Relation.LE
 
 
 class NativeStore:
-    """See `cluster.stores.access.Store`."""
+    """See `replog.testing.stores.access.Store`."""
 
     def __init__(self, client: KeyValueClient, prefix: bytes) -> None:
         """Takes the client over."""
