@@ -186,7 +186,7 @@ def renew(
     authority = _authority(directory)
     left = authority.valid_until - datetime.now(UTC)
     if left < RENEWED_BEFORE:
-        say(f"! the authority itself ends {remaining(left)}: replace it with `replog cert rotate`", stderr=True)
+        say(f"! the CA certificate expires {remaining(left)}: replace it with `replog cert rotate`", stderr=True)
     has_failed = False
     for where in directories or _all(directory):
         try:
@@ -251,8 +251,8 @@ def rotate(directory: Directory = DIRECTORY_DEFAULT, as_json: bool = JSON_OPTION
             raise ConfigError(
                 "certificates",
                 other,
-                "those that were renewed since the last step: use `replog cert renew`, and copy the directories to "
-                "their machines; or delete this one if nobody needs it",
+                "certificates renewed since the last step: run `replog cert renew` and copy the directories to "
+                "their machines; or delete this one if it is unused",
             )
     done = authority.rotate()
     _say(as_json, where, f"step {done}. Now `replog cert renew`, and copy the directories to their machines")
@@ -308,11 +308,11 @@ def _described(where: str) -> dict[str, Any]:
 
 def _print(rows: list[dict[str, Any]]) -> None:
     table = Table(box=None, pad_edge=False, header_style="bold")
-    for name in ("for", "role", "ends", "", "directory"):
+    for name in ("subject", "role", "expires", "", "directory"):
         table.add_column(name, no_wrap=True)
     for row in rows:
         ends = datetime.fromisoformat(row["valid_until"])
-        who = f"{row['kind'] or 'nobody'} {row.get('name') or ''}"
+        who = f"{row['kind'] or 'unknown'} {row.get('name') or ''}"
         table.add_row(who, row.get("role") or "", shown(ends), remaining(ends - datetime.now(UTC)), row["directory"])
     out = console()
     print_table(out, table)
@@ -343,7 +343,7 @@ def _keeping_owner(directory: str) -> AbstractContextManager[None]:
 
 def _new_directory(directory: str, name: str, out: str | None) -> str:
     if out is None and name == _AUTHORITY:
-        raise ConfigError("name", name, f"another one, or --out, as {_inside(directory, name)} is the authority's")
+        raise ConfigError("name", name, f"another name, or --out; {_inside(directory, name)} is reserved for the CA")
     return out or _inside(directory, name)
 
 
@@ -351,5 +351,5 @@ def _all(directory: str) -> list[str]:
     """Every directory with a certificate that `cert` or `up` has made in `directory`."""
     found = directories_with(_CERTIFICATE, directory)
     if not found:
-        raise ConfigError("--dir", directory, "a directory with certificates; `replog cert ca` begins one")
+        raise ConfigError("--dir", directory, "a directory with certificates; `replog cert ca` creates one")
     return found

@@ -156,24 +156,24 @@ def _report(result: tuple[Copied, Users | str], *, as_json: bool) -> None:
         return
     say(f"{copied.keys} keys and {copied.leases} leases, as they were at revision {copied.revision}")
     if copied.target_revision != copied.revision:
-        say(f"the target is at revision {copied.target_revision}: start clients anew that remember revisions")
+        say(f"the target is at revision {copied.target_revision}: restart clients that cache revisions")
     say(f"both sides have the same: sha256 {copied.digest}")
     if copied.keys_written_since:
         say(
-            f"! {copied.keys_written_since} keys were written at the source since, and are not copied: "
-            "stop its clients, and copy again before anybody writes to the target"
+            f"! {copied.keys_written_since} keys changed at the source afterwards and were not copied: "
+            "stop its clients and copy again before any write to the target"
         )
     if isinstance(users, str):
-        say(f"! users and roles were not copied, or not all of them: {users}")
+        say(f"! failed to copy some or all users and roles: {users}")
         return
     for kind, names in (("user", users.other_users), ("role", users.other_roles)):
         if names:
-            say(f"! at the target alone, and left there: etcdctl {kind} delete NAME ({', '.join(names)})")
+            say(f"! only on the target, not deleted: etcdctl {kind} delete NAME ({', '.join(names)})")
     if users.users or users.roles:
         say(f"{len(users.users)} users and {len(users.roles)} roles; passwords cannot be copied")
-        say(f"! give them passwords: etcdctl user passwd NAME ({', '.join(users.users)})")
+        say(f"! set their passwords: etcdctl user passwd NAME ({', '.join(users.users)})")
         if users.is_enabled:
-            say("! then let the rights count, as they did: etcdctl auth enable")
+            say("! then enable authentication, as on the source: etcdctl auth enable")
 
 
 def _say(step: str, done: int, total: int) -> None:

@@ -42,11 +42,11 @@ def key_of(text: str) -> bytes:
 def lease_of(text: str | int) -> int:
     """A lease ID in decimal, or in hexadecimal after ``0x``. Raises `typer.BadParameter`."""
     text = parsing.trim(str(text))
-    hint = "Put 0x in front of one that etcdctl has printed."
+    hint = "Prefix a lease ID from etcdctl with 0x."
     if re.fullmatch(r"0[0-9]{15}|-0[0-9]{14}", text):  # as decimal it would name another lease
         raise typer.BadParameter(f"{text!r} is padded like a hexadecimal lease ID. {hint}")
     if not re.fullmatch(r"[+-]?([0-9]{1,40}|0[xX][0-9a-fA-F]{1,40})", text):
-        raise typer.BadParameter(f"{text!r} is no number. {hint}")
+        raise typer.BadParameter(f"{text!r} is not a number. {hint}")
     lease = int(text, 16 if "x" in text.lower() else 10)
     if not -(2**63) <= lease < 2**63:
         raise typer.BadParameter(f"{text!r} is out of range: a lease ID is a signed 64-bit integer.")

@@ -111,7 +111,7 @@ def txn(
             write_item(item)
         sys.stdout.flush()
     if not decided.succeeded:
-        raise NegativeAnswer("the keys were not as expected")
+        raise NegativeAnswer("transaction conditions not met")
 
 
 @app.command(short_help="Stream changes to the keys with a prefix.")
@@ -224,7 +224,7 @@ def lock(
     if not command:
         raise ConfigError("lock", "no program", "NAME and a program with its arguments")
     if context.args[0] != "--" and command[0].startswith("-"):
-        raise ConfigError("lock", command[0], "a program behind NAME; options go in front of NAME")
+        raise ConfigError("lock", command[0], "a program after NAME; options must precede NAME")
 
     async def run(client: KeyValueClient) -> int:
         async with KeyValueLock(client, os.fsencode(name), ttl=ttl) as held:
@@ -297,7 +297,7 @@ def renew(
 ) -> None:
     """Reset a lease's TTL. Exits with 1 if the lease has expired."""
     if not ask(find_cluster(endpoints, directory, certificates), lambda client: client.renew(lease, timeout=timeout)):
-        raise NegativeAnswer(f"lease {lease} has ended, or there was never one")
+        raise NegativeAnswer(f"lease {lease} has expired or does not exist")
     if as_json:
         emit_one(Form.JSON, {"lease": lease})
 

@@ -102,6 +102,6 @@ def _warned(found: CertificateFiles | None) -> CertificateFiles | Literal[""]:
         return ""
     left = valid_until(found) - datetime.now(UTC)
     if left < timedelta(days=WARNING_DAYS):
-        ends = "ends" if left > timedelta() else "ended"
+        ends = "expires" if left > timedelta() else "expired"
         say(f"! {found.certificate} {ends} {remaining(left)}: renew it (`replog cert renew`)", stderr=True)
     return found

@@ -50,7 +50,7 @@ YAML_OPTION: Final = typer.Option(False, "--yaml", help="Print YAML.")
 def form_of(as_json: bool, as_yaml: bool) -> Form:
     """The output format selected by `--json` and `--yaml`."""
     if as_json and as_yaml:
-        raise typer.BadParameter("--json and --yaml exclude each other")
+        raise typer.BadParameter("--json and --yaml are mutually exclusive")
     return Form.JSON if as_json else Form.YAML if as_yaml else Form.TABLE
 
 

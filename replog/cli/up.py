@@ -77,7 +77,7 @@ async def run_up(directory: str, count: int, port: int, *, insecure: bool = Fals
     the cluster is already running, and `NodeNotStarted` if no majority starts.
     """
     if unused := known_variables(os.environ):
-        say(f"not used, as these are for `replog serve`: {', '.join(unused)}", stderr=True)
+        say(f"ignoring variables that apply only to `replog serve`: {', '.join(unused)}", stderr=True)
     known = _known_cluster(directory, count, port, insecure=insecure)
     with lock_cluster(directory, known.nodes.values() if known is not None else ()):
         if known is None:
@@ -138,7 +138,11 @@ async def _run(cluster: LocalCluster, directory: str) -> int:
         codes = await asyncio.to_thread(cluster.stop_all)
         await cluster.disconnect()
     unclean = {node_id: code for node_id, code in codes.items() if code}
-    say("all nodes stopped" if not unclean else f"ended with {unclean}; logs are under {cluster.directory}")
+    say(
+        "all nodes stopped"
+        if not unclean
+        else f"nodes failed with exit codes {unclean}; logs are under {cluster.directory}"
+    )
     return 1 if unclean else 0
 
 
@@ -157,7 +161,7 @@ def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
         shown = [quote(os.path.relpath(path)) for path in (tls.authority, tls.certificate, tls.key)]
         say("  curl --cacert {} --cert {} --key {} ".format(*shown) + f"https://{first.address}/metrics")
     else:
-        say("  They speak plain text, as they were first started with --insecure.")
+        say("  TLS is off: the cluster was first started with --insecure.")
     say(f"  for etcdctl: export {etcdctl_variables([node.address for node in running], tls)}")
     say("ctrl-C stops them all.")
 

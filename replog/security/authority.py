@@ -68,8 +68,8 @@ class Authority:
             raise ConfigError(
                 "authority",
                 str(certificate_path),
-                "a directory without one, as its certificates would be worth nothing any more; "
-                "`replog cert rotate` replaces it without a pause",
+                "a directory without a CA, since a new CA would invalidate all certificates; "
+                "`replog cert rotate` replaces it without downtime",
             )
         # A key alone is from an attempt that was interrupted, or was put there to be used.
         key = read_keys(str(key_path))[0] if key_path.exists() else ec.generate_private_key(ec.SECP256R1())
@@ -82,10 +82,10 @@ class Authority:
         """The one in `directory`. Raises `ConfigError`."""
         key_path, certificate_path = str(Path(directory) / KEY_FILE), str(Path(directory) / AUTHORITY_FILE)
         if not Path(key_path).exists():
-            raise ConfigError("authority", key_path, "the key of an authority; `replog cert ca` makes one")
+            raise ConfigError("authority", key_path, "a CA key; `replog cert ca` creates one")
         found = cls(directory, read_keys(key_path), read_certificates(certificate_path))
         if not any(fits(found._keys[0], each) for each in found._certificates):
-            raise ConfigError("authority", key_path, f"a key that fits a certificate in {certificate_path}")
+            raise ConfigError("authority", key_path, f"a key that matches a certificate in {certificate_path}")
         return found
 
     # -- what it signs ----------------------------------------------------------------------------
@@ -114,7 +114,7 @@ class Authority:
         # TLS ignores case. And it takes the user for the host if there are only addresses.
         for field, name in (("user", user), *(("host", str(each.value)) for each in names)):
             if names and name.lower() == CERTIFIED_NAME:
-                raise ConfigError(field, name, "another name: nodes are known by this one")
+                raise ConfigError(field, name, "another name: this one is reserved for nodes")
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if names else [])]
         return self._certify_new(directory, user, [*names, _uri(client_uri(user, role))], purposes, days)
 
@@ -158,7 +158,7 @@ class Authority:
         advice = "delete it and its key, and make a new one"
         # Former authorities do not count: they may have been replaced because they were stolen.
         if signer_of([certificate], self._certificates) is None:
-            raise ConfigError("certificate", files.certificate, f"one that this authority has signed; {advice}")
+            raise ConfigError("certificate", files.certificate, f"one signed by this CA; {advice}")
         if marks_of(certificate) & read_revoked(self._revoked).keys():
             raise ConfigError("certificate", files.certificate, f"one that was not revoked; {advice}")
         return certificate, key
@@ -268,7 +268,7 @@ class Authority:
         3. The old one counts no more.
         """
         if not all(_NAME in each.subject.rfc4514_string() for each in self._certificates):
-            raise ConfigError("authority", self.directory, "one that `replog cert ca` has made")
+            raise ConfigError("authority", self.directory, "a CA created by `replog cert ca`")
         if len(self._certificates) == 1:
             key = ec.generate_private_key(ec.SECP256R1())
             self._keys.append(key)
@@ -338,7 +338,7 @@ def _own(files: CertificateFiles) -> tuple[x509.Certificate, Key]:
     if identity_in(certificate) is None:
         raise ConfigError("certificate", files.certificate, "one for a node or a client of replog")
     if not fits(key, certificate):
-        raise ConfigError("certificate", files.certificate, f"the one of the key {files.key}")
+        raise ConfigError("certificate", files.certificate, f"one that matches the key {files.key}")
     return certificate, key
 
 

@@ -59,7 +59,7 @@ class _Waiting(QueueHandler):
         if self._lines.qsize() < LINES_WAITING_MAX:
             self._lines.put(record)
         else:
-            logger.warning("a line of the audit log was left out, as the disk does not keep up")
+            logger.warning("audit log record dropped: the disk cannot keep up")
 
 
 class _File(RotatingFileHandler):
@@ -72,4 +72,4 @@ class _File(RotatingFileHandler):
         return open(self.baseFilename, self.mode, encoding=self.encoding, opener=private)
 
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: ARG002, N802 - logging's interface
-        logger.warning("a line of the audit log was not written: %s", sys.exc_info()[1])
+        logger.warning("failed to write an audit log record: %s", sys.exc_info()[1])

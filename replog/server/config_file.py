@@ -110,7 +110,7 @@ class Configuration:
                 "certificates",
                 "",
                 "a directory with this node's certificate, in the file, in REPLOG_CERTIFICATES or with --certificates; "
-                f"`replog cert node {self.node.node_id}` makes one. Or --insecure, for plain text",
+                f"`replog cert node {self.node.node_id}` issues one. Or --insecure, for plaintext",
             )
 
 
@@ -316,7 +316,7 @@ def _check_required(
     variables = ", ".join(PREFIX + field_name.upper() for field_name in missing)
     allowed = f"{'a value' if len(missing) == 1 else 'values'} in {where} or in {variables}"
     if missing[-1] == "certificates":
-        allowed += " (or --insecure, for plain text)"
+        allowed += " (or --insecure, for plaintext)"
     raise ConfigError(", ".join(f"{name}.{field_name}" for field_name in missing), None, allowed)
 
 

@@ -262,9 +262,9 @@ class LocalCluster:
             code, log_path = self.process(node_id).poll(), self.nodes[node_id].log_path
             if code is not None:
                 last_line = self.last_log_line(node_id)
-                raise NodeNotStarted(f"{node_id} ended with exit code {code}: {last_line} ({log_path})")
+                raise NodeNotStarted(f"{node_id} exited with code {code}: {last_line} ({log_path})")
             if time.monotonic() > deadline:
-                raise NodeNotStarted(f"{node_id} does not serve after {START_SECONDS_MAX:.0f} s ({log_path})")
+                raise NodeNotStarted(f"{node_id} is not serving after {START_SECONDS_MAX:.0f} s ({log_path})")
             await asyncio.sleep(_POLL_SECONDS)
 
     async def wait_started(self) -> dict[NodeId, str]:

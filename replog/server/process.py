@@ -47,8 +47,8 @@ EXIT_REFUSED = 2
 _DESCRIPTORS_MAX: Final = 100_000
 _LINE_CHARACTERS_MAX: Final = 10_000
 _ALONE: Final = (
-    "it belongs to no cluster yet: a member adds it by `replog member add-learner`. To begin a new cluster"
-    " instead, stop it and name all nodes in REPLOG_INITIAL_MEMBERS, even if there is only this one"
+    "not a member of a cluster yet: add it with `replog member add-learner`. To bootstrap a new cluster"
+    " instead, stop it and list all nodes in REPLOG_INITIAL_MEMBERS, even if there is only this one"
 )
 """Said by a node without members."""
 
@@ -80,7 +80,7 @@ def run(configuration: Configuration, make: MakeNode = make_node, *, control: Co
     _log_to_stderr(configuration.process.log_level)
     _allow_descriptors()
     for variable in unknown_variables(os.environ):
-        logger.warning("%s in the environment names no field of the configuration; it is ignored", variable)
+        logger.warning("ignoring unknown environment variable %s", variable)
     for notice in old_settings.notices(configuration.node, configuration.process.app):
         print(f"warning: {notice}", file=sys.stderr, flush=True)  # at every log level
     audit_file = configuration.process.audit_file or join(configuration.node.directory, "audit.log")

@@ -43,9 +43,9 @@ def make_machine(name: str) -> StateMachine:
         found: object = importlib.import_module(module_name)
     except ModuleNotFoundError as error:
         if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
-            raise ConfigError("state machine", name, f"a module whose own imports are there ({error})") from error
+            raise ConfigError("state machine", name, f"a module whose dependencies are installed ({error})") from error
         raise ConfigError(
-            "state machine", name, f"a module that is installed, or lies in {os.getcwd()} ({error})"
+            "state machine", name, f"a module that is installed, or is in {os.getcwd()} ({error})"
         ) from None
     except Exception as error:
         raise ConfigError(
@@ -66,5 +66,7 @@ def make_machine(name: str) -> StateMachine:
         raise ConfigError("state machine", name, f"a class that can be replicated ({error})") from error
     except Exception as error:
         raise ConfigError(
-            "state machine", name, f"a class that can be made without arguments ({type(error).__name__}: {error})"
+            "state machine",
+            name,
+            f"a class that can be instantiated without arguments ({type(error).__name__}: {error})",
         ) from error

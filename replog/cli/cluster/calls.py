@@ -89,7 +89,7 @@ class ClusterCalls:
         """
         untried = list(self._endpoints)
         refused: set[str] = set()
-        why = "no node was asked yet"
+        why = "no node was contacted"
         while self._remaining() > 0:
             address = untried.pop(0)
             try:
@@ -112,7 +112,7 @@ class ClusterCalls:
             if not untried:
                 untried = list(self._endpoints)
                 await asyncio.sleep(max(0.0, min(_POLL_SECONDS, self._remaining())))
-        raise Unavailable(f"no leader did it in time: {why}")
+        raise Unavailable(f"timed out waiting for a leader: {why}")
 
     # -- one node ---------------------------------------------------------------------------------
 

@@ -231,7 +231,9 @@ def parse_change(text: str) -> pb.MemberChange:
     node, at, address = rest.partition("@")
     needs_address = verb in ("add-learner", "add-voter", "update")
     if not equals or bool(at) != needs_address:
-        raise typer.BadParameter(f"{text!r} is no change; write it as add-learner=n4@host:port or remove=n1")
+        raise typer.BadParameter(
+            f"{text!r} is not a membership change; expected a form such as add-learner=n4@host:port or remove=n1"
+        )
     node = checked_name(node)
     if needs_address:
         address = _checked_address(address)
@@ -249,7 +251,7 @@ def parse_change(text: str) -> pb.MemberChange:
         case "update":
             return update_address(node, address)
     raise typer.BadParameter(
-        f"{verb!r} is no change; there are add-learner, add-voter, promote, demote, remove, update"
+        f"{verb!r} is not a membership change; expected one of add-learner, add-voter, promote, demote, remove, update"
     )
 
 

@@ -172,7 +172,7 @@ def export(
 ) -> None:
     """Verify a snapshot and copy it to a file."""
     if os.path.lexists(file):
-        raise ConfigError("FILE", file, "a name that is not taken")
+        raise ConfigError("FILE", file, "a path that does not exist yet")
     with _stopped(directory) as snapshots:
         store = SnapshotStore.open(_FS, snapshots, _KEEP_ALL)
         try:
@@ -259,7 +259,7 @@ def _identity(directory: str, node_id: str, cluster_id: str) -> tuple[ClusterCon
         stored = migration.load_hard_state(_FS, directory)
     for name, given, found in (("--node-id", node_id, stored.node_id), ("--cluster-id", cluster_id, stored.cluster_id)):
         if given and given != found:
-            raise ConfigError(name, given, f"{found}, whose directory {directory} is")
+            raise ConfigError(name, given, f"{found}, which {directory} belongs to")
     segments = wal.inspect(_FS, join(directory, WAL_DIRECTORY), wal.WalOptions(entry_bytes_max=DATA_BYTES_MAX)).segments
     cluster = ClusterConfig(cluster_id=stored.cluster_id)
     if segments:
@@ -311,7 +311,7 @@ def recover(
         if as_json:
             emit_one(Form.JSON, {**plan.as_dict(), "executed": False})
         else:
-            say("nothing was changed; --yes does it")
+            say("nothing was changed; pass --yes to recover")
         return
     with keeping_owner(directory):
         done = execute_lost_quorum_recovery(plan)
@@ -346,14 +346,14 @@ def moved(
     if is_format_1:
         message = f"{directory}: data format 1 does not detect copies, so it needs no confirmation; nothing was changed"
     elif not is_copy:
-        message = f"{directory}: this is no copy; nothing was changed"
+        message = f"{directory}: not a copy; nothing was changed"
     elif yes:
         message = f"{directory}: taken as the data directory {stored.incarnation} of {stored.node_id}"
     else:
         former = stored.copied_from or stored.incarnation
         message = (
             f"{directory}: a copy of the data directory {former} of {stored.node_id}; "
-            "nothing was changed, --yes takes it for the newest one"
+            "nothing was changed, pass --yes to confirm that it is the newest"
         )
     if as_json:
         emit_one(Form.JSON, {"node_id": stored.node_id, "is_copy": is_copy, "executed": is_copy and yes})

@@ -31,7 +31,7 @@ def print_status(console: Console, report: ClusterReport) -> None:
             )
             continue
         role = (
-            "shut out"
+            "fenced"
             if row.shut_out_by_epoch
             else row.role
             if row.member != "none"

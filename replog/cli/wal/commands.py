@@ -111,7 +111,7 @@ def init(
     report = wal_report.describe(_FS, directory, options)
     if form is Form.TABLE:
         say(
-            f"made an empty log in {directory}: "
+            f"created an empty log in {directory}: "
             f"{length_encoding.value}, {checksum.value}, first sequence {first_sequence}"
         )
     else:

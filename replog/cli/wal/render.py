@@ -83,16 +83,16 @@ def _segment_table(segments: Iterable[SegmentReport]) -> Table:
 
 def _verdict(report: LogReport) -> Text:
     if report.is_well and report.verified:
-        return styled(f"all is well: {number(report.entries)} entries read and verified", style="green")
+        return styled(f"ok: {number(report.entries)} entries read and verified", style="green")
     if report.is_well:
         return styled("only headers and the last segment were read; `replog wal verify` reads everything", style="dim")
     worst = [finding.severity for finding in report.findings]
     if "damage" in worst:
         return styled(
-            f"damaged: open refuses this log; `replog wal repair {quote(report.directory)}` shows what could be kept",
+            f"corrupt: this log cannot be opened; `replog wal repair {quote(report.directory)}` shows what is intact",
             style="bold red",
         )
-    return styled("left by a crash: the next open clears it away; nothing that was synced is missing", style="yellow")
+    return styled("interrupted by a crash: the next open cleans up; no synced entry is missing", style="yellow")
 
 
 def print_batches(batches: Iterable[Batch], *, with_data: bool) -> None:
@@ -133,10 +133,10 @@ def print_plan(plan: Plan) -> None:
     else:
         end = f"{'ends' if plan.done else 'would then end'} with sequence {plan.next_sequence - 1}"
     entries = f"{number(lost)} readable entr{'y' if lost == 1 else 'ies'}"
-    gone = f"; {entries} after the damage {'are' if plan.done else 'would be'} out of it" if lost else ""
+    gone = f"; {entries} after the corruption {'removed' if plan.done else 'would be removed'}" if lost else ""
     out.print(f"the log {end}{gone}", soft_wrap=True)
     if not plan.done:
-        out.print(styled("nothing was changed; say --yes to do it", style="yellow"))
+        out.print(styled("nothing was changed; pass --yes to repair", style="yellow"))
 
 
 def print_rewritten(result: Rewritten) -> None:

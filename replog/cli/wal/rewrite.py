@@ -59,7 +59,7 @@ def check_target(fs: FileSystem, target: str) -> None:
     except FileNotFoundError:
         return
     except NotADirectoryError:
-        raise RewriteRefused(f"{target}: a file is there; name a directory that does not exist") from None
+        raise RewriteRefused(f"{target}: is a file; name a directory that does not exist") from None
     if names:
         raise RewriteRefused(
             f"{target}: not empty ({len(names)} files); name a directory that does not exist, or an empty one"
@@ -85,7 +85,7 @@ def rewrite(
         or target_real.startswith(source_real + os.sep)
         or source_real.startswith(target_real + os.sep)
     ):
-        raise RewriteRefused(f"{target}: is, or is inside, or is around the source; a log is never rewritten in place")
+        raise RewriteRefused(f"{target}: overlaps the source; a log is never rewritten in place")
     check_target(fs, target)
     lock = lock_log(fs, source)
     try:
@@ -154,11 +154,11 @@ def _compare(fs: FileSystem, source: str, target: str, read_limit: int, on_bytes
             if on_bytes is not None and directory is target:
                 on_bytes(sum(map(len, batch.datas)))
         if not walk.is_whole:
-            raise RewriteRefused(f"{directory}: could not be read back whole; nothing was changed")
+            raise RewriteRefused(f"{directory}: could not be read back completely; nothing was changed")
         digests.append(digest.digest())
         counts.append(count)
     if digests[0] != digests[1]:
-        raise RewriteRefused(f"{source}: the copy reads differently; nothing was changed")
+        raise RewriteRefused(f"{source}: the copy does not match the source; nothing was changed")
     return counts[0]
 
 

@@ -43,7 +43,7 @@ async def test_one_survivor_becomes_the_cluster_and_the_old_members_are_shut_out
         assert "becomes a single-node cluster, epoch 1" in plan.out
         assert "entries 1 to " in plan.out
         assert "may be lost: every entry after index" in plan.out
-        assert "nothing was changed; --yes does it" in plan.out
+        assert "nothing was changed; pass --yes to recover" in plan.out
         planned = (await replog("recover", directory, "--json")).json
         assert (planned["executed"], planned["node_id"], planned["lost_nodes"]) == (False, "n3", ["n1", "n2"])
         assert planned["uncertain"] == [1, planned["last_index"]]

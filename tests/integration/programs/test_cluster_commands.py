@@ -154,7 +154,7 @@ def test_transactions_watches_leases_and_locks_as_a_user_types_them(up: Up) -> N
         assert subprocess.run(command, cwd=ROOT, env=environment(), timeout=50).returncode == 7
     assert json.loads(up("kv", "lease", "revoke", hex(int(lease)), "--json")) == {"lease": int(lease)}
     assert "no such key" in up("kv", "get", "t/held", code=1)
-    assert "has ended" in up("kv", "lease", "renew", lease, code=1)
+    assert "has expired" in up("kv", "lease", "renew", lease, code=1)
 
 
 def test_a_limit_of_revisions_comes_with_the_default_limit_of_bytes(up: Up) -> None:
@@ -239,7 +239,7 @@ def test_up_starts_the_healthy_nodes_and_says_which_one_is_not_and_what_to_do(tm
     again = Up(tmp_path / "data")
     said = again.wait_ready()
 
-    assert "! n2 was not started: n2 ended with exit code 2: replog: " in said
+    assert "! n2 was not started: n2 exited with code 2: replog: " in said
     assert f"mv {damaged.data_dir} {damaged.data_dir}.damaged" in said
     assert "`replog member readmit n2`" in said
     assert f"replog serve --config {damaged.config_path}" in said

@@ -92,7 +92,7 @@ def test_plain_text_is_spoken_only_if_it_is_asked_for(tmp_path: Path) -> None:
 
     line = refusal(replog("serve", "--config", str(path)))
 
-    assert "`replog cert node n1` makes one. Or --insecure, for plain text" in line
+    assert "`replog cert node n1` issues one. Or --insecure, for plaintext" in line
     path.write_text(path.read_text().replace('bind_address = "127.0.0.1', 'bind_address = "0.0.0.0'))
     assert "bind_address: found '0.0.0.0:" in refusal(replog("serve", "--insecure", "--config", str(path)))
 
@@ -272,7 +272,7 @@ def test_a_cluster_that_does_not_answer_is_exit_code_1_and_one_line() -> None:
     ("command", "said"),
     [
         ("kv lock --endpoints 127.0.0.1:1 --wait echo hello", "--wait"),
-        ("kv lock --endpoints 127.0.0.1:1 name --ttl 3 echo hello", "in front of NAME"),
+        ("kv lock --endpoints 127.0.0.1:1 name --ttl 3 echo hello", "must precede NAME"),
         ("kv txn --else-put foo", "--else-put"),
         ("kv lease revoke 694d7a5b3c1e0f05", "0x"),
         ("etcd import --endpoints 127.0.0.1:1 --from http://127.0.0.1", "--from"),

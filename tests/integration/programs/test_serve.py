@@ -80,7 +80,7 @@ def test_a_node_without_a_cluster_says_what_it_waits_for(tmp_path: Path) -> None
             process.send_signal(signal.SIGTERM)
             process.communicate(timeout=20)
 
-    assert "it belongs to no cluster yet: a member adds it by `replog member add-learner`" in said
+    assert "not a member of a cluster yet: add it with `replog member add-learner`" in said
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_a_node_without_a_cluster_says_what_it_waits_for(tmp_path: Path) -> None
         ("nonsense", "replog: MACHINE: found 'nonsense', allowed: module:Class of your state machine, or kv"),
         (
             "nowhere_of_test:Tally",
-            "replog: state machine: found 'nowhere_of_test:Tally', allowed: a module that is installed, or lies in ",
+            "replog: state machine: found 'nowhere_of_test:Tally', allowed: a module that is installed, or is in ",
         ),
     ],
 )

@@ -119,7 +119,7 @@ def test_one_of_several_is_exported_by_its_index(directory: str, replog: Replog,
     refused = replog("snapshot", "export", directory, tmp_path / "none", "--index", "25")
     assert (refused.code, "--index: found 25, allowed: one of 20, 30" in refused.err) == (2, True)
     taken = replog("snapshot", "export", directory, tmp_path / "old")
-    assert (taken.code, "a name that is not taken" in taken.err) == (2, True)
+    assert (taken.code, "a path that does not exist yet" in taken.err) == (2, True)
 
 
 def test_an_import_that_would_go_back_is_refused(directory: str, replog: Replog, tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ def test_a_recovery_is_a_dry_run_until_it_is_told_to_be_one_no_more(
     assert "entries 31 to 40 become committed, acknowledged or not" in plan.out
     assert "may be lost: every entry after index 40" in plan.out
     assert "permanently fenced: n2, n3" in plan.out
-    assert plan.out.endswith("nothing was changed; --yes does it\n")
+    assert plan.out.endswith("nothing was changed; pass --yes to recover\n")
     assert (planned["executed"], planned["uncertain"], planned["epoch"]) == (False, [31, 40], 1)
     assert contents(directory) == before
 
@@ -278,6 +278,6 @@ def test_a_directory_without_its_hard_state_is_saved_by_its_snapshot(
 def test_a_directory_that_is_no_copy_needs_no_word_of_its_operator(directory: str, replog: Replog) -> None:
     before = contents(directory)
 
-    assert "this is no copy; nothing was changed" in replog("moved", directory, "--yes").out
+    assert "not a copy; nothing was changed" in replog("moved", directory, "--yes").out
 
     assert contents(directory) == before

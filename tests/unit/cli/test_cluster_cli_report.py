@@ -236,7 +236,7 @@ def test_a_node_that_is_shut_out_and_one_whose_bootstrap_is_pending_are_reported
         note.startswith("n2: fenced, because the cluster was recovered without it (epoch 1)") for note in report.notes
     )
     assert "n3: this data directory is empty: waiting" in report.notes
-    assert [line for line in shown(found).splitlines() if line.startswith("n2 ") and "shut out" in line]
+    assert [line for line in shown(found).splitlines() if line.startswith("n2 ") and "fenced" in line]
 
 
 def test_a_removed_node_and_a_stranger_are_told() -> None:

@@ -17,8 +17,11 @@ def test_decimal_and_prefixed_hexadecimal_are_read(text, lease):
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        *((text, "is no number") for text in ("1_0", "0x1_0", "0x_10", "\u0661\u0660", "1e1", "1.0", "", "694d77aa")),
-        ("0000000000000010", "Put 0x in front"),
+        *(
+            (text, "is not a number")
+            for text in ("1_0", "0x1_0", "0x_10", "\u0661\u0660", "1e1", "1.0", "", "694d77aa")
+        ),
+        ("0000000000000010", "from etcdctl with 0x"),
         (str(2**63), "out of range"),
     ],
 )

@@ -51,7 +51,7 @@ def test_variables_of_a_single_node_are_named_as_up_does_not_use_them(
     with socket.create_server(("127.0.0.1", 0)) as other:
         refused = replog("up", "--dir", tmp_path, "--port", other.getsockname()[1])
 
-    assert "not used, as these are for `replog serve`: REPLOG_QUOTA_BYTES\n" in refused.err
+    assert "ignoring variables that apply only to `replog serve`: REPLOG_QUOTA_BYTES\n" in refused.err
 
 
 def test_a_port_that_is_taken_is_refused_before_anything_is_written(replog: Replog, tmp_path: Path) -> None:
@@ -96,7 +96,7 @@ def test_a_cluster_that_starts_is_waited_for(replog: Replog, tmp_path: Path) -> 
     with lock_cluster(str(tmp_path)):
         refused = replog("kv", "get", "a", "--dir", tmp_path, "--timeout", "0.1")
 
-    assert "query: no node could answer in time; last: " in refused.err
+    assert "query: no node could answer in time; last error: " in refused.err
 
 
 @pytest.mark.parametrize("exposed", [".", "cluster.json", "n2", "n2/node.toml"])

@@ -101,7 +101,7 @@ def test_verify_says_that_all_is_well(replog: Replog, log_directory: Path) -> No
     told = replog("wal", "verify", log_directory)
 
     assert told.code == 0
-    assert "all is well: 20 entries" in told.out
+    assert "ok: 20 entries" in told.out
 
 
 def test_verify_and_dump_name_the_damage_and_its_place(replog: Replog, log_directory: Path) -> None:
@@ -121,7 +121,7 @@ def test_verify_and_dump_name_the_damage_and_its_place(replog: Replog, log_direc
     assert damaged.name in dumped.err
     assert dumped.err.count("\n") == 1
     assert len(before) == damaged.stat().st_size
-    assert "damaged: open refuses this log" in replog("wal", "verify", log_directory).out
+    assert "corrupt: this log cannot be opened" in replog("wal", "verify", log_directory).out
 
 
 @pytest.mark.parametrize("command", ["verify", "describe", "dump"])

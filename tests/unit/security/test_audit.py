@@ -56,7 +56,7 @@ def test_the_file_is_rotated_and_one_that_cannot_be_written_is_told(
         AuditLog("n1").refused("10.0.0.1:1", STRANGER, "connect", "no")
 
     assert sorted(path.name for path in tmp_path.iterdir()) == ["audit.log", *(f"audit.log.{n}" for n in (1, 2, 3, 4))]
-    assert "a line of the audit log was not written" in caplog.text
+    assert "failed to write an audit log record" in caplog.text
 
 
 def test_an_admin_hides_no_call_behind_many_others(caplog: pytest.LogCaptureFixture) -> None:

@@ -83,7 +83,7 @@ def test_a_key_is_for_its_user_alone_and_is_never_replaced(authority: Authority,
         assert stat.S_IMODE(os.stat(path).st_mode) == mode
     with pytest.raises(ConfigError, match="a directory without one"):
         authority.certify_node(str(tmp_path / "made" / "n1"), "n1")
-    with pytest.raises(ConfigError, match="a directory without one"):
+    with pytest.raises(ConfigError, match="a directory without a CA"):
         Authority.create(authority.directory)
     Path(files.certificate).unlink()
     authority.certify_node(str(tmp_path / "made" / "n1"), "n1")
@@ -125,12 +125,12 @@ def test_files_that_do_not_fit_are_named(authority: Authority, tmp_path: Path) -
     files = authority.certify_client(str(tmp_path / "anna"), "anna", Role.READER)
     other = authority.certify_client(str(tmp_path / "eve"), "eve", Role.READER)
     Path(files.key).write_bytes(Path(other.key).read_bytes())
-    with pytest.raises(ConfigError, match="the one of the key"):
+    with pytest.raises(ConfigError, match="one that matches the key"):
         authority.renew(str(tmp_path / "anna"))
     Path(files.key).write_text("-----BEGIN PRIVATE KEY-----\nrubbish\n-----END PRIVATE KEY-----\n")
     with pytest.raises(ConfigError, match=r"tls\.key.* no password"):
         authority.renew(str(tmp_path / "anna"))
-    with pytest.raises(ConfigError, match="`replog cert ca` makes one"):
+    with pytest.raises(ConfigError, match="`replog cert ca` creates one"):
         Authority.open(str(tmp_path / "anna"))
 
 
@@ -140,7 +140,7 @@ def test_what_another_authority_has_signed_is_not_renewed(authority: Authority, 
     with open(forged.certificate, "a") as chain:
         chain.write(Path(real.certificate).read_text())
 
-    with pytest.raises(ConfigError, match="that this authority has signed"):
+    with pytest.raises(ConfigError, match="signed by this CA"):
         authority.renew_if_due(str(tmp_path / "eve"))
 
 

@@ -102,7 +102,7 @@ def test_a_mistake_in_a_variable_names_the_variable() -> None:
 def test_all_that_is_missing_is_named_at_once_with_both_places_to_put_it() -> None:
     assert refusal(None, {}) == (
         "node.node_id, node.data_dir, node.certificates: found None, allowed: values in the configuration or in "
-        "REPLOG_NODE_ID, REPLOG_DATA_DIR, REPLOG_CERTIFICATES (or --insecure, for plain text)"
+        "REPLOG_NODE_ID, REPLOG_DATA_DIR, REPLOG_CERTIFICATES (or --insecure, for plaintext)"
     )
     assert refusal(None, {"REPLOG_DATA_DIR": "data", "REPLOG_INSECURE": "true"}) == (
         "node.node_id: found None, allowed: a value in the configuration or in REPLOG_NODE_ID"

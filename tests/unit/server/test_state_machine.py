@@ -48,12 +48,15 @@ def test_a_class_is_found_in_the_current_directory() -> None:
     [
         ("sql", "allowed: module:Class of your state machine, or kv"),
         ("shop_of_test.py:Orders!", "allowed: module:Class of your state machine, or kv"),
-        ("nowhere_of_test:Orders", "allowed: a module that is installed, or lies in "),
-        ("lacks_of_test:Orders", "allowed: a module whose own imports are there (No module named 'not_there_of_test')"),
+        ("nowhere_of_test:Orders", "allowed: a module that is installed, or is in "),
+        (
+            "lacks_of_test:Orders",
+            "allowed: a module whose dependencies are installed (No module named 'not_there_of_test')",
+        ),
         ("raises_of_test:Orders", "allowed: a module that can be imported (ZeroDivisionError: division by zero)"),
         ("shop_of_test:Order", "allowed: a class of shop_of_test, which has no Order"),
         ("shop_of_test:Other", "allowed: a subclass of replog.StateMachine or replog.Replicated, which Other is not"),
-        ("shop_of_test:Unfinished", "allowed: a class that can be made without arguments (TypeError: "),
+        ("shop_of_test:Unfinished", "allowed: a class that can be instantiated without arguments (TypeError: "),
     ],
 )
 def test_what_is_wrong_is_said_with_what_is_allowed(name: str, says: str) -> None:
