@@ -269,7 +269,7 @@ def _survey(fs: FileSystem, directory: str) -> _Survey:
     newest = newest_usable(fs, join(directory, SNAPSHOT_DIRECTORY))
     path = join(directory, WAL_DIRECTORY)
     try:
-        inspection = wal.inspect(fs, path, wal.WalOptions(entry_bytes_max=DATA_BYTES_MAX))
+        inspection = wal.inspect(fs, path, wal.WalOptions(entry_bytes_max=DATA_BYTES_MAX, sole_writer=True))
     except WalMissing:
         raise CommittedEntriesLost(_without_log(directory, path, stored, newest)) from None
     if inspection.damage:

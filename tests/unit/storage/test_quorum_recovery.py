@@ -8,6 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from replog import wal
+from replog.cli.wal.repair import plan_repair, repair
 from replog.codec import encode_membership
 from replog.errors import (
     CommittedEntriesLost,
@@ -150,6 +152,22 @@ def test_damage_is_refused_here_too() -> None:
         plan_lost_quorum_recovery("data", fs=MemoryFileSystem({**contents, last: bytes(flipped)}))
     with pytest.raises(HardStateDamaged):
         plan_lost_quorum_recovery("data", fs=MemoryFileSystem({**contents, "data/hard_state": b"x"}))
+
+
+def test_the_plan_refuses_a_tail_that_the_node_refuses_and_names_the_repair() -> None:
+    files = survivor()
+    last = wal.inspect(files, "data/wal", wal.WalOptions()).segments[-1]
+    contents = files.files()
+    tail = b"\xff" * 40  # a stand-alone log would truncate this as the Go library's leftovers
+    files = MemoryFileSystem({**contents, last.path: contents[last.path][: last.end_offset] + tail})
+
+    with pytest.raises(WalDamaged):
+        open_storage(files)
+    with pytest.raises(WalDamaged, match="replog wal repair"):
+        plan_lost_quorum_recovery("data", fs=files)
+
+    repair(files, plan_repair(files, wal.inspect(files, "data/wal", wal.WalOptions())), wal.WalOptions())
+    assert execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", fs=files), fs=files).index == 151
 
 
 def test_a_log_that_has_lost_its_end_is_recovered_and_the_plan_says_what_was_there() -> None:
