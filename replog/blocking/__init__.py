@@ -1,9 +1,8 @@
-"""replog for programs with threads: Flask, Django, scripts.
+"""The synchronous API, for threaded applications such as Flask, Django and scripts.
 
-`Node` and `ReplogClient` have the names of `replog.Node` and `replog.ReplogClient`, and wait
-instead of being awaited. Each has an event loop in a thread of its own (`loop_thread`). What
-replicated objects bring along (locks, elections, jobs) is in `recipes`. `threaded_node` is for
-asyncio.
+`Node` and `ReplogClient` mirror `replog.Node` and `replog.ReplogClient`, but their methods block.
+Each runs an event loop in a background thread (`loop_thread`). `recipes` has the blocking locks,
+elections, barriers and jobs. `threaded_node` offers the same background thread to asyncio code.
 """
 
 from replog.blocking.client import ReplogClient

@@ -1,4 +1,4 @@
-"""`BlockingAccess`: how a program with threads uses replicated objects."""
+"""`BlockingAccess`: the replicated-object API for threaded applications."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _R = TypeVar("_R")
 
 
 class Caller:
-    """Calls methods of replicated objects with other options than usual."""
+    """Calls methods of replicated objects with custom options. See `BlockingAccess.options`."""
 
     def __init__(
         self,
@@ -51,55 +51,59 @@ class Caller:
 
 
 class BlockingAccess(ABC):
-    """What `replog.blocking.Node` and `replog.blocking.ReplogClient` have in common."""
+    """The replicated-object API of `replog.blocking.Node` and `replog.blocking.ReplogClient`."""
 
     _access: ObjectAccess
-    """The node or client on the loop, which does the work."""
+    """The asynchronous node or client that does the work."""
 
     @property
     @abstractmethod
     def _loop_thread(self) -> LoopThread:
-        """Raises where it does not run."""
+        """Raises if the thread is not running."""
 
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        """Run a command on every node: ``node.call(flags.put, "dark", True)``.
+        """Run a command on every node: `node.call(flags.put, "dark", True)`.
 
-        Returns what the method returns, once a majority holds the command on its synced disks. What
-        the method raises is raised here: as the same exception if the module of its class or Python
-        knows it, otherwise as `CommandFailed`. Nothing has changed then.
+        Returns the method's result once the command is durable on a majority. If the method raises,
+        the state is unchanged and the exception is re-raised here. It keeps its type if that is a
+        builtin or is visible in the module of the object's class, and becomes `CommandFailed`
+        otherwise.
 
-        Raises `TypeError` for wrong arguments, `UpgradePending`, and what `propose` raises.
+        Also raises `TypeError` for wrong arguments, `UpgradePending`, and the errors of `propose`.
         """
         return self._loop_thread.run(lambda: self._access.call(method, *args, **kwargs))
 
     def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        """Ask a query: ``node.read(flags.get, "dark")``.
+        """Run a linearizable query: `node.read(flags.get, "dark")`.
 
-        The answer knows every command that was acknowledged before. Raises what the method raises,
-        as `call` does, and what `query` raises.
+        The result reflects every command acknowledged before the call. Exceptions of the method are
+        re-raised as in `call`. Also raises the errors of `query`.
         """
         return self._loop_thread.run(lambda: self._access.read(method, *args, **kwargs))
 
     def read_with_index(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> tuple[_R, Index]:
-        """As `read`, and the index of the state that gave the answer, to follow it from there::
+        """Like `read`, but also return the log index of the state that was read.
 
-        flags_now, index = node.read_with_index(flags.all)
-        for change in node.changes(flags, since=index): ...
+        Pass the index to `changes` to follow the state without a gap::
+
+            flags_now, index = node.read_with_index(flags.all)
+            for change in node.changes(flags, since=index): ...
         """
         return self._loop_thread.run(lambda: self._access.read_with_index(method, *args, **kwargs))
 
     def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
-        """As a linearizable `query`. Also returns the index of the state that gave the answer."""
+        """Run a linearizable `query`; return its answer and the log index of the state it read."""
         return self._loop_thread.run(
             lambda: self._access.query_with_index(request, timeout=timeout), timeout, reads=True
         )
 
     def changes(self, *objects: Replicated, since: Index | None = None) -> Changes:
-        """Every command that was applied, once, in order: ``for change in node.changes():``.
+        """Iterate over applied commands, in order and once each: `for change in node.changes():`.
 
-        `since`: begin behind this index; None: with what is new from now on. `objects`: only their
-        calls. The loop waits for the next change. It raises `HistoryCompacted` if the log does not
-        go back so far, and `NodeStopped` when the node ends. See `ObjectAccess.changes`.
+        Iteration starts after index `since` (None reports only new commands) and blocks until the
+        next change. `objects` selects whose calls are reported. Raises `HistoryCompacted` if the
+        entries have been compacted, and `NodeStopped` when the node stops. See
+        `ObjectAccess.changes`.
         """
 
         async def begin() -> changes.Changes:
@@ -114,49 +118,45 @@ class BlockingAccess(ABC):
         consistency: Consistency = "linearizable",
         max_age: float | None = None,
     ) -> Caller:
-        """`call` and `read` with other options, as in ``node.options(timeout=2).call(flags.put,
-        ...)``.
+        """Return a `Caller` with custom options: `node.options(timeout=2).call(flags.put, ...)`.
 
-        They mean what they mean for `propose` and `query`.
+        The options have the same meaning as for `propose` and `query`.
         """
         return Caller(self, timeout=timeout, consistency=consistency, max_age=max_age)
 
     def wait_for(self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
-        """Wait until a query gives something true, for at most `seconds`.
-
-        Returns whether it does.
-        """
+        """Wait up to `seconds` for a query to return a true value, and return whether it did."""
         return self._loop_thread.run(lambda: self._access.wait_for(seconds, method, *args, **kwargs))
 
-    # -- what every cluster has -------------------------------------------------------------------
+    # -- recipes ----------------------------------------------------------------------------------
 
     def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = "") -> Lock:
-        """A lock of the whole cluster: ``with node.lock("report", ttl=10) as lease:``.
+        """Return a distributed lock: `with node.lock("report", ttl=10) as lease:`.
 
-        It renews itself. If its holder dies, the next one gets it within `ttl` seconds. `timeout`:
-        how long to wait for it (None: as long as it takes; 0: not at all), then `TimeoutError`.
-        `identifier`: what `Lock.contenders` shows of this one.
+        The lock is renewed automatically. If its holder dies, the next waiter gets it within `ttl`
+        seconds. Acquiring it raises `TimeoutError` after `timeout` seconds (None waits forever, 0
+        does not wait). `identifier` names this contender in `Lock.contenders`.
         """
         return Lock(self, self._access.lock(name, ttl=ttl, timeout=timeout, identifier=identifier))
 
     def semaphore(
         self, name: str, limit: int, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = ""
     ) -> Lock:
-        """As `lock`, for up to `limit` holders at a time. All must give the same limit."""
+        """Like `lock`, but for up to `limit` concurrent holders. All must pass the same limit."""
         return Lock(self, self._access.semaphore(name, limit, ttl=ttl, timeout=timeout, identifier=identifier))
 
     def election(self, name: str, *, ttl: float = 10.0, identifier: str = "") -> Election:
-        """One leader among all who take part: ``for leading in node.election("cron"):``."""
+        """Return a leader election: `for leading in node.election("cron"):`."""
         return Election(lambda: self.lock(name, ttl=ttl, identifier=identifier))
 
     def barrier(self, name: str) -> Barrier:
-        """A barrier that everybody waits at until it is removed."""
+        """Return a barrier that blocks its waiters until it is removed."""
         return Barrier(self, self._access.barrier(name))
 
     def double_barrier(self, name: str, count: int, *, ttl: float = 10.0) -> DoubleBarrier:
-        """A barrier at which `count` participants begin together, and end together."""
+        """Return a barrier at which `count` participants start together and finish together."""
         return DoubleBarrier(self, self._access.double_barrier(name, count, ttl=ttl))
 
     def job(self, queue: Queue[_R], *, ttl: float = 30.0, timeout: float | None = None) -> Working[_R]:
-        """The next job of a queue: ``with node.job(queue) as job: send(job.item)``."""
+        """Take the next job of a queue: `with node.job(queue) as job: send(job.item)`."""
         return Working(self, self._access.job(queue, ttl=ttl, timeout=timeout))

@@ -1,4 +1,4 @@
-"""What a caller has asked of another thread's event loop, and how the result gets back to it."""
+"""Calls into another thread's event loop, and the delivery of their results."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ _SLICE_SECONDS: Final = 0.5
 
 
 class Call(ABC, Generic[_R]):
-    """A coroutine that somebody waits for. It gets a result or an error, whatever happens."""
+    """A coroutine to run for a waiting caller. It always completes, with a result or an error."""
 
     __slots__ = ("_begin", "is_abandoned", "task")
 
     def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]]) -> None:
         self._begin = begin
         self.task: asyncio.Task[_R] | None = None
-        """There once it has begun."""
+        """Set once the call has started."""
         self.is_abandoned = False
-        """Nobody waits any more."""
+        """The caller has stopped waiting."""
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        """On the loop."""
+        """Must be called on the loop."""
         try:
             coroutine = self._begin()
-        except Exception as error:  # noqa: BLE001 - a wrong argument, which belongs to the caller
+        except Exception as error:  # noqa: BLE001 - an invalid argument, reported to the caller
             self.fail(error)
             return
         self.task = loop.create_task(coroutine)
@@ -59,7 +59,7 @@ class Call(ABC, Generic[_R]):
 
 
 class WaitedCall(Call[_R]):
-    """Its caller is a thread that waits."""
+    """A call from a blocked thread."""
 
     __slots__ = ("_error", "_is_done", "_result", "_trace")
 
@@ -80,21 +80,21 @@ class WaitedCall(Call[_R]):
         self._is_done.release()
 
     def wait(self, seconds: float = math.inf) -> bool:
-        """Whether there is a result, or comes in so many seconds."""
+        """Wait up to `seconds`, and return whether the call has completed."""
         return wait_in_slices(lambda slice_seconds: self._is_done.acquire(timeout=slice_seconds), seconds)
 
     def result(self) -> _R:
-        """After `wait`. Raises the coroutine's error."""
+        """Return the result or raise the coroutine's error. Valid after `wait`."""
         if self._error is None:
             return self._result
         try:
             raise own_copy(self._error).with_traceback(self._trace)
         finally:
-            self._error = self._trace = None  # a traceback holds its frames, and this one holds us
+            self._error = self._trace = None  # break the reference cycle through the traceback
 
 
 class AwaitedCall(Call[_R]):
-    """Its caller is on another event loop."""
+    """A call from another event loop."""
 
     __slots__ = ("_outbox", "future")
 
@@ -111,24 +111,24 @@ class AwaitedCall(Call[_R]):
 
 
 class Outbox:
-    """Results on their way to another event loop. One wake-up takes all that are there."""
+    """Delivers results to another event loop, with one wake-up for all that are pending."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self._results: deque[tuple[asyncio.Future[Any], Any, BaseException | None]] = deque()
         self._is_woken = False
-        """As in `LoopThread`, so that no wake-up is lost."""
+        """Follows the protocol of `LoopThread`, so that no wake-up is lost."""
 
     def add(self, future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
-        """From any thread."""
+        """Thread-safe."""
         self._results.append((future, result, error))
         if not self._is_woken:
             self._is_woken = True
-            with suppress(RuntimeError):  # the caller's loop is closed, and nobody waits there
+            with suppress(RuntimeError):  # the caller's loop is closed
                 self.loop.call_soon_threadsafe(self._deliver)
 
     def _deliver(self) -> None:
-        """On the caller's loop."""
+        """Runs on the caller's loop."""
         self._is_woken = False
         while self._results:
             future, result, error = self._results.popleft()
@@ -141,10 +141,10 @@ class Outbox:
 
 
 def wait_in_slices(wait: Callable[[float], bool], seconds: float = math.inf) -> bool:
-    """Call `wait` with a number of seconds until it returns True, or `seconds` have passed.
+    """Call `wait` with short timeouts until it returns True or `seconds` have passed.
 
-    Python loses a signal that comes just before a thread begins to wait: its handler runs when the
-    wait is over. So Ctrl-C or SIGTERM may take as long as a slice, and not for ever.
+    If a signal arrives just before a thread blocks, Python runs its handler only after the wait.
+    Slicing the wait bounds that delay for Ctrl-C and SIGTERM.
     """
     ends = time.monotonic() + seconds
     while not wait(max(0.0, min(_SLICE_SECONDS, ends - time.monotonic()))):
@@ -154,10 +154,10 @@ def wait_in_slices(wait: Callable[[float], bool], seconds: float = math.inf) -> 
 
 
 def own_copy(error: BaseException) -> BaseException:
-    """An error of replog for one caller alone.
+    """Copy a `ReplogError` for one caller.
 
-    All callers of a batch get the same object. If several threads raised it, each would see the
-    frames of the others in its traceback.
+    All callers of a batch receive the same exception object. If several threads raised it, their
+    tracebacks would be mixed.
     """
     if not isinstance(error, ReplogError):
         return error

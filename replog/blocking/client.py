@@ -18,18 +18,18 @@ from replog.types import Index
 
 
 class ReplogClient(BlockingAccess):
-    """A client of a cluster, for any number of threads. It connects with the first request.
+    """A thread-safe, blocking client of a cluster. It connects on the first request.
 
     ::
 
         with replog.blocking.ReplogClient(["10.0.0.1:7000", "10.0.0.2:7000"]) as client:
             client.call(Flags().put, "dark", True)
 
-    One client serves a whole process. What its threads send at the same time leaves as one batch.
-    Make it anywhere, and use it after the process was forked: the first request starts its thread.
-    A fork after that ends it for the child, where every call raises `RuntimeError`.
+    One client can serve a whole process; concurrent commands from its threads are batched. The
+    background thread starts with the first request, so a client may be created before a fork. If it
+    was used before the fork, every call in the child raises `RuntimeError`.
 
-    Arguments and errors are those of `replog.ReplogClient`. Every command is applied once.
+    Arguments and errors are those of `replog.ReplogClient`. Commands are applied exactly once.
     """
 
     _started: LoopThread | None = None
@@ -44,13 +44,15 @@ class ReplogClient(BlockingAccess):
         through_others: bool = True,
         tls: Tls = None,
     ) -> None:
-        """`addresses`: ``host:port`` of some nodes; better of all. These tell where the others are.
+        """Create a client without connecting.
 
-        `cluster_id`: empty for whichever answers. `timeout`: seconds for requests that name none.
-        `follow_leader`: False to stay with the node at the address, so that stale reads show its
-        own state. `through_others`: where the leader cannot be reached from here, have another node
-        hand commands on to it. `tls`: the directory with this client's certificate, or its files;
-        empty for plain text. None: as `replog.security.finding` says.
+        - `addresses`: `host:port` of some nodes, preferably all. The others are discovered.
+        - `cluster_id`: the expected cluster; empty accepts any.
+        - `timeout`: the default request timeout in seconds.
+        - `follow_leader`: False stays with the given node, so that stale reads show its state.
+        - `through_others`: forward commands through another node if the leader is unreachable.
+        - `tls`: the directory or files of the client certificate; empty for plaintext. None uses
+          the lookup of `replog.security.finding`.
         """
         self._client = self._access = AsyncClient(
             addresses,
@@ -65,7 +67,7 @@ class ReplogClient(BlockingAccess):
 
     @property
     def timeout(self) -> float:
-        """Seconds for a request that names none."""
+        """The default request timeout in seconds."""
         return self._client.timeout
 
     @timeout.setter
@@ -74,23 +76,23 @@ class ReplogClient(BlockingAccess):
 
     @property
     def retries(self) -> int:
-        """Attempts beyond the first, of all requests."""
+        """The total number of retries over all requests."""
         return self._client.retries
 
     # -- requests ---------------------------------------------------------------------------------
 
     def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
-        """Commit `command`; returns what the state machine's `apply` returned.
+        """Commit `command` and return the result of the state machine's `apply`.
 
-        It is applied once, however often it has to be sent.
+        The command is applied exactly once, however often it is retried.
         """
         return self._loop_thread.run(lambda: self._client.propose(command, timeout=timeout), timeout)
 
     def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
-        """Commit `commands`, in their order, as one batch.
+        """Commit `commands` in order as one batch, and return their results.
 
-        Over 2 MiB they go as several batches, one after another. Returns their results in order,
-        with a `CommandError` where `apply` raised.
+        More than 2 MiB are split into consecutive batches. A command whose `apply` raised yields a
+        `CommandError`.
         """
         return self._loop_thread.run(lambda: self._client.propose_many(commands, timeout=timeout), timeout)
 
@@ -101,38 +103,38 @@ class ReplogClient(BlockingAccess):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        """Ask the state machine, with the consistency named.
+        """Query the state machine with the given consistency.
 
-        "linearizable" sees every write that was acknowledged before. "lease" does too, as long as
-        the clocks do not drift too much. "stale" sees any earlier state; `max_age` bounds its age
-        in seconds. Raises `QueryFailed` when the state machine refuses the request.
+        `"linearizable"` sees every write acknowledged before the call. So does `"lease"`, provided
+        that clock drift is bounded. `"stale"` may see an older state, whose age `max_age` limits in
+        seconds. Raises `QueryFailed` if the state machine rejects the request.
         """
         return self._loop_thread.run(
             lambda: self._client.query(request, consistency, max_age, timeout), timeout, reads=True
         )
 
     def read_barrier(self, *, timeout: float | None = None) -> Index:
-        """The index that a linearizable read beginning now has to see."""
+        """Return the log index that a linearizable read starting now must observe."""
         return self._loop_thread.run(lambda: self._client.read_barrier(timeout=timeout), timeout, reads=True)
 
     def status(self, address: str | None = None, *, timeout: float | None = None) -> dict[str, Any]:
-        """The status of the node at `address`, with the fields of `NodeStatus`.
+        """Return the status of the node at `address`, with the fields of `NodeStatus`.
 
-        None: the node that leads, as far as this client knows.
+        By default, ask the presumed leader.
         """
         return self._loop_thread.run(lambda: self._client.status(address, timeout=timeout))
 
     @property
     def leader_address(self) -> str:
-        """Where this client believes the leader to be."""
+        """The address of the presumed leader."""
         return self._client.leader_address
 
-    # -- the end ----------------------------------------------------------------------------------
+    # -- closing ----------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """End all sessions. May be called twice.
+        """Close the client and its sessions. Idempotent.
 
-        What is under way in other threads fails with `OutcomeUnknown` or `Unavailable`.
+        Requests in flight in other threads fail with `OutcomeUnknown` or `Unavailable`.
         """
         with self._starting:
             self._is_closed = True

@@ -1,18 +1,18 @@
-"""`LoopThread`: an event loop in a thread of its own, and how other threads and loops use it.
+"""`LoopThread`: an event loop in a background thread, callable from other threads and loops.
 
-A caller puts what it wants into a queue, and wakes the loop unless somebody has done so already.
-The loop takes all that is there. So many callers share one wake-up, and what they send leaves as
-one batch. Results for callers on another event loop go back in the same way.
+A caller enqueues its call and wakes the loop unless a wake-up is already pending. The loop drains
+the queue, so concurrent callers share one wake-up and their commands form one batch. Results return
+to callers on other event loops in the same way.
 
-No lost wake-up: a caller adds its call before it reads `_is_woken`. The loop clears `_is_woken`
-before it takes the calls.
+No wake-up is lost, because a caller enqueues before it reads `_is_woken`, and the loop clears
+`_is_woken` before it drains the queue.
 """
 
 from __future__ import annotations
 
 import asyncio
 import atexit
-import concurrent.futures.thread  # noqa: F401 - its end must be registered before ours, see below
+import concurrent.futures.thread  # noqa: F401 - its exit hook must be registered before ours
 import math
 import os
 import sys
@@ -31,29 +31,27 @@ from replog.validation.arguments import check_seconds
 
 _R = TypeVar("_R")
 Begin = Callable[[], Coroutine[Any, Any, _R]]
-"""Makes the coroutine that a caller wants to have run. It is called on the loop."""
+"""Creates the coroutine to run. It is called on the loop."""
 _GRACE_SECONDS: Final = 0.1
-"""The loop keeps the deadlines. If it is late by this much, as a slow command holds it, the caller
-goes on without it.
-"""
+"""The loop enforces timeouts. If it is stalled this far past one, the caller times out itself."""
 _LAST_ANSWERS_SECONDS: Final = 0.1
-"""Whatever goes on for longer is cancelled at the end."""
+"""How long remaining tasks may run at shutdown before they are cancelled."""
 _EXIT_SECONDS_MAX: Final = 10.0
-"""At the end of the program, all loops together have so long for ending in order."""
+"""The total time for all loops to shut down gracefully at interpreter exit."""
 
 _open: set[LoopThread] = set()
-"""Those of this process that have not ended."""
+"""The running instances of this process."""
 _forks = 0
-"""How often this process was forked from one that had imported this module."""
+"""The fork generation: the number of forks since this module was imported."""
 
 
 class LoopThread:
-    """Runs from `start` until `close`. All methods are for any thread."""
+    """An event loop thread that runs from `start` until `close`. All methods are thread-safe."""
 
     def __init__(self, name: str, finish: Begin[None], gone: Callable[[], Exception]) -> None:
-        """`finish` ends what works on the loop, which then ends itself. It must never hang.
+        """`finish` shuts down the work on the loop before the loop ends. It must never hang.
 
-        `gone` makes the error for those who call later.
+        `gone` creates the error for calls made after that.
         """
         self.name = name
         self._finish = finish
@@ -62,22 +60,22 @@ class LoopThread:
         self._calls: deque[Call[Any]] = deque()
         self._is_woken = False
         self._is_over = False
-        """The loop takes no more calls."""
+        """The loop accepts no more calls."""
         self._is_closing = False
         self._closing = asyncio.Event()
         self._ended: Future[None] = Future()
-        self._ended.set_running_or_notify_cancel()  # so nobody can cancel it
+        self._ended.set_running_or_notify_cancel()  # prevents cancellation
         self._outboxes: dict[asyncio.AbstractEventLoop, Outbox] = {}
         self._loop = _new_loop()
         self._thread = threading.Thread(target=self._run, name=f"replog-{name}", daemon=True)
 
-    # -- from start to end ------------------------------------------------------------------------
+    # -- lifecycle --------------------------------------------------------------------------------
 
     def start(self) -> None:
         _open.add(self)
         try:
             self._thread.start()
-        except BaseException:  # the system has no more threads
+        except BaseException:  # out of threads
             _open.discard(self)
             self._loop.close()
             raise
@@ -87,7 +85,7 @@ class LoopThread:
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.run(self._until_closed())
-        except BaseException as error:  # noqa: BLE001 - whoever closes this gets it
+        except BaseException as error:  # noqa: BLE001 - re-raised by `close`
             failure = error
         self._is_over = True
         self._refuse_calls()
@@ -102,23 +100,23 @@ class LoopThread:
         try:
             await self._finish()
         finally:
-            self._is_over = True  # a task that began now would never end
+            self._is_over = True  # a task started now would never finish
             others = asyncio.all_tasks() - {asyncio.current_task()}
             if others:
-                # Callers have their answers now, and need an iteration or two to take them.
+                # Pending calls have their results, and need an iteration or two to complete.
                 await asyncio.wait(others, timeout=_LAST_ANSWERS_SECONDS)
 
     def begin_closing(self) -> None:
-        """Have everything end in order. Does not wait for it."""
+        """Start a graceful shutdown without waiting for it."""
         self._is_closing = True
         if not self._is_forked:
             with suppress(RuntimeError):  # the loop has ended
                 self._loop.call_soon_threadsafe(self._closing.set)
 
     def close(self) -> None:
-        """`begin_closing`, and wait for the end. May be called again, also when it was interrupted.
+        """Shut down and wait. Safe to repeat, including after an interruption.
 
-        Raises what `finish` has raised. Does nothing in a forked child, which has nothing to close.
+        Re-raises an error of `finish`. Does nothing in a forked child.
         """
         if self._is_forked:
             return
@@ -128,13 +126,13 @@ class LoopThread:
         self._ended.result()
 
     async def aclose(self) -> None:
-        """As `close`, for a caller on another event loop. It goes on when that is cancelled."""
+        """Like `close`, from another event loop. The shutdown continues if this is cancelled."""
         self._check_process()
         self.begin_closing()
         await asyncio.wrap_future(self._ended)
 
     def wait_ended(self, seconds: float = math.inf) -> None:
-        """Wait for the end, but not longer."""
+        """Wait up to `seconds` for the loop to end."""
         wait_in_slices(lambda slice_seconds: bool(wait([self._ended], slice_seconds).done), seconds)
 
     @property
@@ -143,22 +141,21 @@ class LoopThread:
 
     @property
     def is_open(self) -> bool:
-        """It runs in this process, and nobody has closed it."""
+        """Whether the loop runs in this process and has not been closed."""
         return not (self._is_closing or self._is_forked or self.has_ended)
 
     @property
     def _is_forked(self) -> bool:
-        """This process has a copy of everything here, but not the thread."""
+        """Whether this is a forked child, which has the object but not the thread."""
         return self._forks != _forks
 
     # -- calls ------------------------------------------------------------------------------------
 
     def run(self, begin: Begin[_R], timeout: float | None = None, *, reads: bool = False) -> _R:
-        """Run a coroutine on the loop, and wait for its result.
+        """Run a coroutine on the loop and block until it completes.
 
-        `timeout`: the one that the coroutine was given. `reads`: it changes nothing.
-
-        Ctrl-C, or whatever else is raised in the waiting thread, cancels the coroutine.
+        `timeout` is the one that the coroutine was given, and `reads` says that it has no side
+        effects. An exception in the waiting thread, such as Ctrl-C, cancels the coroutine.
         """
         self._check_caller()
         if timeout is not None:
@@ -176,18 +173,17 @@ class LoopThread:
         return call.result()
 
     def run_later(self, begin: Begin[_R]) -> WaitedCall[_R]:
-        """Run a coroutine on the loop. Nothing cancels it but the end of the loop."""
+        """Schedule a coroutine on the loop. Only the loop's shutdown cancels it."""
         self._check_process()
         call = WaitedCall(begin)
         self._add(call, surely=True)
         return call
 
     def run_to_end(self, begin: Begin[object]) -> None:
-        """As `run`, for what gives something back. It goes on when the waiting thread is
-        interrupted.
+        """Like `run`, for releasing a resource: an interruption of the caller does not cancel it.
 
-        Where nobody may wait, as on an event loop, this returns at once. A forked child gives back
-        nothing: its parent still has it.
+        Returns immediately where blocking is not allowed, as on an event loop. Does nothing in a
+        forked child, because the parent still holds the resource.
         """
         if self._is_forked:
             return
@@ -197,7 +193,7 @@ class LoopThread:
             call.result()
 
     async def ask(self, begin: Begin[_R], timeout: float | None = None, *, reads: bool = False) -> _R:
-        """As `run`, for a caller on another event loop."""
+        """Like `run`, from another event loop."""
         self._check_process()
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -230,7 +226,7 @@ class LoopThread:
             )
 
     def _check_caller(self) -> None:
-        """Raise `RuntimeError` where waiting would never end, or stop others."""
+        """Raise `RuntimeError` if blocking would deadlock or stall an event loop."""
         self._check_process()
         if threading.current_thread() is self._thread:
             raise RuntimeError(
@@ -244,10 +240,10 @@ class LoopThread:
             )
 
     def _add(self, call: Call[Any], *, surely: bool = False) -> None:
-        """Hand `call` over.
+        """Enqueue `call`.
 
-        `surely`: wake the loop in any case. Ctrl-C may interrupt the main thread between any two
-        steps, so nobody may rely on a wake-up of its.
+        `surely` wakes the loop unconditionally, without setting `_is_woken`. Ctrl-C can interrupt
+        the main thread between any two steps, so other callers must not rely on its wake-up.
         """
         self._calls.append(call)
         if self._is_over:
@@ -261,16 +257,16 @@ class LoopThread:
     def _wake(self, function: Callable[..., object], *args: Any) -> None:
         try:
             self._loop.call_soon_threadsafe(function, *args)
-        except RuntimeError:  # it was closed a moment ago
+        except RuntimeError:  # the loop has just closed
             self._refuse_calls()
 
     def _abandon(self, call: Call[Any]) -> None:
-        """Nobody waits for it any more."""
+        """Cancel a call whose caller has stopped waiting."""
         call.is_abandoned = True
         self._wake(self._cancel, call)
 
     def _cancel(self, call: Call[Any]) -> None:
-        self._begin_calls()  # if whoever added calls was interrupted before it woke the loop
+        self._begin_calls()  # a caller may have been interrupted before it woke the loop
         if call.task is not None:
             call.task.cancel()
 
@@ -280,13 +276,13 @@ class LoopThread:
         if self._is_over:
             self._refuse_calls()
             return
-        for _ in range(len(calls)):  # who adds one from here on wakes the loop again
+        for _ in range(len(calls)):  # later calls wake the loop again
             call = calls.popleft()
             if not call.is_abandoned:
                 call.start(self._loop)
 
     def _refuse_calls(self) -> None:
-        with suppress(IndexError):  # others may do the same
+        with suppress(IndexError):  # other threads may drain the queue concurrently
             while True:
                 self._calls.popleft().fail(self._gone())
 
@@ -302,7 +298,7 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 
 
 def _close_all() -> None:
-    """The program ends, and somebody has left a node or a client open."""
+    """Close the nodes and clients that are still open at interpreter exit."""
     left = list(_open)
     for each in left:
         each.begin_closing()
@@ -320,19 +316,19 @@ def _after_fork() -> None:
 
 
 def _renew_threads_of_uvloop() -> None:
-    """At its end a process waits for the threads in which uvloop has looked up addresses.
+    """Recreate libuv's thread pool in a forked child by resolving an address.
 
-    A forked child does not have them, and would crash (libuv's `uv__threadpool_cleanup`). Looking
-    up an address makes new ones.
+    At exit, libuv joins the pool's threads (`uv__threadpool_cleanup`). A forked child does not have
+    them and would crash.
     """
-    asyncio._set_running_loop(None)  # that of the parent, if it was forked there
+    asyncio._set_running_loop(None)  # the parent's loop, if the fork happened on one
     loop = _new_loop()
     loop.run_until_complete(loop.getaddrinfo("localhost", 0))
     loop.close()
 
 
-# `atexit` alone would be too late: by then a node cannot use its threads any more. What was
-# registered last runs first, and `concurrent.futures.thread` ends these threads.
+# `atexit` would run too late, after `concurrent.futures.thread` has shut down the executors that a
+# node needs. These hooks run in reverse order of registration, so ours runs first.
 getattr(threading, "_register_atexit", atexit.register)(_close_all)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)

@@ -30,18 +30,17 @@ _R = TypeVar("_R")
 
 
 class Node(BlockingAccess):
-    """One member of a cluster, in a thread of its own.
+    """A cluster member with a blocking API. The node runs in a background thread.
 
     ::
 
         with replog.blocking.Node(cluster, config, flags) as node:
             node.call(flags.put, "dark", True)
 
-    All methods may be called from any thread, and wait for their result. Ctrl-C ends the wait, and
-    the node goes on. Commands, queries and observers run in the node's thread. They must not call
-    the node.
+    All methods are thread-safe. Ctrl-C interrupts the wait but leaves the node running. Commands,
+    queries and observers run in the node's thread and must not call the node.
 
-    After a fork every call raises `RuntimeError`: start a node in the process that uses it.
+    After a fork, every call raises `RuntimeError`: start the node in the process that uses it.
     """
 
     _started: LoopThread | None = None
@@ -57,7 +56,7 @@ class Node(BlockingAccess):
         draw_timeout: Callable[[], int] | None = None,
         observers: Sequence[Observer] = (),
     ) -> None:
-        """Nothing is opened before `start`. The arguments and errors are those of `replog.Node`."""
+        """Takes the arguments of `replog.Node`. Nothing is opened before `start`."""
         self._node = self._access = AsyncNode(
             cluster,
             config,
@@ -73,13 +72,13 @@ class Node(BlockingAccess):
     # -- start and stop ---------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Recover, bind, serve. Returns when the node takes part; it need not have a leader yet.
+        """Recover from disk, bind the address and start serving. Does not wait for a leader.
 
-        From then on SIGTERM stops the node in order before it ends the process, unless the program
-        has a handler of its own. So does the end of the program.
+        From then on the node is stopped gracefully at interpreter exit, and on SIGTERM unless the
+        application has its own handler.
 
-        Raises `StorageError` and its kin (directory), `PortTaken` (address). Then everything that
-        was opened is closed again.
+        Raises a `StorageError` for the data directory or `PortTaken` for the address, after closing
+        everything that it opened.
         """
         thread = self._started = start_thread(self._node, self._started)
         try:
@@ -93,9 +92,9 @@ class Node(BlockingAccess):
         on_sigterm.set_handler()
 
     def stop(self) -> None:
-        """Hand leadership over, finish what is under way, close everything.
+        """Transfer leadership, finish the requests in flight and release all resources.
 
-        May be called twice. It goes on to its end also when the caller is interrupted.
+        Idempotent. The shutdown completes even if the caller is interrupted.
         """
         if self._started is not None:
             self._started.close()
@@ -117,7 +116,7 @@ class Node(BlockingAccess):
         return f"<replog.blocking.Node {self.config.node_id} {state_of(self._started)}>"
 
     def wait_stopped(self) -> None:
-        """Until the node has stopped or failed; then `failure` says which."""
+        """Block until the node has stopped or failed; `failure` tells which."""
         thread = self._loop_thread
         with suppress(NodeStopped):
             thread.run(self._node.wait_stopped)
@@ -125,20 +124,20 @@ class Node(BlockingAccess):
     # -- writing ----------------------------------------------------------------------------------
 
     def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
-        """Replicate `command`, and return what `apply` returned.
+        """Replicate `command` and return the result of `apply`.
 
-        It is then on the synced disks of a majority, and applied here or on the leader. `timeout`:
-        seconds; None: as long as it takes.
+        On return the command is durable on a majority, and applied on this node or the leader.
+        `timeout` is in seconds; None waits forever.
 
         Raises `CommandFailed`, `ProposalTooLarge`, `Busy`, `Unavailable` (nothing was appended),
-        `OutcomeUnknown` (it may be committed or not), `NodeStopped`.
+        `OutcomeUnknown` (it may or may not be committed) or `NodeStopped`.
         """
         return self._loop_thread.run(lambda: self._node.propose(command, timeout=timeout), timeout)
 
     def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
-        """Replicate `commands` as one batch, which costs much less than one by one.
+        """Replicate `commands` as one batch, which is much cheaper than proposing each.
 
-        Returns their results in order, with a `CommandError` where `apply` raised. Errors as in
+        Returns their results in order, with a `CommandError` where `apply` raised. Raises like
         `propose`.
         """
         return self._loop_thread.run(lambda: self._node.propose_many(commands, timeout=timeout), timeout)
@@ -152,49 +151,50 @@ class Node(BlockingAccess):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        """Ask the local state machine, with the consistency named.
+        """Query the local state machine with the given consistency.
 
-        `max_age` bounds a stale read: the answer knows all that was committed so many seconds ago.
-        Raises `Unavailable` when the state is older and no leader renews it in that time.
+        `max_age` bounds a stale read: the answer reflects everything committed at least that many
+        seconds ago. Raises `Unavailable` if the state is older and no leader refreshes it within
+        that time.
         """
         return self._loop_thread.run(
             lambda: self._node.query(request, consistency, max_age, timeout), timeout, reads=True
         )
 
     def read_barrier(self, *, timeout: float | None = None) -> Index:
-        """Wait until the local state has every write that was acknowledged before this call.
+        """Wait until the local state includes every write acknowledged before this call.
 
-        Returns the index that it has at least. Raises `Unavailable` when no leader confirms it.
+        Returns an index that the state has reached. Raises `Unavailable` if no leader confirms it.
         """
         return self._loop_thread.run(lambda: self._node.read_barrier(timeout=timeout), timeout, reads=True)
 
     def lease_read(self, *, timeout: float | None = None) -> Index:
-        """As `read_barrier`, by the leader's lease and without a round of messages."""
+        """Like `read_barrier`, but rely on the leader's lease instead of a quorum round trip."""
         return self._loop_thread.run(lambda: self._node.lease_read(timeout=timeout), timeout, reads=True)
 
     def staleness_seconds(self) -> float:
-        """The local state holds all that was committed so long ago; infinite: that is not known."""
+        """Return an upper bound on the age of the local state in seconds; infinity if unknown."""
         return self._loop_thread.run(lambda: at_once(self._node.staleness_seconds))
 
     # -- operating --------------------------------------------------------------------------------
 
     def transfer_leadership(self, target: NodeId | None = None, *, timeout: float | None = None) -> None:
-        """Hand leadership to `target` (None: the best follower), and wait for it.
+        """Transfer leadership to `target` (by default the best follower) and wait for it.
 
-        Raises `NotLeader`, `UnknownNode`, `MembershipRefused` (a learner), or `Unavailable` when it
-        did not come about in time.
+        Raises `NotLeader`, `UnknownNode`, `MembershipRefused` for a learner, or `Unavailable` on
+        timeout.
         """
         self._loop_thread.run(lambda: self._node.transfer_leadership(target, timeout=timeout))
 
     def change_membership(
         self, changes: Sequence[MembershipChange], *, force: bool = False, timeout: float | None = None
     ) -> EntryId:
-        """Change the membership; returns when the change is committed and applied here.
+        """Change the membership, and return once the change is committed and applied locally.
 
-        `timeout`: seconds to wait for another change, by default two election timeouts. `force`:
-        also if less than a majority of the voters is healthy.
+        `timeout` limits the wait for another change in progress; the default is two election
+        timeouts. `force` proceeds even if less than a majority of the voters is healthy.
 
-        Raises `NotLeader`, `MembershipRefused`, `Busy`, `OutcomeUnknown`.
+        Raises `NotLeader`, `MembershipRefused`, `Busy` or `OutcomeUnknown`.
         """
         return self._loop_thread.run(lambda: self._node.change_membership(changes, force=force, timeout=timeout))
 
@@ -207,10 +207,10 @@ class Node(BlockingAccess):
         force: bool = False,
         timeout: float | None = None,
     ) -> Index:
-        """Put `incoming`, a new node that runs at `address`, in the place of `outgoing`.
+        """Replace the member `outgoing` with `incoming`, a new node running at `address`.
 
-        Returns the index of the membership that it led to. May be called again when it was
-        interrupted, anywhere.
+        Returns the log index of the resulting membership. Safe to repeat after an interruption at
+        any point.
         """
         return self._loop_thread.run(
             lambda: self._node.replace_member(outgoing, incoming, address, force=force, timeout=timeout)
@@ -219,24 +219,25 @@ class Node(BlockingAccess):
     def readmit_member(
         self, node_id: NodeId, address: str = "", *, force: bool = False, timeout: float | None = None
     ) -> Index:
-        """Take a member back whose data directory was wiped or restored. May be called again.
+        """Readmit a member whose data directory was wiped or restored. Safe to repeat.
 
-        Returns the index of the membership.
+        Returns the log index of the resulting membership.
         """
         return self._loop_thread.run(lambda: self._node.readmit_member(node_id, address, force=force, timeout=timeout))
 
     def take_snapshot(self, *, timeout: float | None = None) -> SnapshotMeta | None:
-        """Write a snapshot now, and return its meta when it is durable.
+        """Write a snapshot now, and return its metadata once it is durable.
 
-        That is the newest snapshot's where there is nothing new, and None where nothing is applied.
+        Returns the latest snapshot's metadata if nothing has been applied since, and None if
+        nothing has been applied at all.
         """
         return self._loop_thread.run(lambda: self._node.take_snapshot(timeout=timeout), timeout, reads=True)
 
-    # -- looking ----------------------------------------------------------------------------------
+    # -- status -----------------------------------------------------------------------------------
 
     @property
     def failure(self) -> Exception | None:
-        """Why the node has failed (its disk, or a broken invariant); None while it is well."""
+        """The error that failed the node (a disk error or a broken invariant), or None."""
         return self._node.failure
 
     @property
@@ -245,30 +246,30 @@ class Node(BlockingAccess):
 
     @property
     def applied_index(self) -> Index:
-        """The index of this node's present state. Raises `NodeStopped`."""
+        """The log index of the local state. Raises `NodeStopped`."""
         return self._node.applied_index
 
     @property
     def bound_address(self) -> str:
-        """``host:port`` that the node listens on."""
+        """The `host:port` that the node listens on."""
         return self._node.bound_address
 
     def leader_hint(self) -> tuple[NodeId | None, str | None]:
-        """The leader known here and its address."""
+        """Return the ID and address of the leader, as far as this node knows them."""
         return self._loop_thread.run(lambda: at_once(self._node.leader_hint))
 
     def other_addresses(self) -> list[str]:
-        """Where the other members are reached."""
+        """Return the addresses of the other members."""
         return self._loop_thread.run(lambda: at_once(self._node.other_addresses))
 
     def status(self) -> NodeStatus:
-        """What the node knows now; also after it has stopped or failed."""
+        """Return the node's current status. Also works after it has stopped or failed."""
         if self._started is not None and self._started.has_ended:
             return self._node.status()
         return self._loop_thread.run(lambda: at_once(self._node.status))
 
     def not_ready_reason(self) -> str:
-        """Why the node should get no requests now; empty when it should."""
+        """Return why the node is not ready for requests, or an empty string if it is ready."""
         if self._started is None or self._started.has_ended:
             return self._node.not_ready_reason()
         return self._loop_thread.run(lambda: at_once(self._node.not_ready_reason))
@@ -278,11 +279,11 @@ class Node(BlockingAccess):
         return running_thread(self._node, self._started)
 
 
-# -- what every node in a thread has --------------------------------------------------------------
+# -- shared with ThreadedNode ---------------------------------------------------------------------
 
 
 def start_thread(node: AsyncNode, started: LoopThread | None) -> LoopThread:
-    """A thread for `node`, which stops it at its end."""
+    """Start the thread for `node`. Closing the thread stops the node."""
     name = node.config.node_id
     if started is not None:
         raise RuntimeError(f"{name}: a node can be started only once; create a new Node")
@@ -292,14 +293,14 @@ def start_thread(node: AsyncNode, started: LoopThread | None) -> LoopThread:
 
 
 def running_thread(node: AsyncNode, started: LoopThread | None) -> LoopThread:
-    """Raises `NodeStopped` before the start."""
+    """Raises `NodeStopped` if the node has not been started."""
     if started is None:
         raise NodeStopped(f"{node.config.node_id} has not been started; use `with`, or call `start`")
     return started
 
 
 async def at_once(function: Callable[[], _R]) -> _R:
-    """What has to be looked at on the loop, as it changes there."""
+    """Wrap a synchronous call that reads state owned by the loop, so that it runs there."""
     return function()
 
 
@@ -308,7 +309,7 @@ def state_of(thread: LoopThread | None) -> str:
 
 
 def close_forgotten(owner: object, thread: LoopThread | None) -> None:
-    """Nobody can reach `owner` any more. End its thread, as nobody else can."""
+    """Finalizer of `owner`: warn about a thread that was left open, and close it."""
     if thread is not None and thread.is_open:
         warnings.warn(f"{owner!r} was not closed; use `with`", ResourceWarning, source=owner, stacklevel=2)
         thread.begin_closing()

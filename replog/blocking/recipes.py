@@ -1,8 +1,8 @@
-"""Locks, elections, jobs and barriers for threads.
+"""Blocking locks, elections, jobs and barriers.
 
-The work is done on the loop by `replog.objects.recipes`: it renews what is held, also while the
-thread that holds it is busy. Nobody can stop a thread from outside. So one that may lose a lock has
-to look at its `Lease` now and then.
+They wrap `replog.objects.recipes`, which runs on the background loop and keeps renewing while the
+holding thread is busy. A thread cannot be cancelled, so a lock holder has to check its `Lease`
+regularly.
 """
 
 from __future__ import annotations
@@ -31,34 +31,31 @@ _R = TypeVar("_R")
 
 
 class Lease:
-    """A lock that is held. It is true while that is so: ``while lease: ...``."""
+    """A held lock. It is true for as long as the lock is held: `while lease: ...`."""
 
     def __init__(self, held: lease.Lease) -> None:
-        """On the loop on which `held` is renewed."""
+        """Must be called on the loop that renews `held`."""
         self.name = held.name
         self.token = held.token
-        """Larger than those of all earlier holders. Send it along to whatever the lock protects."""
+        """A fencing token, larger than all earlier holders'. Pass it to the protected resource."""
         self.lost = threading.Event()
-        """Set when the lock is not held any more: it was lost, or released. ``lease.lost.wait(5)``
-        is a pause of five seconds that ends early then.
-        """
+        """Set when the lock is lost or released. `lease.lost.wait(5)` is an interruptible sleep."""
         self._held = held
         self._telling: asyncio.Task[None] | None = None
         self._ahead = time.monotonic() - asyncio.get_running_loop().time()
-        """Of the loop's clock. Only the loop may read that one."""
+        """The offset of `time.monotonic` from the loop's clock, which only the loop may read."""
 
     @property
     def remaining(self) -> float:
-        """Seconds for which the lock is certainly held if no renewal succeeds any more."""
+        """Seconds for which the lock is guaranteed to be held even if no further renewal
+        succeeds.
+        """
         if self.lost.is_set() or self._held.lost.is_set():
             return 0.0
         return max(0.0, self._held._ends + self._ahead - time.monotonic())
 
     def check(self) -> None:
-        """Raise `LeaseLost` unless the lock is still held.
-
-        Call it between the steps of a long work.
-        """
+        """Raise `LeaseLost` unless the lock is still held. Call it between steps of long work."""
         if not self:
             raise LeaseLost(f"the lock {self.name!r}")
 
@@ -70,7 +67,7 @@ class Lease:
 
 
 class Lock:
-    """A lock of the whole cluster, or one of several places.
+    """A distributed lock or semaphore for threads.
 
     ::
 
@@ -79,10 +76,10 @@ class Lock:
                 lease.check()
                 write(page, fencing_token=lease.token)
 
-    If it is lost while the block runs, `lease` becomes false, and the end of the block raises
+    If the lock is lost while the block runs, `lease` becomes false, and leaving the block raises
     `LeaseLost`.
 
-    Many threads may use one object, and wait for each other as for a lock of Python's.
+    Threads may share one `Lock`; they exclude each other as with `threading.Lock`.
     """
 
     def __init__(self, access: BlockingAccess, inner: lock.Lock) -> None:
@@ -91,7 +88,6 @@ class Lock:
         self._access = access
         self._lock = inner
         self._leases: dict[threading.Thread, Lease] = {}
-        """By thread."""
         self._blocks = Blocks[tuple[threading.Thread, Lease]]()
 
     @overload
@@ -99,17 +95,17 @@ class Lock:
     @overload
     def acquire(self, blocking: bool, timeout: float | None = None) -> Lease | None: ...
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> Lease | None:
-        """Wait for the lock; those who came first get it first. Then renew it until `release`.
+        """Acquire the lock, in FIFO order, and keep renewing it until `release`.
 
-        Raises `TimeoutError` after `timeout` seconds (None: that of the lock; 0: do not wait).
-        `blocking`: False: do not wait, and return None if somebody holds it.
+        Raises `TimeoutError` after `timeout` seconds (None uses the lock's own timeout, 0 does not
+        wait). With `blocking=False`, returns None instead of waiting if the lock is held.
         """
         thread, user = self._access._loop_thread, threading.current_thread()
         try:
             lease = thread.run(lambda: self._acquire(user, blocking, timeout))
         except Exception:
             raise
-        except BaseException:  # Ctrl-C, and the lock may have come at the same moment
+        except BaseException:  # Ctrl-C may race with the grant of the lock
             thread.run_later(lambda: self._lock._release_for(user))
             raise
         if lease is not None:
@@ -125,9 +121,9 @@ class Lock:
         return mine
 
     def release(self) -> None:
-        """Give the lock to the next one. If no node can be reached, it expires by itself.
+        """Release the lock. If no node is reachable, it expires after its TTL.
 
-        Another thread than the one that has acquired it may do so, if that is the only one.
+        Any thread may release the lock if exactly one thread holds it through this object.
         """
         user = threading.current_thread()
         if user in self._leases or len(self._leases) == 1:
@@ -155,20 +151,20 @@ class Lock:
 
     @property
     def is_acquired(self) -> bool:
-        """Whether this object holds the lock now, for any thread."""
+        """Whether any thread currently holds the lock through this object."""
         return any(list(self._leases.values()))
 
     def contenders(self) -> list[str]:
-        """The identifiers of all who hold the lock or wait for it, in their order."""
+        """Return the identifiers of all holders and waiters, in queue order."""
         return self._access._loop_thread.run(self._lock.contenders)
 
     def lease_holders(self) -> list[str]:
-        """The identifiers of those who hold it."""
+        """Return the identifiers of the current holders."""
         return self._access._loop_thread.run(self._lock.lease_holders)
 
 
 async def _tell(held: lease.Lease, mine: Lease) -> None:
-    """Pass on that the lock is lost, also when the loop ends."""
+    """Propagate the loss of the lock to the thread, including when the loop shuts down."""
     try:
         await held.lost.wait()
     finally:
@@ -176,7 +172,7 @@ async def _tell(held: lease.Lease, mine: Lease) -> None:
 
 
 class Election:
-    """Says when this participant begins to lead, and when it has lost that.
+    """A leader election that reports when this participant gains and loses leadership.
 
     ::
 
@@ -185,26 +181,26 @@ class Election:
                 run_what_is_due()
                 leading.lost.wait(1)
 
-    Each item is a `Lease`, which is true while this one leads. When that is over it comes once
-    more, and is false: ``if leading: start() else: stop()``. Who leaves the loop gives up
-    leadership.
+    Each item is a `Lease`, which is true while this participant leads. When leadership is lost, the
+    same lease is yielded again, now false, which allows `if leading: start() else: stop()`. Leaving
+    the loop resigns leadership.
     """
 
     def __init__(self, make_lock: Callable[[], Lock]) -> None:
-        """Who takes part twice needs two locks."""
-        make_lock()  # a wrong argument raises now, and not where the election begins
+        """`make_lock` is a factory because each candidacy needs its own lock."""
+        make_lock()  # validate the arguments now rather than at the first use
         self._make_lock = make_lock
 
     def run(self, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        """Wait until this one leads, call `function`, and give up leadership when it returns.
+        """Wait for leadership, call `function`, and resign when it returns.
 
-        If leadership was lost before, `LeaseLost` is raised then.
+        If leadership was lost meanwhile, `LeaseLost` is raised after `function` returns.
         """
         with self._make_lock():
             return function(*args, **kwargs)
 
     def contenders(self) -> list[str]:
-        """The identifiers of all who take part; the first one leads."""
+        """Return the identifiers of all participants, the leader first."""
         return self._make_lock().contenders()
 
     def __iter__(self) -> Iterator[Lease]:
@@ -220,7 +216,7 @@ class Election:
 
 
 class Changes:
-    """The changes behind `index`: ``for change in changes:``. See `BlockingAccess.changes`."""
+    """An iterator over the commands applied after `index`. See `BlockingAccess.changes`."""
 
     def __init__(self, access: BlockingAccess, following: changes.Changes) -> None:
         self._access = access
@@ -228,7 +224,7 @@ class Changes:
 
     @property
     def index(self) -> Index | None:
-        """All changes up to here were given. None: that is not known before the first step."""
+        """All changes up to this index have been delivered. May be None before the first step."""
         return self._changes.index
 
     def __iter__(self) -> Self:
@@ -239,13 +235,13 @@ class Changes:
 
 
 class Working(Generic[_T]):
-    """One job, taken for the time of a block. See `BlockingAccess.job`.
+    """A context manager that claims one job for the duration of a block. See `BlockingAccess.job`.
 
-    The job is done when the block ends. If the block raises, the job is given out again after a
-    pause, which grows with each failure. If this process dies, or cannot reach the cluster, it is
-    given out again after `ttl` seconds.
+    The job is acknowledged when the block ends. If the block raises, the job is redelivered with
+    exponential backoff. If the process dies or cannot reach the cluster, it is redelivered after
+    `ttl` seconds.
 
-    Many threads may use one object. Each gets jobs of its own.
+    Threads may share one object; each gets its own jobs.
     """
 
     def __init__(self, access: BlockingAccess, working: queue.Working[_T]) -> None:
@@ -253,7 +249,7 @@ class Working(Generic[_T]):
         self._working = working
 
     def __enter__(self) -> queue.Job[_T]:
-        """Raises `TimeoutError` if there is no job in time."""
+        """Claim a job. Raises `TimeoutError` if none arrives in time."""
         thread, user = self._access._loop_thread, threading.current_thread()
         call: list[queue.Job[_T]] = []
 
@@ -269,20 +265,20 @@ class Working(Generic[_T]):
             return thread.run(enter)
         except Exception:
             raise
-        except BaseException:  # Ctrl-C, and the job may have come at the same moment
+        except BaseException:  # Ctrl-C may race with the delivery of a job
             thread.run_later(give_back)
             raise
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Raises `LeaseLost` if the job was given to somebody else meanwhile."""
+        """Finish the job. Raises `LeaseLost` if the claim was lost meanwhile."""
         user = threading.current_thread()
         self._access._loop_thread.run_to_end(lambda: self._working._leave_for(user, kind))
 
 
 class Barrier:
-    """Everybody who comes to it waits while it is there: `create`, `remove`, `wait`."""
+    """A distributed barrier: `wait` blocks from `create` until `remove`."""
 
     def __init__(self, access: BlockingAccess, barrier: barriers.Barrier) -> None:
         self.name = barrier.name
@@ -290,28 +286,28 @@ class Barrier:
         self._barrier = barrier
 
     def create(self) -> bool:
-        """Put it up. Returns False if it was there."""
+        """Create the barrier. Returns False if it already exists."""
         return self._access._loop_thread.run(self._barrier.create)
 
     def remove(self) -> bool:
-        """Take it away, and let everybody pass. Returns False if it was not there."""
+        """Remove the barrier and release all waiters. Returns False if it did not exist."""
         return self._access._loop_thread.run(self._barrier.remove)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is removed, at most for `timeout` seconds. Returns whether it is."""
+        """Wait up to `timeout` seconds for the barrier's removal. Returns False on timeout."""
         return self._access._loop_thread.run(lambda: self._barrier.wait(timeout))
 
 
 class DoubleBarrier:
-    """`count` participants begin together and end together.
+    """A distributed barrier at which `count` participants start together and finish together.
 
     ::
 
-        with node.double_barrier("import", 3):     # waits until three are here
+        with node.double_barrier("import", 3):     # waits until three have entered
             import_my_part()
                                                    # waits until all have finished
 
-    A participant that dies counts as one that has left, after `ttl` seconds.
+    A participant that dies is treated as having left after `ttl` seconds.
     """
 
     def __init__(self, access: BlockingAccess, barrier: barriers.DoubleBarrier) -> None:

@@ -1,4 +1,4 @@
-"""`ThreadedNode`: for asyncio, a node in a thread of its own."""
+"""`ThreadedNode`: a node in a background thread, with an asyncio API."""
 
 from __future__ import annotations
 
@@ -32,22 +32,22 @@ _P = ParamSpec("_P")
 
 
 class ThreadedNode(ObjectAccess):
-    """A `Node` that goes on while your event loop stands still.
+    """A `Node` that runs in its own thread, so that it survives stalls of your event loop.
 
     ::
 
         async with replog.ThreadedNode(cluster, config, flags) as node:
             await node.call(flags.put, "dark", True)
 
-    A handler that blocks for seconds would cost a `Node` its leadership, and keep other callers
-    waiting. Here it costs neither. A call takes a little longer.
+    A handler that blocks the loop for seconds would cost a plain `Node` its leadership and delay
+    its other clients. `ThreadedNode` avoids both, at slightly higher latency per call.
 
-    Names, arguments and errors are those of `replog.Node`. What answers at once there has to be
-    awaited here: `status`, `leader_hint`, `other_addresses`, `staleness_seconds`,
-    `not_ready_reason`. Any event loop of the process may use it.
+    Methods, arguments and errors are those of `replog.Node`, except that these must be awaited:
+    `status`, `leader_hint`, `other_addresses`, `staleness_seconds` and `not_ready_reason`. Any
+    event loop in the process may use the node.
 
-    Locks are renewed on your loop. So give them a `ttl` of three times what a handler may take.
-    Commands, queries and observers run in the node's thread.
+    Locks are renewed on your loop, so give them a `ttl` of three times the longest stall. Commands,
+    queries and observers run in the node's thread.
     """
 
     _objects_ready = False
@@ -215,7 +215,7 @@ class ThreadedNode(ObjectAccess):
         """See `replog.Node.take_snapshot`."""
         return await self._loop_thread.ask(lambda: self._node.take_snapshot(timeout=timeout), timeout, reads=True)
 
-    # -- looking ----------------------------------------------------------------------------------
+    # -- status -----------------------------------------------------------------------------------
 
     @property
     def failure(self) -> Exception | None:
@@ -233,7 +233,7 @@ class ThreadedNode(ObjectAccess):
 
     @property
     def bound_address(self) -> str:
-        """``host:port`` that the node listens on."""
+        """The `host:port` that the node listens on."""
         return self._node.bound_address
 
     async def leader_hint(self) -> tuple[NodeId | None, str | None]:
