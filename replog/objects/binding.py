@@ -1,8 +1,8 @@
-"""What ties an object to its name in a cluster.
+"""The binding of an object to its name in a cluster.
 
-An object of a node is *hosted*: it is the state, and its commands run through the log alone. Any
-other object only stands for one with its name, so that a program without a node can write
-``client.call(flags.put, "dark", True)`` as well.
+A node's object is *hosted*: it holds the state, and its commands run only through the log. Any
+other instance is a stub for the hosted object of the same name, which lets a client write
+`client.call(flags.put, "dark", True)`.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ _T = TypeVar("_T", bound=Replicated)
 
 
 class Applying(Protocol):
-    """Who applies commands."""
+    """The state machine that applies an object's commands."""
 
     thread: int
-    """The thread that does so now; 0: none does."""
+    """The ID of the thread that is applying commands; 0 for none."""
 
 
 class Binding:
@@ -32,7 +32,7 @@ class Binding:
     __slots__ = ("_by", "methods", "name", "on_notify")
 
     def __init__(self, name: str, methods: Mapping[Any, Method], by: Applying | None) -> None:
-        """`by`: who applies commands to the object; None: it stands for another one."""
+        """`by` applies the object's commands; None for a stub."""
         self.name = name
         self.methods = methods
         self.on_notify: Callable[[tuple[str, ...]], None] | None = None
@@ -45,12 +45,12 @@ class Binding:
 
     @property
     def applying(self) -> int:
-        """The thread that may run commands of the object directly; 0: none may."""
+        """The ID of the thread that may run the object's commands directly; 0 for none."""
         return self._by.thread if self._by is not None else get_ident()
 
 
 def named(name: str, instance: _T) -> _T:
-    """Give an object another name in the cluster than that of its class. Returns the object.
+    """Set the object's name in the cluster, which defaults to its class name, and return it.
 
     Nodes and clients must use the same name.
     """
@@ -63,21 +63,21 @@ def named(name: str, instance: _T) -> _T:
 
 
 def check_object(name: str, value: object) -> None:
-    """Raise `WrongArgument` unless `value` is an object of a subclass of `Replicated`."""
+    """Raise `WrongArgument` unless `value` is an instance of `Replicated`."""
     if not isinstance(value, Replicated):
         hint = f", as {value.__name__}() makes one" if isinstance(value, type) else ""
         raise WrongArgument(name, value, f"an object of a subclass of Replicated{hint}")
 
 
 def name_in_cluster(instance: Replicated) -> str:
-    """The one that `named` has given, or that of the class. Raises `WrongArgument`."""
+    """The name set by `named`, or else the class name. Raises `WrongArgument`."""
     check_object("object", instance)
     binding = instance._replog
     return type(instance).__name__ if binding is None else str(binding.name)
 
 
 def method_of(method: object) -> Method:
-    """What is known of a bound method such as ``flags.put``."""
+    """Describe a bound method such as `flags.put`."""
     instance = getattr(method, "__self__", None)
     if not isinstance(instance, Replicated):
         raise WrongArgument("method", method, "a method of a replicated object, as in `node.call(flags.put, ...)`")

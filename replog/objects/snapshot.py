@@ -40,7 +40,7 @@ def check_format(body: bytes) -> None:
 
 
 class Writer:
-    """A snapshot that is written only if it can be read again."""
+    """Writes a snapshot after verifying that it can be restored."""
 
     def __init__(
         self,
@@ -55,9 +55,9 @@ class Writer:
         self._body = body
 
     def write(self, sink: BinaryIO) -> None:
-        """Raises `SnapshotDamaged` or `TypeError` if it would bring back another state.
+        """Raises `SnapshotDamaged` or `TypeError` if the snapshot would restore a different state.
 
-        The log is kept then, so nothing is lost.
+        The log is not compacted in that case, so nothing is lost.
         """
         for name, each in self._hosted.items():
             each.state.check_restored(self._surveys[name], self._objects[name])

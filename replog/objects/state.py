@@ -1,11 +1,11 @@
-"""The state of an object as bytes, and back.
+"""Serialization of an object's state.
 
-The state is all that `__init__` has set. Each attribute has a type (`replog.objects.annotations`),
-so a dataclass comes back as a dataclass and a tuple as a tuple. An attribute of type `Any` comes
-back as what JSON knows, and bytes.
+The state is every attribute that `__init__` sets. Attributes are decoded by their type
+(`replog.objects.annotations`), so dataclasses and tuples round-trip. An attribute of type `Any` is
+restored as JSON types and bytes.
 
-Versions of the application may have different attributes. One that a snapshot lacks begins as
-`__init__` has set it. One that only the snapshot has is kept as it is, for the next snapshot.
+Attributes may differ between application versions. One that is missing from a snapshot gets its
+initial value. One that only the snapshot has is carried over unchanged into the next snapshot.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from replog.objects.survey import Survey, difference, survey
 
 Attributes = Mapping[str, msgspec.Raw]
 _SMALL: Final = 10_000
-"""Values of a state that can be checked in some milliseconds."""
+"""The number of values that can be verified in a few milliseconds."""
 _TINY: Final = 1_000
-"""Values of a state that can be copied in one or two."""
+"""The number of values that can be copied in a millisecond or two."""
 
 
 class StateCodec:
     """Encodes the attributes of one object."""
 
     def __init__(self, instance: Replicated) -> None:
-        """Raises `WrongClass`, which names class, attribute and type."""
+        """Raises `WrongClass`, naming the class, attribute and type that are not supported."""
         cls = type(instance)
         self._class = cls.__name__
         slots = [name for base in cls.__mro__ if base is not Replicated for name in base.__dict__.get("__slots__", ())]
@@ -40,7 +40,7 @@ class StateCodec:
             raise WrongClass(f"{self._class}: has __slots__ ({', '.join(slots)}); leave them out")
         check_constants(cls)
         variables = type_variables(instance)
-        vars(instance).pop("__orig_class__", None)  # `typing` puts it there; nobody needs it any more
+        vars(instance).pop("__orig_class__", None)  # set by `typing`, and not part of the state
         hints = attribute_types(instance, variables)
         for name, hint in hints.items():
             where = f"{self._class}.{name}"
@@ -48,7 +48,7 @@ class StateCodec:
         self.names = frozenset(hints)
         self._decoders = {name: msgspec.msgpack.Decoder(hint) for name, hint in hints.items()}
         self._in_order = dict.fromkeys(vars(instance), msgspec.Raw())
-        """A command may go over `vars(self)`."""
+        """Preserves the attribute order, because a command may iterate over `vars(self)`."""
         self._initial: dict[str, msgspec.Raw] = {}
         try:
             self._initial = self.encode(instance)
@@ -57,10 +57,7 @@ class StateCodec:
             raise WrongClass(f"{error}; this is how it begins") from error
 
     def encode(self, instance: Replicated) -> dict[str, msgspec.Raw]:
-        """Each attribute as it is now.
-
-        Raises `TypeError`, which names the one that cannot be encoded.
-        """
+        """Encode each attribute. Raises `TypeError`, naming one that cannot be encoded."""
         encoded = {}
         for name, value in sorted(vars(instance).items()):
             if name not in self.names:
@@ -72,14 +69,14 @@ class StateCodec:
         return encoded
 
     def encode_small(self, instance: Replicated) -> dict[str, msgspec.Raw] | None:
-        """As `encode`; None for a large state, or a spoilt one."""
+        """Like `encode`, but return None if the state is large or cannot be encoded."""
         try:
             return self.encode(instance) if survey(self._class, vars(instance), _SMALL) is not None else None
         except TypeError:
             return None
 
     def decode(self, encoded: Attributes) -> dict[str, Any]:
-        """New attributes. Raises `SnapshotDamaged`, which names the one that has another type."""
+        """Decode the attributes. Raises `SnapshotDamaged`, naming one of the wrong type."""
         attributes = {}
         for name, raw in {**self._in_order, **self._initial, **encoded}.items():
             if name in self._decoders:
@@ -94,11 +91,11 @@ class StateCodec:
         return {name: msgspec.Raw(bytes(raw)) for name, raw in encoded.items() if name not in self.names}
 
     def survey(self, instance: Replicated) -> Survey:
-        """For `check_restored`. Raises `TypeError` if one value stands in two places."""
+        """The input of `check_restored`. Raises `TypeError` if a value is aliased."""
         return survey(self._class, vars(instance)) or {}
 
     def check_restored(self, now: Survey, encoded: Attributes) -> None:
-        """Raise `TypeError` or `SnapshotDamaged` if `encoded` is restored as another state."""
+        """Raise `TypeError` or `SnapshotDamaged` unless `encoded` restores the same state."""
         decoded = self.decode(encoded)
         changed = difference(now, survey(self._class, decoded) or {})
         if changed:
@@ -111,7 +108,7 @@ class StateCodec:
                 )
 
     def check_small(self, instance: Replicated) -> bool:
-        """Raise `TypeError` if a snapshot would not bring back the state of `instance`.
+        """Raise `TypeError` if the state of `instance` would not round-trip through a snapshot.
 
         Returns False for a large state, which is not checked.
         """
@@ -121,25 +118,25 @@ class StateCodec:
         try:
             self.check_restored(now, self.encode(instance))
         except SnapshotDamaged as error:
-            raise TypeError(str(error)) from None  # the node's log would have three tracebacks
+            raise TypeError(str(error)) from None  # avoid logging three tracebacks
         return True
 
     def is_tiny(self, instance: Replicated) -> bool:
-        """Whether a copy of it takes a millisecond or two. A spoilt state is none."""
+        """Whether the state can be encoded, and copied in a millisecond or two."""
         try:
             return survey(self._class, vars(instance), _TINY) is not None and bool(self.encode(instance))
         except TypeError:
             return False
 
     def first_change(self, instance: Replicated, other: Mapping[str, Any]) -> str | None:
-        """The name of an attribute that is not the same in `other`."""
+        """The name of the first attribute that differs in `other`, or None."""
         for name, value in vars(instance).items():
             if name not in other or encode_in_order(value) != encode_in_order(other[name]):
                 return name
         return None
 
     def is_exact(self, instance: Replicated) -> bool:
-        """Whether it was checked, and a snapshot would bring it back."""
+        """Whether the state is small enough to check, and round-trips through a snapshot."""
         try:
             return self.check_small(instance)
         except TypeError:

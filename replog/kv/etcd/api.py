@@ -1,7 +1,7 @@
-"""etcd's v3 API on a node that has the key-value store, beside replog's own services.
+"""etcd's v3 API, served next to replog's own services by a node that runs the key-value store.
 
-Each method is written once (`Method`) and served twice: as gRPC, and as JSON on the same address
-(`replog.kv.etcd.pages`).
+Each method is defined once (`Method`) and served both as gRPC and as JSON (`replog.kv.etcd.pages`),
+on the same address.
 """
 
 from __future__ import annotations
@@ -51,29 +51,29 @@ if TYPE_CHECKING:
 logger = named_logger("replog.etcd")
 
 CALLS_MAX: Final = 100_000
-"""Calls under way on all connections. One client has half."""
+"""Calls in flight over all connections. One client may use half."""
 _JOINED_BYTES_MAX: Final = 256 * 1024
 """A response up to this size is sent in one piece."""
 _LOOK_SECONDS: Final = 0.25
 _KNOWN_SECONDS_MAX: Final = 1.0
-"""For a follower to learn of a write that was answered."""
+"""How long a follower waits to apply a write that the leader has acknowledged."""
 _LEAVING_PARTS: Final = 8
-"""The quota may be exceeded by one such part while the memory of what was compacted is freed."""
+"""The quota may be exceeded by this fraction (1/n) while compacted versions are being freed."""
 _FREED_PER_STEP: Final = 2048
-"""`free_compacted` does as much in one step as a batch of so many writes would."""
+"""One step of `free_compacted` frees as much as a batch of this many writes."""
 _WITHOUT_REVISION: Final = Alarm | AuthCommand | Compact
-"""Commands that change what may be read, but no key."""
+"""Commands that affect reads without changing the revision."""
 _LEADERLESS_LOOKS: Final = 4
-"""After so many, a stream that needs a leader ends."""
+"""Checks without a leader after which a stream that requires one fails."""
 
 
 class EtcdApi:
-    """Give this to `Node` as its `services`."""
+    """etcd's v3 API for a node with a `KeyValueStore`. Pass it to `Node` as `services`."""
 
     def __init__(
         self, node: Node, options: EtcdOptions | None = None, *, on_lone_read: Callable[[], None] = lambda: None
     ) -> None:
-        """`on_lone_read`: called when a read without company has begun. It must not raise."""
+        """`on_lone_read` is called when an unbatched read has started. It must not raise."""
         assert isinstance(node.state_machine, KeyValueStore), "etcd's API needs the key-value store"
         self.node = node
         self.store = node.state_machine
@@ -88,7 +88,7 @@ class EtcdApi:
         self.header_begins = pb.ResponseHeader(
             cluster_id=self.cluster_number, member_id=self.member_number
         ).SerializeToString()
-        """What all headers of answers have in common, encoded."""
+        """The encoded fields that all response headers share."""
         self.query_time = TaskBudget()
         self.answers = Quota("answers that are put together", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
@@ -99,7 +99,7 @@ class EtcdApi:
             waits: RequestQuota("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
             for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
         }
-        """By `Method.waits`. Locks that wait must not keep out the call that unlocks."""
+        """Quotas by `Method.waits`, so that waiting lock calls cannot starve the unlock call."""
         self._message_bytes_max = self.options.message_bytes_max
         self._is_raising_alarm = False
         self._clock = Clock(node, self.store)
@@ -131,7 +131,7 @@ class EtcdApi:
         self.spawn(self._look())
 
     async def stop(self) -> None:
-        """Calls under way are given up, and streams are told."""
+        """Cancel the calls in flight and fail the open streams."""
         self._is_closing = True
         for work in self._streams:
             work.cancel()
@@ -141,7 +141,7 @@ class EtcdApi:
             await asyncio.wait(self._tasks)
 
     async def page(self, request: Request) -> Response | None:
-        """The answer to an HTTP request; None: it is not for this API."""
+        """Serve an HTTP request, or return None if it is not for this API."""
         return await self._pages.answer(request)
 
     @property
@@ -149,7 +149,7 @@ class EtcdApi:
         return self.answers.requests_refused + sum(room.refused for room in (self.hub.room, *self.rooms.values()))
 
     async def _look(self) -> None:
-        """A snapshot may have replaced the state, which nobody is told. And time goes on."""
+        """Poll for what raises no event: a restored snapshot, timeouts and an exceeded quota."""
         while True:
             self.hub.look()
             self._clock.look(has_leader=self.has_leader)
@@ -159,7 +159,7 @@ class EtcdApi:
             await asyncio.sleep(_LOOK_SECONDS)
 
     def _raise_alarm(self) -> None:
-        """What others have written is too much for this node."""
+        """Raise NOSPACE because writes through other nodes have exceeded this node's quota."""
         if (self.member_number, pb.NOSPACE) not in self.store.alarms and not self._is_raising_alarm:
             self._is_raising_alarm = True
             self.later(self._ask_for_alarm())
@@ -174,7 +174,7 @@ class EtcdApi:
 
     @cached_property
     def gate(self) -> Gate:
-        """The node's, which is there from its start on."""
+        """The node's gate, available once the node has started."""
         return self.node._gate
 
     @property
@@ -183,17 +183,17 @@ class EtcdApi:
 
     @property
     def size_bytes(self) -> int:
-        """What the quota is for: all that clients can make the store keep."""
+        """The size that counts against the quota: everything that clients can make it store."""
         return self.store.versions.size_bytes + self.store.leases.size_bytes
 
     def has_room(self, size_bytes: int) -> bool:
-        """Whether the quota allows so much more. What was compacted does not count for long."""
+        """Whether `size_bytes` more fit the quota, with slack while compacted data is freed."""
         quota, wanted = self.options.quota_bytes, self.size_bytes + size_bytes
         return wanted <= quota or (self.store.versions.hurry() and wanted <= quota + quota // _LEAVING_PARTS)
 
     @property
     def alarms(self) -> list[tuple[int, int]]:
-        """Member and kind of those that clients can read. The state may have others."""
+        """Member and kind of the alarms that the API can represent. The store may hold others."""
         return sorted(
             (member, kind)
             for member, kind in self.store.alarms
@@ -209,9 +209,9 @@ class EtcdApi:
         )
 
     async def write(self, command: bytes, copied_bytes: int = 0) -> bytes:
-        """As `propose`, for what needs room. Raises `Refused` if there is none.
+        """Like `propose`, but subject to the quota. Raises `Refused` if it is exceeded.
 
-        `copied_bytes`: what the command writes beside its own bytes.
+        `copied_bytes` is what the command stores in addition to its own payload.
         """
         self.check_not_corrupt()
         if any(kind == pb.NOSPACE for _, kind in self.store.alarms):
@@ -241,7 +241,7 @@ class EtcdApi:
         return await self.node.propose(command, timeout=self.request_seconds_max)
 
     async def ask(self, command: Command, *, needs_room: bool = False) -> StoreAnswer:
-        """Have a command done, and known here."""
+        """Propose a command and wait until this node has applied it."""
         payload = encode_command(command)
         if needs_room:
             answer = decode_answer(await self.write(payload, copied_bytes_max(self.store.versions, command)))
@@ -253,28 +253,28 @@ class EtcdApi:
         return answer
 
     async def until_known(self, revision: int | None) -> None:
-        """Wait until this node has what the leader has answered. None: that has no revision.
+        """Wait until this node has applied an acknowledged command; None if it has no revision.
 
-        So whoever has written here finds it in watches and stale reads of the same node. And a user
-        who lost a right here has lost it when that is answered.
+        This gives read-your-writes for watches and stale reads on the same node, and makes a
+        revoked permission take effect here before the response is sent.
         """
         if (self.store.revision < revision) if revision is not None else not self.node.is_leader:
-            with suppress(ReplogError):  # it is committed, whatever happens now
+            with suppress(ReplogError):  # the command is committed regardless
                 await self.node.read_barrier(timeout=_KNOWN_SECONDS_MAX)
 
     def has_newest_state(self) -> bool:
-        """Whether a lease allows to read the store now, without asking anybody."""
+        """Whether the leader's lease allows a read now, without a round trip."""
         return self.options.lease_reads and self.node._has_newest_state()
 
     async def read(self, *, stale: bool = False) -> None:
-        """Wait until the store may be read, until the loop's next iteration."""
+        """Wait until the store may be read. That holds until the next loop iteration."""
         if not stale and not self.has_newest_state():
             await self._confirm_read()
         await self.query_time.wait()
         await self.gate.enter()
 
     async def assemble(self, call: Call, steps: Generator[Message, None, None]) -> Encoded:
-        """The response that consists of what `steps` yields. Raises `Busy` if it gets too large."""
+        """Encode what `steps` yields as one response. Raises `Busy` if it exceeds the quota."""
         parts: list[bytes] = []
         held_bytes = 0
         try:
@@ -291,7 +291,7 @@ class EtcdApi:
         return Encoded(type(step), parts if held_bytes > _JOINED_BYTES_MAX else [b"".join(parts)])
 
     async def _confirm_read(self) -> None:
-        """A read that loses its leader is confirmed by the next one."""
+        """Run a read barrier, and retry once if the leader is lost during it."""
         self.gate.admit()
         had_leader = self.has_leader
         confirm = self.node.lease_read if self.options.lease_reads else self.node.read_barrier
@@ -339,7 +339,7 @@ class EtcdApi:
     async def run(
         self, method: Method, request: Message, call: Call, seconds: float | None = None
     ) -> Message | Encoded:
-        """Answer a request. Raises `Refused`, and nothing else."""
+        """Serve a unary request. Raises only `Refused`."""
         if method.role_for is not None:
             method = self._authorized(method, method.role_for(request), call)
         try:
@@ -365,12 +365,12 @@ class EtcdApi:
         return replace(method, role=role)
 
     def _tell(self, method: Method, call: Call, result: str) -> None:
-        """What operators do leaves a trace."""
+        """Record admin calls in the audit log."""
         if method.role is Role.ADMIN:
             self._audit.called(call.address, call.caller, method.path, result)
 
     def tell_refused(self, path: str, call: Call, refused: Refused) -> None:
-        """Leave a trace if the caller was refused for who it is."""
+        """Record authentication and permission failures in the audit log."""
         if (refused.status, refused.text) in errors.NOT_ALLOWED:
             self._audit.refused(call.address, call.caller, path, refused.text)
 
@@ -385,7 +385,7 @@ class EtcdApi:
             async with asyncio.timeout(limit):
                 if method.role is not Role.READER and self.guard.is_early_for(call.caller):
                     await self._confirm_read()
-                await self.query_time.wait()  # thousands of calls may have come together
+                await self.query_time.wait()  # thousands of calls may have arrived in one iteration
                 return await method.answer(request, call)
         except (ReplogError, Refused, TimeoutError) as error:
             raise self.refused(error) from None
@@ -396,7 +396,7 @@ class EtcdApi:
     def refused(self, error: Exception) -> Refused:
         self.answers.requests_refused += isinstance(error, Busy)
         if isinstance(error, Unavailable) and self.has_leader and self.gate.refusal() is not None:
-            return Refused(streams.UNAVAILABLE, f"etcdserver: {error}")  # it says more than "timed out"
+            return Refused(streams.UNAVAILABLE, f"etcdserver: {error}")  # more informative than "timed out"
         found = errors.refused(error, has_leader=self.has_leader)
         if found is None:
             return Refused(streams.INTERNAL, f"etcdserver: {type(error).__name__}: {error}")
@@ -406,7 +406,7 @@ class EtcdApi:
         await self.converse(method, stream, Call(stream.fields, stream.caller, stream.peer))
 
     async def converse(self, method: Method, stream: Stream, call: Call) -> None:
-        """Serve a method with streams until it ends. Raises `Refused`."""
+        """Serve a streaming method until it ends. Raises `Refused`."""
         assert method.converse is not None
         self._tell(method, call, "begun")
         if call.needs_leader and not self.has_leader:
@@ -433,7 +433,7 @@ class EtcdApi:
             self._streams.discard(work)
             work.cancel()
             with suppress(asyncio.CancelledError, ReplogError, Refused, streams.StreamBroken):
-                await work  # it may have failed at the same time, which nobody else would look at
+                await work  # retrieve an exception that it may have raised concurrently
 
     async def _behind_gate(self, converse: StreamHandler, stream: Stream, call: Call) -> None:
         try:
@@ -443,11 +443,11 @@ class EtcdApi:
         except Unavailable as error:
             if self.gate.refusal() is None:
                 raise
-            # Not "no leader": Go's client would give its watches up, and not resume them elsewhere.
+            # Not "no leader": the Go client would cancel its watches instead of resuming them.
             raise Refused(streams.UNAVAILABLE, f"etcdserver: {error}") from None
 
     def later(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[None]:
-        """Do something for a caller who is gone, and may fail."""
+        """Run best-effort work in the background, ignoring request errors."""
 
         async def done() -> None:
             with suppress(ReplogError, Refused):

@@ -1,11 +1,11 @@
-"""Puts of a value and reads of a key, which are most calls: what arrives together is done together.
+"""The fast path for plain puts and single-key reads, which batches concurrent calls.
 
-Each call of its own would need a task, a deadline and an answer of the log. So all that one turn of
-the event loop brings goes to the log as one batch, and all reads wait for one barrier. Whatever is
-not plain goes the usual way, by `EtcdApi.answer`.
+Served individually, each call would need a task, a deadline and a proposal. Instead, the puts of
+one loop iteration are proposed as one batch, and its reads share one read barrier. All other
+requests take the general path, `EtcdApi.answer`.
 
-A caller who comes alone again and again does not wait for company: his call goes on at once.
-Answers leave from within the owner's turn, as soon as their batch is applied or confirmed.
+While calls keep arriving one at a time, each is started immediately. Responses are sent from within
+the owner's iteration, as soon as the batch is applied or confirmed.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _pack_revision: Final = struct.Struct("<Q").pack
 
 class RequestBatcher:
     def __init__(self, api: EtcdApi, put: Method, read: Method, on_lone_read: Callable[[], None]) -> None:
-        """`put` and `read`: the methods for what is not plain."""
+        """`put` and `read` are the general methods, for requests that are not plain."""
         self._api = api
         self._waiting_bytes_max = bytes_for("etcd plain calls", api.node.config.caller_bytes_max)
         self._loop = asyncio.get_running_loop()
@@ -48,25 +48,25 @@ class RequestBatcher:
         self._on_lone_read = on_lone_read
         self._putting: list[UnaryCall] = []
         self._requests: list[bytes] = []
-        """One for each of `_putting`."""
+        """Parallel to `_putting`."""
         self._headers = Headers(api.header_begins)
         self._reading: list[UnaryCall] = []
         self._keys: list[bytes] = []
-        """Of `_reading`, one for each."""
+        """Parallel to `_reading`."""
         self._waiting_bytes = 0
         self._under_way: dict[_Batch, float] = {}
-        """With the time at which each is given up, in the order of these."""
+        """The batches in flight and their deadlines, in deadline order."""
         self._last_count = 0
-        """Calls of the newest batch. 0: that was one call, which was begun in this iteration."""
+        """The size of the last batch; 0 if that was a single call started in this iteration."""
 
     def look(self) -> None:
-        """Give up what takes too long. Call it now and then."""
+        """Time out overdue batches. Call periodically."""
         now = self._loop.time()
         for batch in [batch for batch, until in self._under_way.items() if until <= now]:
             batch.set_exception(TimeoutError())
 
     def _is_alone(self) -> bool:
-        """Whether nobody else is likely to come in this iteration of the loop."""
+        """Whether no other call is likely to arrive in this loop iteration."""
         return self._last_count == 1 and not self._under_way
 
     def _begin(self, batch: _Batch) -> None:
@@ -74,9 +74,10 @@ class RequestBatcher:
         self._under_way[batch] = self._loop.time() + self._api.request_seconds_max
 
     def _wait_if_answered(self) -> None:
-        """A node without followers, or with a lease, may have answered at once.
+        """Resume batching if the call completed synchronously (a single node, or a lease read).
 
-        What else comes in this iteration must not be taken one by one, each with a sync of its own.
+        Otherwise the remaining calls of this iteration would be served one by one, each with its
+        own sync.
         """
         if self._is_alone():
             self._last_count = 0
@@ -86,11 +87,11 @@ class RequestBatcher:
         self._last_count = self._last_count or 1
 
     def end(self, batch: _Batch) -> None:
-        """It has its results, or an error."""
+        """Forget a batch that has completed or failed."""
         del self._under_way[batch]
 
     def put(self, call: UnaryCall, data: bytes) -> None:
-        """Answers ``KV/Put``."""
+        """The handler of `KV/Put`."""
         if NEEDS_LEADER in call.head.fields or len(data) >= self._plain_bytes_max:
             self._api.answer(self._put_method, call, data)
             return
@@ -103,7 +104,7 @@ class RequestBatcher:
                 self._loop.call_soon(self._send_puts)
 
     def _is_open(self) -> bool:
-        """Nothing about a caller has to be looked at."""
+        """Whether calls need no individual checks: authentication is off and no alarm is raised."""
         store = self._api.store
         return not store.auth.is_on and not store.alarms
 
@@ -112,7 +113,7 @@ class RequestBatcher:
         return waiting_bytes <= self._waiting_bytes_max and self._api.has_room(waiting_bytes)
 
     def _send_puts(self) -> None:
-        """Where this node leads, a batch needs no task."""
+        """Propose the pending puts. On the leader this needs no task."""
         calls, self._putting, requests, self._requests = self._putting, [], self._requests, []
         api, commands = self._api, commands_of(requests)
         size_bytes = sum(map(len, commands))
@@ -141,7 +142,7 @@ class RequestBatcher:
 
     def not_written(self, batch: _Puts, error: BaseException) -> None:
         node, calls, commands, size_bytes = self._api.node, batch.calls, batch.asked, batch.size_bytes
-        if isinstance(error, (NotLeader, Busy)):  # nothing of it was done
+        if isinstance(error, (NotLeader, Busy)):  # nothing was appended
             self._api.spawn(self._write(calls, node.propose_many(commands), size_bytes))
         elif isinstance(error, Interrupted):
             again = node._propose_again(commands, error, batch)
@@ -153,12 +154,12 @@ class RequestBatcher:
     async def _write(
         self, calls: Sequence[UnaryCall], work: Coroutine[Any, Any, Sequence[Result]], size_bytes: int
     ) -> None:
-        """`work` proposes the commands, through the leader if need be."""
+        """`work` proposes the commands, forwarding them to the leader if necessary."""
         api = self._api
         try:
             async with asyncio.timeout(api.request_seconds_max):
                 results = await work
-        except Exception as error:  # noqa: BLE001 - whatever it is, the callers are told
+        except Exception as error:  # noqa: BLE001 - every error is reported to the callers
             self.fail(calls, error)
             return
         finally:
@@ -170,7 +171,7 @@ class RequestBatcher:
         answer, term = self._headers.answer, self._api.node.term
         if len(results) > 1:
             first = _revision_of(results[0])
-            if results == list(map(_pack_revision, range(first, first + len(results)))):  # as nearly always
+            if results == list(map(_pack_revision, range(first, first + len(results)))):  # the common case
                 for call, message in zip(calls, self._headers.answers(first, len(results), term), strict=True):
                     call.reply(message)
                 return
@@ -182,7 +183,7 @@ class RequestBatcher:
                 self.fail([call], CommandFailed(result.kind, result.message))
 
     def fail(self, calls: Sequence[UnaryCall], error: BaseException) -> None:
-        """Tell all of `calls` why they get no answer."""
+        """Fail all `calls` with `error`."""
         assert isinstance(error, Exception)
         refused = self._api.refused(error)
         for call in calls:
@@ -191,7 +192,7 @@ class RequestBatcher:
     # -- reads ------------------------------------------------------------------------------------
 
     def range(self, call: UnaryCall, data: bytes) -> None:
-        """Answers ``KV/Range``."""
+        """The handler of `KV/Range`."""
         key, guard = key_of(data), self._api.guard
         is_early = not guard.knows_rights and guard.is_early_for(call.stream.caller)
         if is_early or not key or NEEDS_LEADER in call.head.fields or not self._is_open():
@@ -217,7 +218,7 @@ class RequestBatcher:
         else:
             self._begin(batch)
             applied_index = api.node._read_for(batch, by_lease=api.options.lease_reads)
-            if applied_index is not None:  # the node would only wait for its follower now
+            if applied_index is not None:  # encode the responses while the quorum round trip is in flight
                 batch.answers, batch.answers_index = self._answers_to(batch.asked), applied_index
         self._wait_if_answered()
 
@@ -238,11 +239,11 @@ class RequestBatcher:
             self.fail(batch.calls, error)
 
     def answer_reads(self, batch: _Reads) -> None:
-        """The store has everything that was written before they came, and is not in doubt."""
+        """Respond. The caller has passed the read barrier and the gate."""
         batch.reply(self._answers_to(batch.asked))
 
     def _answers_to(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """By key: many callers may ask for the same one."""
+        """Encode one response per distinct key."""
         api = self._api
         find = api.store.versions.quick_find
         header = self._headers.answer(api.store.revision, api.node.term)
@@ -255,9 +256,9 @@ class RequestBatcher:
 
 
 class _Batch(Struct, eq=False):
-    """Calls that are done together. Is told how that ended, as a future would be.
+    """A batch of calls, completed through the interface of a future.
 
-    This happens within the owner's turn. So nothing may be raised: that would end the node.
+    Completion runs inside the owner's iteration, so it must not raise: that would fail the node.
     """
 
     batcher: RequestBatcher
@@ -301,7 +302,7 @@ class _Puts(_Batch):
 
 class _Reads(_Batch):
     answers: dict[bytes, bytes] | None = None
-    """Made ahead, of the state at `answers_index`."""
+    """Responses precomputed from the state at `answers_index`."""
     answers_index: Index = 0
 
     def succeed(self, result: Index) -> None:

@@ -1,4 +1,4 @@
-"""The cluster's time on any node, for what is left of a lease or a token."""
+"""An estimate of the cluster time on any node, for the remaining TTL of leases and tokens."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ class Clock:
         self._node = node
         self._store = store
         self._time_known = (-1, -1)
-        """The cluster's time, and the term, as they were when they last changed."""
+        """The cluster time and the term at their last change."""
         self._seconds_known = self._seconds_looked = 0.0
-        """When that was, and when we have last looked, by the event loop's clock."""
+        """The loop time of that change, and of the last `look`."""
 
     def look(self, *, has_leader: bool) -> None:
-        """Call it now and then. The cluster's clock stands still while nobody leads."""
+        """Call periodically. The cluster clock stops while there is no leader."""
         seconds = asyncio.get_running_loop().time()
         known = self._store.time, self._node.term
         if known != self._time_known:
@@ -31,7 +31,7 @@ class Clock:
         self._seconds_looked = seconds
 
     def now(self) -> int:
-        """About the cluster's time, in ms. It is known exactly only while something is written."""
+        """The cluster time in milliseconds. A follower extrapolates it from the last write."""
         if self._node.is_leader:
             return self._node.cluster_time()
         if self._store.time != self._time_known[0]:

@@ -1,4 +1,4 @@
-"""What a method of etcd's API is, whoever calls it: gRPC or JSON."""
+"""The transport-independent definition of an etcd API method, shared by gRPC and JSON."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ from replog.security.callers import STRANGER, Caller
 from replog.security.identity import Role
 
 NEEDS_LEADER: Final = "hasleader"
-"""A call with this in its metadata fails when there is no leader."""
-TOKEN: Final = "token"  # noqa: S105 - a name, and no secret
+"""The metadata key with which a call asks to fail if there is no leader."""
+TOKEN: Final = "token"  # noqa: S105 - a metadata key, not a secret
 TOKEN_OF_JSON: Final = "authorization"  # noqa: S105 - as above
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """What is known of a call, beside its request."""
+    """The context of a call: its metadata and its caller."""
 
     metadata: Mapping[str, str] = field(default_factory=dict)
     caller: Caller = STRANGER
     address: str = ""
-    """From where, for people."""
+    """The peer's address."""
 
     @property
     def client(self) -> str:
-        """For whom it is counted."""
+        """The key under which quotas account for the call."""
         return self.caller.counted_as(self.address)
 
     @property
     def certificate_user(self) -> str:
-        """Whom the certificate names; empty: nobody."""
+        """The name in the client certificate; empty if there is none."""
         return self.caller.identity.name if self.caller.identity is not None else ""
 
     @property
@@ -57,16 +57,16 @@ class Encoded:
 
 
 Unary = Callable[[Any, Call], Awaitable[Message | Encoded]]
-"""Takes the request. Raises whatever `replog.kv.etcd.errors` knows."""
+"""A unary handler. It may raise any error that `replog.kv.etcd.errors` translates."""
 Converse = Callable[[Stream, Call], Coroutine[Any, Any, None]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Method:
     path: str
-    """Of gRPC, without the package: ``KV/Range``."""
+    """The gRPC path without the package, such as `KV/Range`."""
     page: str
-    """Of JSON, below ``/v3/``."""
+    """The JSON path below `/v3/`."""
     request: type[Message]
     role: Role
     """The least role that the caller's certificate must name."""
@@ -74,14 +74,14 @@ class Method:
     """The role for one request, where that depends on whether the request writes."""
     answer: Unary | None = None
     converse: Converse | None = None
-    """In place of `answer`, for a method with streams."""
+    """The handler of a streaming method, set instead of `answer`."""
     package: str = "etcdserverpb"
     waits: bool = False
-    """An answer may take as long as the caller likes."""
+    """The call may block indefinitely, so the server's request timeout does not apply."""
 
 
 async def next_message(stream: Stream, options: EtcdOptions) -> bytes | None:
-    """As `Stream.read`. Raises `Refused` for one that is too large to be parsed."""
+    """Like `Stream.read`, but raise `Refused` for an oversized message."""
     data = await stream.read()
     if data is not None and len(data) > options.message_bytes_max:
         raise Refused(*errors.TOO_LARGE)

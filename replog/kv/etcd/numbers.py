@@ -1,4 +1,4 @@
-"""etcd's clients know clusters and members by numbers, where we have names."""
+"""Numeric etcd IDs for replog's cluster and node names."""
 
 from __future__ import annotations
 
@@ -6,5 +6,5 @@ import hashlib
 
 
 def number_of(name: str) -> int:
-    """The same name has always the same number. 0 stands for nobody."""
+    """A stable 64-bit ID for `name`. It is never 0, which means "none" in etcd."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") or 1

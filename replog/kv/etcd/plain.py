@@ -1,6 +1,6 @@
-"""The bytes of what is said most: a put of a value, a read of one key, and a watch's event.
+"""Hand-written protobuf for the hot messages: plain puts, single-key reads and watch events.
 
-protobuf writes and reads them as well. Here it is done for many, whose answers differ in a number.
+It matches the generated code, but is faster for batches of messages that differ in one number.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from replog.kv.commands import PUT
 from replog.kv.versions import Version
 
 PUT_BYTES_MAX = 17 * 1024
-"""No longer request is a plain put."""
+"""An upper bound on the size of a plain put."""
 _PUT = bytes((PUT,))
 _KEY = 0x0A
-"""Field 1 of both requests, with bytes."""
+"""The tag of field 1, the key, in both requests."""
 _VALUE = 0x12
-"""Field 2 of a put."""
+"""The tag of field 2, the value, in a put."""
 _MASK = 2**64 - 1
-"""Negative numbers are written as if they were 2**64 larger."""
+"""Negative integers are encoded in two's complement."""
 _LOW = [bytes((number,)) for number in range(256)]
 
 
 def varint(number: int) -> bytes:
-    """As protobuf writes `number`, which is not negative."""
+    """Encode a non-negative `number` as a protobuf varint."""
     if number < 0x80:
         return _LOW[number]
     if number < 0x4000:
@@ -40,7 +40,7 @@ def varint(number: int) -> bytes:
 
 
 def command_of(request: bytes) -> bytes | None:
-    """The command for a ``PutRequest`` that has a short key and a value; None: it has more."""
+    """The command for a `PutRequest` with only a short key and a value; None for any other."""
     size = len(request)
     if size < 3 or request[0] != _KEY:
         return None
@@ -62,9 +62,9 @@ def command_of(request: bytes) -> bytes | None:
 
 
 def commands_of(requests: Sequence[bytes]) -> list[bytes]:
-    """`command_of` each; empty in place of None.
+    """Apply `command_of` to each request, with empty bytes in place of None.
 
-    Where key and value are as long as in the request before, they stand at the same places.
+    A request with the same key and value lengths as the previous one reuses its offsets.
     """
     commands = []
     size = key_bytes = -1
@@ -86,23 +86,23 @@ def commands_of(requests: Sequence[bytes]) -> list[bytes]:
 
 
 def key_of(request: bytes) -> bytes:
-    """The key of a ``RangeRequest`` that has nothing else; empty: it has."""
+    """The key of a `RangeRequest` with no other field; empty for any other."""
     if len(request) > 2 and request[0] == _KEY and request[1] < 0x80 and len(request) == 2 + request[1]:
         return request[2:]
     return b""
 
 
 class Headers:
-    """Answers that are a header alone. In a run of 128 revisions only one byte of them differs."""
+    """Encodes header-only responses. Within a run of 128 revisions they differ in one byte."""
 
     def __init__(self, begins: bytes) -> None:
-        """`begins`: the header's fields that never change, encoded."""
+        """`begins` holds the encoded header fields that never change."""
         self._begins = begins
         self._run = self._term = -1
         self._front = self._back = b""
 
     def answer(self, revision: int, term: int) -> bytes:
-        """A message whose first field is the header, and that has no other."""
+        """Encode a message whose only field is the header."""
         if revision < 0x80:
             header = b"%b\x18%b\x20%b" % (self._begins, varint(revision), varint(term))
             return b"\x0a%b%b" % (varint(len(header)), header)
@@ -113,7 +113,7 @@ class Headers:
         return self._front + _LOW[revision & 0x7F | 0x80] + self._back
 
     def answers(self, first: int, count: int, term: int) -> list[bytes]:
-        """`answer` for each of `count` revisions, from `first` on."""
+        """Encode `answer` for `count` consecutive revisions, starting at `first`."""
         found: list[bytes] = []
         while len(found) < count:
             revision = first + len(found)
@@ -125,17 +125,17 @@ class Headers:
 
 
 def found_one(header: bytes, version: Version) -> bytes:
-    """The answer to a read of one key. `header`: what `Headers.answer` has made."""
+    """Encode the response to a single-key read. `header` comes from `Headers.answer`."""
     return b"%b\x12%b\x20\x01" % (header, _key_value(version))
 
 
 def watch_id(number: int) -> bytes:
-    """What a ``WatchResponse`` has between its header and its events."""
+    """Encode the `watch_id` field of a `WatchResponse`."""
     return b"\x10" + varint(number & _MASK) if number else b""
 
 
 def event(version: Version, *, with_previous: bool) -> bytes:
-    """One of the events of a ``WatchResponse``."""
+    """Encode one event of a `WatchResponse`."""
     data = (b"\x12" if version.version else b"\x08\x01\x12") + _key_value(version)
     if with_previous and version.previous is not None and version.previous.version:
         data += b"\x1a" + _key_value(version.previous)
@@ -143,7 +143,7 @@ def event(version: Version, *, with_previous: bool) -> bytes:
 
 
 def _key_value(version: Version) -> bytes:
-    """A ``KeyValue``, with its length in front."""
+    """Encode a length-prefixed `KeyValue`."""
     key, value = version.key, version.value
     numbers = _numbers(version.created, version.revision, version.version, len(value))
     item = b"".join((b"\x0a", varint(len(key)), key, numbers, value))
@@ -154,7 +154,7 @@ def _key_value(version: Version) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _numbers(created: int, revision: int, count: int, value_bytes: int) -> bytes:
-    """What a ``KeyValue`` has between its key and its value. Numbers that are 0 are left out."""
+    """Encode the fields of a `KeyValue` between its key and its value, omitting zeros."""
     return b"%b\x18%b%b%b" % (
         b"\x10" + varint(created) if created else b"",
         varint(revision),

@@ -1,6 +1,6 @@
-"""Who comes first: keys below a name, in the order in which they were made.
+"""The wait queue behind locks and elections: keys under a name, ordered by creation revision.
 
-etcd's clients build locks and elections in the same way. So theirs and ours wait for each other.
+etcd's client-side recipes use the same protocol, so they interoperate with this one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
 
 TTL_SECONDS: int = 60
-"""Of a lease that is made for a caller who has none."""
+"""The TTL of the lease that is granted to a caller without one."""
 _LEAVE_SECONDS_MAX: Final = 1.0
 
 
@@ -33,7 +33,7 @@ def check_reader(api: EtcdApi, call: Call, name: bytes) -> None:
 async def line_up(
     api: EtcdApi, call: Call, name: bytes, lease: int, value: bytes | None = None
 ) -> tuple[bytes, int, int]:
-    """Make a key below `name`. Returns it, its revision and its lease. Raises `Refused`."""
+    """Enqueue a key under `name`; return it, its creation revision and lease. Raises `Refused`."""
     api.gate.admit()
     has_lease, lease = bool(lease), lease or draw_lease()
     key = place_of(name, lease)
@@ -60,16 +60,16 @@ async def line_up(
 
 
 async def until_first(api: EtcdApi, name: bytes, key: bytes, created: int) -> None:
-    """Wait until every key below `name` that was made before `created` is gone.
+    """Wait until every key under `name` that is older than `created` is gone.
 
-    If the caller gives up, or this node cannot serve it any longer, its `key` leaves the queue.
+    If the caller cancels, or this node can no longer serve it, `key` is deleted.
     """
     try:
         async with api.gate.guard():
             await _until_first(api, name, created)
     except BaseException as error:
         leaving = api.later(api.ask(Delete(key)))
-        if isinstance(error, ReplogError):  # else it could delete the key of the caller's retry
+        if isinstance(error, ReplogError):  # a late deletion could remove the key of the caller's retry
             await asyncio.wait([leaving], timeout=_LEAVE_SECONDS_MAX)
         raise
 
@@ -98,7 +98,7 @@ async def _first_below(api: EtcdApi, name: bytes, order: Order, created_max: int
 
 
 async def until_gone(api: EtcdApi, version: Item) -> None:
-    queue = WatchQueue(api.hub, None)  # the call is counted, so watches of readers cannot keep it out
+    queue = WatchQueue(api.hub, None)  # no quota: the call is already counted, and watches must not starve it
     watch = queue.watch(version.key, b"", 0)
     try:
         while True:

@@ -1,14 +1,14 @@
-"""What one watch is told at a time.
+"""Incremental assembly of watch responses.
 
-All that a revision has changed must come as one, however many keys these are. So does etcd, and its
-clients rely on it: after a break they go on behind the last revision that they have seen. But to
-make a message of a million events takes seconds. So it is made in parts::
+All events of a revision must arrive as one response, however many there are. etcd guarantees this,
+and its clients rely on it: after a disconnect they resume after the last revision seen. Encoding a
+million events takes seconds, though, so a response is encoded in parts::
 
-    without fragments    | part | part | part |          one message: protobuf takes what follows
-                                                         each other as one
-    with fragments       | part |  | part |  | part |    all but the last one say `fragment`
+    without fragments    | part | part | part |          one message: protobuf merges
+                                                         concatenated messages
+    with fragments       | part |  | part |  | part |    all but the last set `fragment`
 
-Go's client forgets the fragments that it has when another answer comes between them.
+The Go client discards the fragments it has collected if another response arrives between them.
 """
 
 from __future__ import annotations
@@ -25,22 +25,24 @@ if TYPE_CHECKING:
     from replog.net.quotas import Quota
 
 _SMALL_BYTES: Final = 64 * 1024
-"""Answers up to this size are not counted."""
+"""Responses up to this size are not charged to the quota."""
 _JOINED_BYTES_MAX: Final = 1024 * 1024
 _GOES_ON: Final = pb.WatchResponse(fragment=True).SerializeToString()
 
 
 class WatchResponseBuilder:
-    """Use it as a context: what was not sent then is forgotten."""
+    """Builds one `WatchResponse` from parts. As a context manager, it drops unsent parts on
+    exit.
+    """
 
     def __init__(self, stream: Stream, answers: Quota, client: str) -> None:
-        """`answers`: the bytes of those that are under way. `client`: whose these are."""
+        """`answers` is the quota for responses in flight, and `client` is the one charged."""
         self._stream = stream
         self._answers = answers
         self._client = client
         self._parts: list[bytes] = []
         self._size_bytes = 0
-        """Of `parts`."""
+        """The total size of `_parts`."""
         self._counted_bytes = 0
 
     def __enter__(self) -> Self:
@@ -52,11 +54,10 @@ class WatchResponseBuilder:
         self._forget()
 
     async def add(self, data: bytes, *, in_fragments: bool) -> None:
-        """`data`: a `WatchResponse` with some of the events.
+        """Append `data`, an encoded `WatchResponse` with some of the events.
 
-        Raises `Refused` if too much waits for slow clients.
-
-        This one may come again then, and goes on where it was.
+        Raises `Refused` if too much is buffered for slow clients. The client can then reconnect and
+        resume.
         """
         if in_fragments and self._parts:
             self._parts.append(_GOES_ON)
@@ -73,7 +74,7 @@ class WatchResponseBuilder:
             self._counted_bytes = self._size_bytes
 
     async def send(self) -> None:
-        """Send what is there, if there is anything."""
+        """Send the buffered parts, if any."""
         if self._parts:
             parts, self._parts = self._parts, []
             if self._size_bytes > _JOINED_BYTES_MAX:
