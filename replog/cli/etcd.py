@@ -20,11 +20,11 @@ from replog.cli.output import JSON_OPTION, Form, emit_one, say, say_progress
 from replog.client.client import ReplogClient
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
-from replog.kv.moving.copying import FOLLOWING, Copied, Copying
-from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused
-from replog.kv.moving.relay import judged_channel
-from replog.kv.moving.targets import Adopting, Putting
-from replog.kv.moving.users import Users, copy_users
+from replog.kv.mirror.copying import FOLLOWING, Copied, Copying
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.relay import judged_channel
+from replog.kv.mirror.targets import Adopting, Putting
+from replog.kv.mirror.users import Users, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.rpc.channel import channel_options, open_channel
 from replog.security.finding import DIRECTORY_DEFAULT

@@ -18,7 +18,7 @@ from tests.unit.net.served_site import serving
 async def test_a_thief_is_named_and_passed_over(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("replog.kv.moving.etcd_client._PAUSE_SECONDS", 0)
+    monkeypatch.setattr("replog.kv.mirror.etcd_client._PAUSE_SECONDS", 0)
     authority, value = Authority(tmp_path), bytes(1_000_000)
     files, stolen = authority.client("anna"), authority.node("n2")
     revoke(stolen, known_to=files)

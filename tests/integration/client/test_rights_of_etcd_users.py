@@ -22,7 +22,7 @@ from replog.kv.commands.auth import (
     RevokeRole,
     SetAuth,
 )
-from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
 from replog.node.node import Node
 from replog.rpc.channel import open_channel
 from replog.rpc.etcd import api_pb2 as pb

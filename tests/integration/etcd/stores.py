@@ -13,8 +13,8 @@ from typing import Any
 import grpc.aio
 import pytest
 
-from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused
-from replog.kv.moving.reading import read_all
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.reading import read_all
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.cluster_of_nodes import free_ports
 from tests.integration.etcd.etcd_caller import etcd_nodes

@@ -19,11 +19,11 @@ from replog import ReplogClient
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Item
 from replog.kv.errors import NotACopy
-from replog.kv.moving.copying import Copying, Differs
-from replog.kv.moving.etcd_client import EtcdClient
-from replog.kv.moving.reading import changes, read_leases
-from replog.kv.moving.targets import Adopting, Putting
-from replog.kv.moving.users import copy_users
+from replog.kv.mirror.copying import Copying, Differs
+from replog.kv.mirror.etcd_client import EtcdClient
+from replog.kv.mirror.reading import changes, read_leases
+from replog.kv.mirror.targets import Adopting, Putting
+from replog.kv.mirror.users import copy_users
 from replog.rpc.etcd import api_pb2 as pb
 from tests.hunting import sweep
 from tests.integration.cluster_of_nodes import until

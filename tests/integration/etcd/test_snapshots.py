@@ -16,7 +16,7 @@ import pytest
 
 from replog.kv.commands import TO_THE_END
 from replog.kv.etcd.services import maintenance
-from replog.kv.moving.reading import HistoryLost, read_all
+from replog.kv.mirror.reading import HistoryLost, read_all
 from replog.rpc.etcd import api_pb2 as pb
 from tests.hunting import sweep
 from tests.integration.etcd.etcd_caller import EtcdCaller

@@ -20,8 +20,8 @@ from typing import Final
 
 from replog.errors import ReplogError
 from replog.kv.commands import Item
-from replog.kv.moving.etcd_client import EtcdClient
-from replog.kv.moving.reading import (
+from replog.kv.mirror.etcd_client import EtcdClient
+from replog.kv.mirror.reading import (
     HistoryLost,
     Reading,
     changes,
@@ -31,7 +31,7 @@ from replog.kv.moving.reading import (
     read_all,
     read_leases,
 )
-from replog.kv.moving.targets import Target
+from replog.kv.mirror.targets import Target
 
 _LOOK_SECONDS: Final = 0.2
 FOLLOWING: Final = "following, at revision"

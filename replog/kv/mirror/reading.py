@@ -12,7 +12,7 @@ import grpc.aio
 
 from replog.errors import ReplogError
 from replog.kv.commands import Item
-from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
 from replog.rpc.channel import EOF
 from replog.rpc.etcd import api_pb2 as pb
 

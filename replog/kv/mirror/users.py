@@ -10,7 +10,7 @@ from secrets import token_urlsafe
 from google.protobuf.message import Message
 
 from replog.kv.auth import ROOT
-from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
 from replog.rpc.etcd import api_pb2 as pb
 
 

@@ -12,8 +12,8 @@ from replog.errors import CommandFailed, ProposalTooLarge
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import TTL_SECONDS_MAX, Adopt, Item
 from replog.kv.errors import NotACopy
-from replog.kv.moving.etcd_client import EtcdClient, EtcdRefused, EtcdUnreachable
-from replog.kv.moving.reading import Reading, Tell, read_all, read_leases
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused, EtcdUnreachable
+from replog.kv.mirror.reading import Reading, Tell, read_all, read_leases
 from replog.rpc.etcd import api_pb2 as pb
 
 _STEP_BYTES: Final = 512 * 1024
