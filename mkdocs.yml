@@ -3,8 +3,9 @@ site_name: replog
 site_description: A Raft replicated log for Python
 site_dir: build/site
 strict: true
-hooks: [docsite/hooks.py]
-watch: [replog, docsite, examples]
+hooks: [docs/docsite/hooks.py]
+exclude_docs: /docsite/
+watch: [replog, examples]
 
 validation:
   omitted_files: warn
@@ -35,7 +36,7 @@ nav:
       - Errors: reference/errors.md
       - Python API:
           - Overview: reference/api.md
-          # `docsite/hooks.py` generates these pages, and the changelog and contributing pages.
+          # `docs/docsite/hooks.py` generates these pages, and the changelog and contributing pages.
           - replog: reference/api/replog.md
           - replog.objects: reference/api/replog.objects.md
           - replog.kv: reference/api/replog.kv.md

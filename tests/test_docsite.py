@@ -5,9 +5,9 @@ from dataclasses import dataclass
 
 import pytest
 import typer
+from docsite import pages, reference
 from prometheus_client import CollectorRegistry, Gauge
 
-from docsite import pages, reference
 from tests import ROOT
 from tests.compat import surface
 

@@ -35,7 +35,7 @@ from replog.server import config_file
 from replog.testing import command as testing_cli
 from replog.wal.metrics import WalMetrics
 
-ROOT: Final = Path(__file__).resolve().parents[1]
+ROOT: Final = Path(__file__).resolve().parents[2]
 PACKAGES: Final = (
     "replog",
     "replog.objects",
