@@ -1,8 +1,8 @@
-"""The types of parameters, results and attributes, and whether they can be encoded.
+"""Resolves the types of parameters, results and attributes, and checks that they can be encoded.
 
-Attributes are mostly annotated inside `__init__`, as in ``self.flags: dict[str, bool] = {}``.
-Python does not keep such annotations, so they are read from the source. Where there is no source,
-as in an interactive session, annotate in the body of the class.
+Attributes are usually annotated in `__init__`, as in `self.flags: dict[str, bool] = {}`. Python
+discards such annotations, so they are parsed from the source. Without source, as in an interactive
+session, attributes must be annotated in the class body.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from replog.objects.replicated import Replicated
 
 _CONTAINERS: Final = (list, dict, set, frozenset, tuple)
 Variables = Mapping[Any, Any]
-"""What the type variables of a generic class stand for in one object."""
+"""The bindings of a generic class's type variables for one instance."""
 
 
 def type_variables(instance: Replicated) -> Variables:
-    """Those of ``Dict[str, int]()`` or ``class Prices(Dict[str, int])``."""
+    """The bindings given by `Dict[str, int]()` or `class Prices(Dict[str, int])`."""
     found: dict[Any, Any] = {}
     aliases = [getattr(instance, "__orig_class__", None)]
     for cls in type(instance).__mro__:
@@ -41,7 +41,7 @@ def type_variables(instance: Replicated) -> Variables:
 
 
 def substitute(hint: Any, variables: Variables) -> Any:
-    """`hint` with the type variables replaced; by `Any` where nothing is known of one."""
+    """Replace the type variables in `hint`; unbound ones become `Any`."""
     if isinstance(hint, TypeVar):
         return variables.get(hint, Any)
     parameters = getattr(hint, "__parameters__", ())
@@ -63,9 +63,9 @@ def method_types(cls: type[Replicated], function: Callable[..., Any], variables:
 
 
 def attribute_types(instance: Replicated, variables: Variables) -> dict[str, Any]:
-    """The type of each attribute that the object has, or may have later.
+    """The type of every declared or present attribute.
 
-    It comes from an annotation, or from the attribute's present value if that shows it.
+    It comes from an annotation, or else from the current value if that determines it.
     """
     cls = type(instance)
     bases = [base for base in reversed(cls.__mro__) if issubclass(base, Replicated) and base is not Replicated]
@@ -77,7 +77,7 @@ def attribute_types(instance: Replicated, variables: Variables) -> dict[str, Any
         for base in bases:
             known = base._replog_known
             if "hints" not in known:
-                known["hints"] = dict(_method_annotations(base))  # reading the source takes a while
+                known["hints"] = dict(_method_annotations(base))  # cached: parsing the source is slow
             in_methods.update(known["hints"])
         hints = {**in_methods, **hints}
     found = {name: substitute(hint, variables) for name, hint in hints.items()}
@@ -88,9 +88,9 @@ def attribute_types(instance: Replicated, variables: Variables) -> dict[str, Any
 
 
 def check_constants(cls: type[Replicated]) -> None:
-    """Raise `WrongClass` for ``jobs: dict[str, Job] = {}`` in the body of a class.
+    """Raise `WrongClass` for a mutable class attribute, such as `jobs: dict[str, Job] = {}`.
 
-    That is one dict for all objects of the process, and no part of the state.
+    All instances would share it, and it would not be part of the state.
     """
     for base in cls.__mro__[: cls.__mro__.index(Replicated)]:
         annotations = inspect.get_annotations(base)
@@ -116,7 +116,7 @@ def _class_annotations(cls: type[Replicated]) -> Iterator[tuple[str, Any]]:
 
 
 def _method_annotations(cls: type[Replicated]) -> Iterator[tuple[str, Any]]:
-    """Those of ``self.name: type`` in the methods of `cls`."""
+    """The annotations of the form `self.name: type` in the methods of `cls`."""
     for each in vars(cls).values():
         function = inspect.unwrap(each) if inspect.isfunction(each) else None
         tree = _source_of(function) if function is not None else None
@@ -130,12 +130,12 @@ def _method_annotations(cls: type[Replicated]) -> Iterator[tuple[str, Any]]:
                     if target != own:
                         continue
                     if name.startswith("__") and not name.endswith("__"):
-                        name = f"_{cls.__name__.lstrip('_')}{name}"  # as Python calls it
+                        name = f"_{cls.__name__.lstrip('_')}{name}"  # Python's name mangling
                     yield name, _evaluate(cls, name, ast.unparse(hint), scope)
 
 
 def _source_of(function: Callable[..., Any]) -> ast.FunctionDef | None:
-    """None: there is no source, or the file has changed since it was imported."""
+    """The function's AST, or None if it has no source or the file changed since the import."""
     try:
         (tree,) = ast.parse(dedent(inspect.getsource(function))).body
     except (OSError, SyntaxError, ValueError):
@@ -144,7 +144,7 @@ def _source_of(function: Callable[..., Any]) -> ast.FunctionDef | None:
 
 
 def _evaluate(cls: type, name: str, hint: str, scope: dict[str, Any]) -> Any:
-    """The annotation in the program's own source as a type."""
+    """Evaluate an annotation from the application's own source."""
     try:
         value = eval(hint, scope)  # noqa: S307 - as `typing.get_type_hints` does it, with the same texts
         return _evaluate(cls, name, value, scope) if isinstance(value, str) else value
@@ -176,7 +176,7 @@ def _example(value: object) -> str:
 
 
 def check_encodable(where: str, hint: Any) -> types.Type:
-    """What msgspec knows of the type `hint`. Raises `WrongClass` if it cannot encode it."""
+    """Return msgspec's description of `hint`. Raises `WrongClass` if it cannot be encoded."""
     try:
         found = types.type_info(hint)
         msgspec.msgpack.Decoder(hint)
@@ -194,9 +194,9 @@ def check_encodable(where: str, hint: Any) -> types.Type:
 
 
 def check_no_cache(where: str, hint: types.Type) -> None:
-    """Raise `WrongClass` if an object that can change keeps a `cached_property`.
+    """Raise `WrongClass` if a mutable dataclass has a `cached_property`.
 
-    No snapshot has that, so it would be older on some nodes than on others.
+    Snapshots do not include the cached value, so it would differ between nodes.
     """
     for part in _parts(hint, set()):
         cls: Any = part.cls if isinstance(part, types.DataclassType) else None
@@ -210,10 +210,10 @@ def check_no_cache(where: str, hint: types.Type) -> None:
 
 
 def check_keys(where: str, hint: types.Type) -> None:
-    """Raise `WrongClass` if the keys of a dict are objects that msgpack writes as dicts.
+    """Raise `WrongClass` if a dict's keys are objects that msgpack encodes as maps.
 
-    Only their own class can read them. Another version of the program has another one, and would
-    refuse a call that the others apply.
+    Only their own class can decode such keys. Another application version lacks that class, and
+    would reject a call that the other nodes apply.
     """
     keys = (part.key_type for part in _parts(hint, set()) if isinstance(part, types.DictType))
     for part in (part for key in keys for part in _parts(key, set())):
@@ -231,7 +231,7 @@ def has_sets(hint: types.Type) -> bool:
 
 
 def has_floats(hint: types.Type) -> bool:
-    """Whether a value of this type may have a float in it, which is an int on some nodes."""
+    """Whether a value of this type may contain a float, which may be an int on some nodes."""
     return any(isinstance(part, types.FloatType) for part in _parts(hint, set()))
 
 

@@ -1,12 +1,12 @@
-"""The bytes of a call: the name of the method, and its arguments.
+"""The encoding of a call: the method's tag, followed by its arguments.
 
 ::
 
     ["Flags.put:1f0c3a", "dark", true]        as msgpack
 
-The name is followed by a fingerprint of the parameters' types. So a method whose parameters were
-changed is another command, and nodes with the old and the new version never mistake one for the
-other (`replog.objects.versions`).
+A command's tag is its name and a fingerprint of its parameter types. Changing the parameters
+therefore creates a different command, which old and new nodes cannot confuse
+(`replog.objects.versions`).
 """
 
 from __future__ import annotations
@@ -39,17 +39,17 @@ from replog.validation.arguments import WrongArgument
 encode: Final = msgspec.msgpack.Encoder().encode
 _EXACT: Final = PLAIN - {float}
 _WHOLE_MAX: Final = 2.0**53
-"""Up to here, floats are as exact as ints."""
+"""Floats represent all integers up to this exactly."""
 _POSITION: Final = re.compile(r" - at `\$\[(\d+)\]([^`]*)`")
 
 
 class Method:
-    """One command or query of one object, and how its calls and results are encoded."""
+    """A command or query of one object, with the codecs for its calls and results."""
 
     def __init__(self, name: str, cls: type[Replicated], noted: Exported, variables: Variables) -> None:
-        """`name`: that of the object in the cluster, a dot, and that of the method.
+        """`name` is the object's name in the cluster, a dot, and the method's name.
 
-        Raises `WrongClass`, which names class, method, parameter and type.
+        Raises `WrongClass`, naming the class, method, parameter and type that are not supported.
         """
         function = noted.function
         where = f"{cls.__name__}.{name.rpartition('.')[2]}"
@@ -84,7 +84,7 @@ class Method:
             fields.append((parameter.name, hint))
         self.parameters = tuple(name for name, _ in fields)
         self.command = command
-        """What other versions of the application have to know of it."""
+        """The signature, as announced to other application versions."""
         keywords = list(command.named)
         self._has_names = bool(keywords)
         self.tag = self.name
@@ -93,34 +93,31 @@ class Method:
         self.arguments: type[msgspec.Struct] = msgspec.defstruct(
             function.__name__, fields, tag=self.tag, array_like=True, forbid_unknown_fields=True
         )
-        """A call has a value for each parameter, also where the caller has given none."""
+        """The struct of a call. It has a value for every parameter, including defaults."""
         self._given = self.arguments
         if not keywords and any(parameter.default is not parameter.empty for parameter in parameters):
             given = [_field(parameter, hint) for parameter, (_, hint) in zip(parameters, fields, strict=True)]
             self._given = msgspec.defstruct(function.__name__, given, tag=self.tag, array_like=True)
         self.run = _by_name(function, keywords) if keywords else function
-        """Call it with the object and the values of `parameters`."""
+        """Takes the object, then the values of `parameters` positionally."""
         result = hints.get("return", Any)
         known = check_encodable(f"{where}: the result", result)
         self.encode_result = encode
-        """All nodes must have the same bytes for the result of a command: they compare them."""
+        """A command's result must encode identically on all nodes, which compare them."""
         if noted.kind == "command" and (has_sets(known) or has_floats(known)):
             self.encode_result = encode_in_order if has_sets(known) else encode_numbers
         self._decode = msgspec.msgpack.Decoder(self.arguments).decode
         self._decode_result = msgspec.msgpack.Decoder(result).decode
 
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
-        """The bytes of a call with these arguments.
-
-        Raises `TypeError` where a node would refuse them.
-        """
+        """Encode a call. Raises `TypeError` for arguments that a node would reject."""
         try:
             if self._has_names:
                 args, kwargs = self.arranged(args, kwargs), {}
             payload = encode(self._given(*args, **kwargs))
             read = self._decode(payload)
             if not brings_back(encode(read), payload):
-                raise TypeError(self._lost(read, payload))  # noqa: TRY301 - as every other reason
+                raise TypeError(self._lost(read, payload))  # noqa: TRY301 - wrapped below like the others
         except msgspec.ValidationError as error:
             raise TypeError(f"{self.name}: {self.explain(error)}") from None
         except OverflowError as error:
@@ -131,7 +128,7 @@ class Method:
         return payload
 
     def _check_numbers(self, values: Sequence[Any]) -> None:
-        """Raise `WrongArgument` for the one of `parameters` with a number that is too large."""
+        """Raise `WrongArgument` for the parameter whose integer exceeds 64 bits."""
         for name, value in zip(self.parameters, values, strict=True):
             try:
                 encode(value)
@@ -139,7 +136,7 @@ class Method:
                 raise WrongArgument(f"{self.name}: `{name}`", value, "numbers from -2**63 to 2**64 - 1") from None
 
     def _lost(self, read: msgspec.Struct, payload: bytes) -> str:
-        """Which argument the nodes would get with less in it than was given."""
+        """Describe the argument that would lose data when decoded."""
         both = zip(self.parameters, plain(read)[1:], msgspec.msgpack.decode(payload)[1:], strict=True)
         name, now, before = next(each for each in both if not holds(each[1], each[2]))
         hint = inspect.formatannotation(self.arguments.__annotations__[name])
@@ -163,10 +160,10 @@ class Method:
         return _POSITION.sub(place, str(error))
 
     def read_foreign(self, arguments: list[Any], names: Sequence[str] = ()) -> msgspec.Struct | None:
-        """The call that another version of this method has encoded.
+        """Decode a call that another version of this method encoded.
 
-        `names`: of the last of `arguments`, which need them. None if it cannot be read here, or
-        only in part.
+        `names` are the names of the trailing keyword-only arguments. Returns None unless the call
+        can be read in full.
         """
         count = len(arguments) - len(names)
         named = dict(zip(names, arguments[count:], strict=True))
@@ -183,7 +180,7 @@ class Method:
         return call if holds(read, values) else None
 
     def decode_result(self, answer: bytes) -> Any:
-        """Raises `TypeError` if the method returned something else than it says."""
+        """Raises `TypeError` if the result does not match the method's return annotation."""
         try:
             return self._decode_result(answer)
         except msgspec.DecodeError as error:
@@ -191,10 +188,7 @@ class Method:
 
 
 def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:
-    """The commands and queries of an object that is called `name`, by their functions.
-
-    Raises `WrongClass`.
-    """
+    """The commands and queries of the object `name`, by function. Raises `WrongClass`."""
     cls, variables = type(instance), type_variables(instance)
     key = ("methods", name, *variables.items())
     known: dict[Any, Method] | None = cls._replog_known.get(key)
@@ -214,16 +208,13 @@ def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:
 
 
 def decoder(methods: Iterable[Method], *others: type[msgspec.Struct]) -> Callable[[bytes], msgspec.Struct]:
-    """Decodes a call of any of `methods`, and `others`.
-
-    The type of what it returns says which it is.
-    """
+    """A decoder for calls to `methods`, and for `others`. The result's type tells which."""
     known = (*(method.arguments for method in methods), *others)
     return msgspec.msgpack.Decoder(Union[known or _Nothing]).decode  # noqa: UP007
 
 
 class _Nothing(msgspec.Struct, tag="", array_like=True):
-    """Stands for the calls of an object that has none."""
+    """A placeholder for the union of no calls."""
 
 
 def _field(parameter: inspect.Parameter, hint: Any) -> Any:
@@ -236,19 +227,19 @@ def _field(parameter: inspect.Parameter, hint: Any) -> Any:
 
 
 def encode_in_order(value: Any) -> bytes:
-    """The same bytes in all processes, also for values with sets and floats in them."""
+    """Encode `value` canonically, so that sets and floats give the same bytes in every process."""
     return encode(rebuilt(value, _sorted))
 
 
 def encode_numbers(value: Any) -> bytes:
-    """As `encode_in_order`, for a value without sets. Its dicts keep their order."""
+    """Like `encode_in_order`, for a value without sets. Dicts keep their order."""
     return encode(rebuilt(value, _whole))
 
 
 def is_of_result(error: BaseException) -> bool:
-    """Whether a result could not be encoded. Otherwise a line of the command has raised `error`.
+    """Whether `error` came from encoding the result rather than from the command's own code.
 
-    For who has called both: the traceback begins there.
+    Valid only in the frame that called both, where the traceback starts.
     """
     below = error.__traceback__.tb_next if error.__traceback__ is not None else None
     is_encoder = below is None or below.tb_frame.f_code in (encode_in_order.__code__, encode_numbers.__code__)
@@ -256,9 +247,9 @@ def is_of_result(error: BaseException) -> bool:
 
 
 def rebuilt(value: Any, make: Callable[[type, Any], Any]) -> Any:
-    """`value` anew. `make` gets the type and the items of each set and dict in it, and each float.
+    """Copy `value`, rebuilding each set, dict and float with `make(type, content)`.
 
-    A list of other plain values stays as it is.
+    Lists of other plain values are shared, not copied.
     """
     kind: Any = type(value)
     if kind in _EXACT:
@@ -285,14 +276,14 @@ def rebuilt(value: Any, make: Callable[[type, Any], Any]) -> Any:
 
 
 def _whole(kind: type, items: Any) -> Any:
-    """Whole floats become ints: a node that has restarted may have 0.0, or -0.0, and others 0."""
+    """Turn whole floats into ints: a restarted node may hold 0.0 or -0.0 where others hold 0."""
     return int(items) if kind is float and items.is_integer() and abs(items) <= _WHOLE_MAX else kind(items)
 
 
 def _sorted(kind: type, items: Any) -> Any:
-    """The bytes of a tuple are those of a set.
+    """Canonicalize a set as a tuple, which encodes the same way, or a dict as a sorted dict.
 
-    Items are sorted by their bytes. They may have no order themselves, or only some of them.
+    Items are sorted by their encoding, because they may not be comparable.
     """
     if kind is float:
         return _whole(kind, items)
@@ -302,12 +293,12 @@ def _sorted(kind: type, items: Any) -> Any:
 
 
 def plain(value: Any) -> Any:
-    """`value` as it is in decoded bytes. Raises `TypeError` for the mark of a missing default."""
+    """Round-trip `value` through msgpack. Raises `TypeError` for `Parameter.empty`."""
     return msgspec.msgpack.decode(encode(value))
 
 
 def _by_name(function: Callable[..., Any], keywords: list[str]) -> Callable[..., Any]:
-    """`function` for a call without names, although the last of its parameters need theirs."""
+    """Adapt `function` so that its keyword-only parameters can be passed positionally."""
     count = len(keywords)
 
     def run(instance: Replicated, *values: Any) -> Any:
@@ -317,20 +308,20 @@ def _by_name(function: Callable[..., Any], keywords: list[str]) -> Callable[...,
 
 
 def brings_back(again: bytes, encoded: bytes) -> bool:
-    """Whether nothing of `encoded` is lost in `again`, which was decoded and encoded once more.
+    """Whether `again`, the result of decoding and re-encoding `encoded`, has lost nothing.
 
-    The order of sets does not count. It differs between processes, and the nodes must agree here.
+    Set order is ignored: it differs between processes, and all nodes must agree on the answer.
     """
     if again == encoded:
         return True
     try:
         return holds(msgspec.msgpack.decode(again), msgspec.msgpack.decode(encoded))
-    except msgspec.DecodeError:  # an object is the key of a dict, which needs its class to be read
+    except msgspec.DecodeError:  # a dict has object keys, which only their class can decode
         return Counter(again) == Counter(encoded)
 
 
 def holds(read: Any, given: Any) -> bool:
-    """Whether all of `given` is in `read`, which may have more: new parameters and fields."""
+    """Whether `read` contains all of `given`. It may have additional parameters and fields."""
     if isinstance(read, dict) and isinstance(given, dict):
         if not given.keys() <= read.keys():  # there may be sets in the keys
             read, given = ({_in_any_order(key): value for key, value in each.items()} for each in (read, given))

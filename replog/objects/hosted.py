@@ -1,4 +1,4 @@
-"""One object of a node: its methods, its state, and its twin for what has to be taken back."""
+"""A hosted object: its methods, its state, and its shadow copy (`Twin`) for rollback."""
 
 from __future__ import annotations
 
@@ -19,12 +19,11 @@ from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.loggers import named_logger
 
 CHECKED_CALLS: Final = 100
-"""The first calls of a method, in which its mistakes show, are checked. A check takes
-some 0.1 ms."""
+"""The first calls of each method are checked for mistakes, at about 0.1 ms each."""
 REPEATED_CALLS: Final = 10
-"""So many of them are run again, to see whether they do the same."""
+"""This many of the checked calls are also rerun, to detect nondeterminism."""
 COMPARED_EVERY: Final = 16
-"""The twin's state is compared each time that it has caught up so often."""
+"""The shadow copy is compared with the object once in this many catch-ups."""
 
 _LOOK_FOR: Final = (
     "Look for random, uuid, time, datetime, the order of a set, and what is outside of the object. Draw or look up such"
@@ -35,18 +34,18 @@ logger = named_logger("replog")
 
 
 class Runner(NamedTuple):
-    """What applying one command needs, ready to be unpacked: this is a hot path."""
+    """Everything needed to apply one command, as a tuple to unpack on the hot path."""
 
     instance: Replicated
     function: Callable[..., Any]
     encode_result: Callable[[Any], bytes]
     note: Callable[[bytes], None] | None
-    """Tells the twin of a command that has succeeded."""
+    """Records a successful command for the shadow copy."""
     hosted: Hosted
 
 
 class Hosted:
-    """Invariant: the object has `attributes_count` attributes between two commands."""
+    """An object on a node. Invariant: it has `attributes_count` attributes between commands."""
 
     def __init__(self, name: str, instance: Replicated, by: Applying) -> None:
         """Raises `WrongClass`."""
@@ -71,18 +70,18 @@ class Hosted:
         self._is_blamed = False
         self._catches_up = 0
         self._differed: set[str] = set()
-        """Attributes and commands' results that were not the same when the commands ran again."""
+        """Attributes and commands that were already reported as nondeterministic."""
         instance._replog = Binding(name, self.methods, by)
 
     def runner(self, method: Method, check: Callable[[bytes], None] | None = None) -> Runner:
-        """`check`: is called instead of `note`, and calls it."""
+        """`check` replaces `note`, and must record the command itself."""
         note = self.twin.steps.append if self.twin is not None else None
         return Runner(self.instance, method.run, method.encode_result, check or note, self)
 
     def check_call(self, method: Method, payload: bytes, count: int) -> None:
-        """Note the command `method`, which has just run for the `count`th time.
+        """Check and record the `count`th call of `method`, which has just run.
 
-        Raises `TypeError` if it has broken a rule. Then it is taken back.
+        Raises `TypeError` if the call violated a rule; it is then rolled back.
         """
         self._check_state()
         if self.twin is not None:
@@ -91,10 +90,7 @@ class Hosted:
             self.twin.steps.append(payload)
 
     def _check_state(self) -> None:
-        """Raise `TypeError` if the command that has just run has spoilt the state.
-
-        A snapshot would not bring it back as it is now, and would have done so before.
-        """
+        """Raise `TypeError` if the last command made the state stop round-tripping a snapshot."""
         try:
             self.state.check_small(self.instance)
         except TypeError:
@@ -103,10 +99,10 @@ class Hosted:
                 raise
 
     def _check_repeatable(self, twin: Twin, method: Method, payload: bytes) -> None:
-        """Raise `TypeError` if the command that has just run leaves another state each time.
+        """Raise `TypeError` if rerunning the last command leaves a different state.
 
-        The nodes would have different states then. If only the result is another one, the command
-        stands: whether that is noticed differs from node to node, and their states must not.
+        If only the result differs, the command stands and an error is logged: whether that is
+        detected varies between nodes, so it must not affect their states.
         """
         is_tiny = self.state.is_tiny
         if not (is_tiny(self.instance) and twin.catch_up() and is_tiny(twin.instance)):
@@ -131,7 +127,9 @@ class Hosted:
             )
 
     def _difference(self, state: Attributes) -> str:
-        """What the last command has done otherwise when it ran again, and left `state`."""
+        """Describe how `state`, left by a rerun, differs from the object's; empty if it does
+        not.
+        """
         changed = self.state.first_change(self.instance, state)
         if changed is None:
             return ""
@@ -139,9 +137,9 @@ class Hosted:
         return f"{type(self.instance).__name__}.{changed} became {now!r:.100}, and then {state[changed]!r:.100}"
 
     def catch_up(self) -> None:
-        """Have the twin do what the object has done. Now and then, see whether it is the same.
+        """Bring the shadow copy up to date, and occasionally compare it with the object.
 
-        This finds commands that draw a number, or ask a clock, only after their first calls.
+        This catches nondeterminism that appears only after a command's first calls.
         """
         if self.twin is None or not self.twin.catch_up():
             return
@@ -173,22 +171,19 @@ class Hosted:
         return self._runs[type(call)](instance, *msgspec.structs.astuple(call))
 
     def check_attributes(self) -> None:
-        """The object has another number of attributes than before.
-
-        Raises `TypeError` if that is wrong.
-        """
+        """Handle a changed number of attributes. Raises `TypeError` if the change is illegal."""
         self.state.check_names(self.instance)
         self.attributes_count = len(vars(self.instance))
 
     def query(self, method: Method, arguments: tuple[Any, ...]) -> Any:
-        """What `method` returns. Raises `WrongClass` if the query has changed the state."""
+        """Run a query. Raises `WrongClass` if it changed the state."""
         return self._look(method.name, "is a query", method.run, *arguments)
 
     def wakes_at(self) -> int | None:
-        """When the object's `advance` has something to do.
+        """Call the object's `wakes_at`.
 
-        Raises when the object cannot say so. It does that once, and then gives None, so that the
-        other objects are woken.
+        If that fails, the error is raised once. Further failures return None, so that the other
+        objects still wake up.
         """
         try:
             time: int | None = self._look(f"{self.name}.wakes_at", "only looks", _asked)
@@ -202,9 +197,9 @@ class Hosted:
         return time
 
     def _look(self, name: str, what: str, function: Callable[..., Any], *arguments: Any) -> Any:
-        """What `function` returns, which must not change the state.
+        """Call the read-only `function`, and roll back any change that it is seen to make.
 
-        If it has, that is taken back, as the other nodes have not changed theirs.
+        Such a change would exist on this node only.
         """
         before = None
         if self._looks_checked[name] < CHECKED_CALLS:
@@ -226,13 +221,13 @@ class Hosted:
                 raise WrongClass(f"{name} {what}, and must not change the state; do that in a @replog.command")
 
     def undo(self, method: Method | None) -> None:
-        """`method` (None: `advance`) has raised."""
+        """Roll back after `method` has raised; None stands for `advance`."""
         if self.twin is not None and (method is None or method.undo):
             self.twin.undo()
             self.attributes_count = len(vars(self.instance))
 
     def advance(self, time: int) -> None:
-        """Raises what the object's `advance` raises. Nothing has changed then."""
+        """Call the object's `advance`. If it raises, roll back and re-raise."""
         try:
             self.instance.advance(time)
             if len(vars(self.instance)) != self.attributes_count:
@@ -244,7 +239,7 @@ class Hosted:
             self.twin.steps.append(time)
 
     def replace(self, state: Attributes) -> Callable[[], None]:
-        """Decode another state. Returns what puts it in place. Raises `SnapshotDamaged`."""
+        """Decode a state and return the function that installs it. Raises `SnapshotDamaged`."""
         try:
             attributes = self.state.decode(state)
         except SnapshotDamaged as error:
@@ -264,7 +259,7 @@ class Hosted:
 
 
 def _asked(instance: Replicated) -> int | None:
-    """When it wants to be woken. Raises `TypeError` if that is no time."""
+    """Call `wakes_at`. Raises `TypeError` unless it returns an int or None."""
     time = instance.wakes_at()
     if time is not None and type(time) is not int:
         raise TypeError(f"{instance!r} found {type(time).__name__} {time!r:.40} in wakes_at, allowed: an int or None")

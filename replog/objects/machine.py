@@ -1,7 +1,8 @@
-"""The state machine that keeps replicated objects.
+"""The state machine that hosts replicated objects.
 
-Its state is that of all its objects, and of `replog.objects.versions`. A snapshot encodes it while
-nothing else runs: some 50 ms for a million small items. For more than that, write a `StateMachine`.
+Its state consists of all objects and the admitted commands (`replog.objects.versions`). A snapshot
+encodes it synchronously, which takes about 50 ms for a million small items. For larger states,
+write a `StateMachine`.
 """
 
 from __future__ import annotations
@@ -31,29 +32,29 @@ from replog.types import Declined, Entry, Index, NodeId, Term, Time
 from replog.validation.arguments import WrongArgument
 
 NOT_ANNOUNCED: Final = "NotAnnounced"
-"""Kind of the error while no node has announced its commands, which is over in a moment."""
+"""The error kind for calls made before the first announcement. The condition is transient."""
 UPGRADE_PENDING: Final = "UpgradePending"
 _STEPS_BYTES_MAX: Final = 256 * 1024
 _PAUSE_MS: Final = 1_000
 _STEP_BYTES: Final = 64
-"""What a step costs at least. The twins catch up when there are so many bytes of steps."""
+"""The minimum size charged per step. Shadow copies catch up after `_STEPS_BYTES_MAX` of steps."""
 _EVERYWHERE: Final = (LOCKS_NAME, BARRIERS_NAME)  # objects that every cluster has
 Objects = Replicated | Sequence[Replicated] | Mapping[str, Replicated]
 _MISTAKES: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionError, MemoryError)
-"""What code raises when it is wrong. The node's log has the traceback. Any other `Exception` is an
-answer, as ``raise ValueError("sold out")`` is.
+"""Exceptions that indicate a bug, and are logged with a traceback. Any other `Exception`, such as
+`ValueError("sold out")`, is a regular outcome.
 """
 _as_tuple: Final = msgspec.structs.astuple
 
 
 class _AnyCall(msgspec.Struct, array_like=True):
-    """How a call of any version begins."""
+    """The prefix that calls of all versions share."""
 
     name: str
 
 
 def no_object(name: str, known: Collection[str]) -> UnknownCall:
-    """For a call of an object that is none of `known`."""
+    """The error for a call to an object that is not in `known`."""
     there = ", ".join(sorted(set(known) - set(_EVERYWHERE))) or "none"
     return UnknownCall(
         f"no object is called {name!r:.100}; there are: {there}. If one of these is meant, make yours with"
@@ -65,18 +66,18 @@ class ObjectMachine(VersionedStateMachine):
     """Applies calls to its objects."""
 
     def __init__(self, objects: Objects, *, announced: bool = False) -> None:
-        """`objects`: one, a list, or a mapping from names. Without a name, it is that of the class.
+        """`objects` is one object, a list, or a mapping by name. Names default to the class name.
 
-        `announced`: all commands may be used at once, as there is no cluster that could differ.
+        `announced` admits all commands immediately, for use without a cluster.
 
-        Raises `WrongClass`, which names what cannot be encoded.
+        Raises `WrongClass`, naming what cannot be encoded.
         """
         self.thread = 0
-        """The thread that applies commands now; 0: none does."""
+        """The ID of the thread that is applying commands; 0 for none."""
         self.changed: Callable[[], None] = _nothing
         """Called after commands were applied, or time has passed."""
         self.announced: Callable[[], None] = _nothing
-        """Called after a leader has announced who knows which commands."""
+        """Called after an announcement has been applied."""
         self.cluster_version = VERSION_2
         """Selects the rules of replog's own objects (`replog.cluster_version`)."""
         self.versions = Versions()
@@ -84,20 +85,20 @@ class ObjectMachine(VersionedStateMachine):
         self.hosted = {name: Hosted(name, instance, self) for name, instance in everything.items()}
         self.own_hosted = [each for name, each in self.hosted.items() if name not in _EVERYWHERE]
         self.own_objects = [each.instance for each in self.own_hosted]
-        """Those of the application."""
+        """The application's objects, without the built-in ones."""
         self._methods = {
             method.arguments: (each, method) for each in self.hosted.values() for method in each.methods.values()
         }
         commands = [method for _, method in self._methods.values() if method.kind == "command"]
         self.commands = {method.tag: method.command for method in commands}
-        """What this version of the application knows."""
+        """The commands of this application version, by tag."""
         self._by_name = {method.name: method for method in commands}
         self._decode = decoder(commands)
         self._decode_query = decoder(method for _, method in self._methods.values() if method.kind == "query")
         self._runners: dict[type[msgspec.Struct], Runner] = {}
-        """Of the commands that may be used now."""
+        """The runners of the admitted commands."""
         self._checked: dict[str, int] = {}
-        """How many calls of each command were checked. It is a part of the state."""
+        """How many calls of each command have been checked. Part of the replicated state."""
         self._foreign: dict[str, dict[str, msgspec.Raw]] = {}
         """Objects and attributes that only other versions of the application have."""
         self._steps_bytes = 0
@@ -120,7 +121,7 @@ class ObjectMachine(VersionedStateMachine):
         time: Time,  # noqa: ARG002 - the objects know it from `advance`
         payloads: Sequence[bytes],
     ) -> list[bytes | CommandError]:
-        """Raises `ApplicationOutdated`, and nothing else."""
+        """Raises only `ApplicationOutdated`; a command's exception becomes its result."""
         self.thread = get_ident()
         try:
             results = self._apply(payloads)
@@ -157,7 +158,7 @@ class ObjectMachine(VersionedStateMachine):
         self.changed()
 
     def _failed(self, payload: bytes, call: msgspec.Struct | None, error: BaseException) -> bytes | CommandError:
-        """The result of a command that was not applied as usual."""
+        """The result of a call that left the fast path: undecodable, not admitted, or raising."""
         if call is None:
             return self._apply_foreign(payload)
         hosted, method = self._methods[type(call)]
@@ -170,9 +171,9 @@ class ObjectMachine(VersionedStateMachine):
         return Declined.of(error) if is_answer else CommandError.of(error)
 
     def _refusal(self, tag: str) -> CommandError:
-        """For a command that is not admitted.
+        """The error for a command that is not admitted.
 
-        Every node gives it at this index, whatever it knows itself.
+        It depends only on replicated state, so every node returns the same one at this index.
         """
         if not self.versions.admitted:
             return Declined(NOT_ANNOUNCED, "no node has announced its commands yet; try again in a moment")
@@ -189,10 +190,10 @@ class ObjectMachine(VersionedStateMachine):
         )
 
     def _apply_foreign(self, payload: bytes) -> bytes | CommandError:
-        """Apply a call that the decoder has refused: rubbish, or of another version.
+        """Apply a call that the decoder rejected: it is malformed, or from another version.
 
-        Raises `ApplicationOutdated` for a command that the others apply, and this node cannot.
-        Nobody can bring that about with rubbish, as each node judges by the same shapes.
+        Raises `ApplicationOutdated` for a command that other nodes apply but this one cannot. A
+        malformed call cannot trigger that, because all nodes validate against the same shapes.
         """
         try:
             tag, *arguments = msgspec.msgpack.decode(payload, type=list[Any])
@@ -221,21 +222,21 @@ class ObjectMachine(VersionedStateMachine):
                 " and keep the old one"
             )
         today = encode(call)
-        # The cluster uses the other one, so this one may run even if it is not admitted itself.
+        # The old signature is admitted, so the new one may run even if it is not admitted itself.
         self._runners.setdefault(type(call), self._runner(type(call)))
         (result,) = self._apply([today])
         self._admit()
         return result
 
     def in_older_words(self, payload: bytes) -> bytes | None:
-        """The same call for nodes of an older version of the application.
+        """Re-encode a call for nodes that run an older application version.
 
-        None if there is none, as it says more than they can understand.
+        Returns None if no older signature can express it without loss.
         """
         try:
             meant = self._decode(payload)
         except msgspec.DecodeError:
-            return None  # the caller has another class than this node
+            return None  # the caller's class differs from this node's
         _, method = self._methods[type(meant)]
         _, *arguments = msgspec.msgpack.decode(payload, type=list[Any])
         for old_tag, old in reversed(self.versions.admitted.get(method.name, {}).items()):
@@ -243,7 +244,7 @@ class ObjectMachine(VersionedStateMachine):
             if old.named.keys() <= named.keys():
                 given = old.read([*arguments[: len(old.positional)], *(named[name] for name in old.named)])
                 call = method.read_foreign(given, list(old.named)) if given is not None else None
-                # Their bytes may differ: msgspec leaves a default out where none was given.
+                # Compare calls, not bytes: msgspec omits a default that was not passed.
                 if given is not None and call == meant:
                     return encode([old_tag, *given])
         return None
@@ -290,7 +291,7 @@ class ObjectMachine(VersionedStateMachine):
         return hosted.runner(method)
 
     def _check_call(self, hosted: Hosted, method: Method, payload: bytes) -> None:
-        """Raise `TypeError` if a call has broken the rules."""
+        """Raise `TypeError` if a call has violated the rules for commands."""
         count = self._checked[method.name] = self._checked.get(method.name, 0) + 1
         if count == CHECKED_CALLS:
             self._runners[method.arguments] = hosted.runner(method)
@@ -299,9 +300,9 @@ class ObjectMachine(VersionedStateMachine):
     # -- time -------------------------------------------------------------------------------------
 
     def advance(self, time: Time) -> None:
-        """Raises what one of the objects raises.
+        """Advance all objects. If one raises, it is rolled back and the others still advance.
 
-        That one is as it was, and the others have advanced.
+        The exception is re-raised at the end.
         """
         self._time = time
         failure: BaseException | None = None
@@ -320,7 +321,7 @@ class ObjectMachine(VersionedStateMachine):
             raise failure
 
     def after_recovery(self, floor: int) -> None:
-        """Fencing tokens and job numbers that were lost are not given out again."""
+        """Skip the fencing tokens and job numbers that lost entries may have issued."""
         for each in self.hosted.values():
             each.catch_up()
             for instance in (each.instance, each.twin and each.twin.instance):
@@ -333,8 +334,8 @@ class ObjectMachine(VersionedStateMachine):
         times = [time for each in self.hosted.values() if each.advances and (time := each.wakes_at()) is not None]
         if not times:
             return None
-        # Who wants to be woken at a time that has passed has failed in `advance`. Without a pause
-        # the leader would wake it again and again, as fast as it can.
+        # A wake-up time in the past means that `advance` failed. Back off, or the leader would
+        # retry in a busy loop.
         return min(times) if min(times) > self._time else self._time + _PAUSE_MS
 
     # -- queries ----------------------------------------------------------------------------------
@@ -377,7 +378,7 @@ class ObjectMachine(VersionedStateMachine):
         check_format(source.read())
 
     def restore(self, source: BinaryIO) -> None:
-        """Raises `SnapshotDamaged` or `FormatUnknown`, and keeps the state that it has."""
+        """Raises `SnapshotDamaged` or `FormatUnknown`, leaving the state unchanged."""
         body = source.read()
         check_format(body)
         try:

@@ -1,10 +1,10 @@
-"""The shape of a type: what its bytes may look like, in a form that other nodes can read.
+"""Shapes: portable schemas of types, which describe their valid encodings.
 
-Nodes tell each other the shapes of their commands' parameters (`replog.objects.versions`). So a
-node can judge a call of another version of the application as the nodes of that version do, though
-it lacks their classes.
+Nodes exchange the shapes of their commands' parameters (`replog.objects.versions`). A node can then
+validate a call of another application version exactly as that version would, without having its
+classes.
 
-A shape is a list of a word, its limits, and other shapes::
+A shape is a list of a type name, its constraints and the nested shapes::
 
     ["List", {"max_length": 3}, ["Map", {}, ["what", true, ["Str", {}]]]]
 """
@@ -24,16 +24,16 @@ Shape = list[Any]
 
 
 class Command(msgspec.Struct, array_like=True):
-    """What a node tells the others of one of its commands."""
+    """A command's signature, as announced to other nodes."""
 
     since: int
-    """The version of the application that brought it."""
+    """The application version that introduced the command."""
     positional: list[Shape] = []
-    """Of the parameters."""
+    """The shapes of the positional parameters."""
     named: dict[str, Shape] = {}
-    """Of those that need their names."""
+    """The shapes of the keyword-only parameters."""
     optional: list[int] = []
-    """The places of those that have a default."""
+    """The positions of the parameters with defaults."""
 
     def extends(self, old: Command) -> bool:
         """Whether this version of the command can read each call of the `old` one."""
@@ -48,10 +48,7 @@ class Command(msgspec.Struct, array_like=True):
         )
 
     def read(self, arguments: Sequence[Any]) -> list[Any] | None:
-        """The arguments of a call, without what the command's nodes do not read either.
-
-        None if they refuse the call.
-        """
+        """Validate a call's arguments and drop what this signature ignores; None if invalid."""
         fields = [[f"{at}", True, each] for at, each in enumerate((*self.positional, *self.named.values()))]
         shape = ["Fields", {"forbids": True}, *fields]
         try:
@@ -79,14 +76,13 @@ _SIMPLE: Final[dict[str, Any]] = {
     "UUID": UUID,
     "Decimal": Decimal,
 }
-"""Any other word stands for a type of which nothing is checked."""
+"""Any other type name is not validated."""
 _OF_MANY: Final = ("VarTuple", "Set", "FrozenSet")
-"""They have the same bytes. A tuple may hold what cannot be in a set, such as a class inside
-itself."""
+"""These share one encoding. All are read as tuples, which can also hold unhashable items."""
 
 
 def shape_of(hint: types.Type, inside: tuple[type, ...] = ()) -> Shape:
-    """Equal for types with equal bytes, in any process and version of Python."""
+    """The shape of `hint`. Types with equal encodings have equal shapes, in any Python process."""
     limits = {name: value for name in _LIMITS if (value := getattr(hint, name, None)) is not None}
     word = type(hint).__name__.removesuffix("Type")
     match hint:
@@ -121,7 +117,7 @@ def shape_of(hint: types.Type, inside: tuple[type, ...] = ()) -> Shape:
 
 
 def extends(new: Shape, old: Shape) -> bool:
-    """Whether all that has the `old` shape can also be read as the `new` one."""
+    """Whether every value of the `old` shape is also valid for the `new` one."""
     (word, limits, *parts), (old_word, old_limits, *old_parts) = new, old
     if new == old or word == "Any":
         return True
@@ -131,7 +127,7 @@ def extends(new: Shape, old: Shape) -> bool:
         return False
     if word == "Literal":
         return all(value in parts for value in old_parts)
-    if word in ("Map", "Fields"):  # a list of fields has no names
+    if word in ("Map", "Fields"):  # array-like fields match by position
         fields = {name if word == "Map" else at: field for at, (name, *field) in enumerate(parts)}
         before = {name if word == "Map" else at: field for at, (name, *field) in enumerate(old_parts)}
         return before.keys() <= fields.keys() and all(
@@ -144,7 +140,7 @@ def extends(new: Shape, old: Shape) -> bool:
 
 
 def type_of(shape: Shape) -> Any:
-    """A type that accepts the same bytes. A class inside itself may have anything."""
+    """Build a type that accepts the encodings of `shape`. Recursive references accept anything."""
     word, limits, *parts = shape
     if word in ("Map", "Fields"):
         return _structure(word == "Fields", limits, parts)
@@ -169,7 +165,7 @@ def type_of(shape: Shape) -> Any:
 
 
 def _structure(is_list: bool, limits: dict[str, Any], fields: list[Any]) -> type[msgspec.Struct]:
-    """A `Struct` for the fields of a dataclass or the like. It keeps apart what was left out."""
+    """Build a `Struct` for a record's fields. Omitted optional fields stay `UNSET`."""
     found: list[Any] = []
     for number, (name, is_required, shape) in enumerate(fields):
         hint = type_of(shape)

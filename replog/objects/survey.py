@@ -1,11 +1,11 @@
-"""Whether a snapshot brings back the very same state.
+"""Checks that a snapshot restores exactly the same state.
 
-A node that restarts decodes its state from a snapshot. The other nodes still have the one that the
-commands have made. Both must be alike in all that a command can notice: the types of the values,
-and which values are one object. If ``jobs["a"]`` and ``running[0]`` are one job, they are two after
-a restart. A change of the one no longer changes the other then, on this node alone.
+A restarted node decodes its state from a snapshot, while the others keep the state that the
+commands built. Both must agree in everything that a command can observe, including types and object
+identity. If `jobs["a"]` and `running[0]` are the same job, they become two after a restart, and on
+that node alone a change to one no longer affects the other.
 
-A survey notes the types at each place of a state, such as ``Board.jobs[...].owner``.
+A survey records the types found at each path of a state, such as `Board.jobs[...].owner`.
 """
 
 from __future__ import annotations
@@ -23,37 +23,37 @@ from typing import Any, Final
 import msgspec
 
 Survey = dict[str, set[object]]
-"""For each place the types of its values, and the time zones of its times."""
+"""For each path, the types of its values and the time zones of its times."""
 
 PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _UNORDERED: Final = (set, frozenset)
-"""A restored one has another order, so all of it has to be looked at."""
+"""Their order changes on restore, so they are inspected in full rather than sampled."""
 _SEQUENCES: Final = (list, tuple, *_UNORDERED)
 _ZONED: Final = (datetime.datetime, datetime.time)
 _DEPTH_MAX: Final = 250
-"""Python can decode about three times as much."""
+"""Python can decode about three times this depth."""
 _TOGETHER: Final = 1_000
-"""So many values are looked at in one go. They fit into the processor's cache."""
+"""Values inspected per batch, which fits into the CPU cache."""
 _PLAIN_ENOUGH: Final = 10_000
-"""A place that had so many plain values and no others is not looked at any more.
+"""A path is no longer inspected after this many values, if all were plain.
 
-With a million values this is the difference between a tenth of a second and a whole one.
+For a million values, this cuts the time from a second to a tenth.
 """
 
 
 def survey(name: str, attributes: Mapping[str, object], values_max: int | None = None) -> Survey | None:
-    """`name`: that of the class. None if there are more than `values_max` values.
+    """Survey the attributes of class `name`; None if there are more than `values_max` values.
 
-    Raises `TypeError` if a value that can change stands in two places.
+    Raises `TypeError` if a mutable value is aliased.
     """
     found: Survey = {}
     seen: Counter[str] = Counter()
     shared: dict[int, str] = {}
-    """The `id` of each value that may stand in several places, and the first of them."""
+    """The `id` of each possibly aliased value, and the first path where it was seen."""
     todo: list[tuple[str, int, type, Iterator[Any]]] = [
         (f"{name}.{attribute}", 0, dict, iter([value])) for attribute, value in attributes.items()
     ]
-    """Place, depth, the type of what holds the values, and those that are left."""
+    """Path, depth, container type and the remaining values."""
     count = 0
     while todo:
         place, depth, holder, rest = todo[-1]
@@ -71,7 +71,7 @@ def survey(name: str, attributes: Mapping[str, object], values_max: int | None =
         for kind in kinds - PLAIN:
             same = values if len(kinds) == 1 else [value for value in values if type(value) is kind]
             if _can_change(kind):
-                # What holds it may itself stand in two places, as nobody can change that.
+                # An immutable container may itself be aliased, so its items' counts prove nothing.
                 _check_shared(place, same, _ONCE + (same is not values) if _can_change(holder) else 0, shared)
                 if seen[place] <= _PLAIN_ENOUGH:
                     _check_fields(place, kind, same)
@@ -86,10 +86,10 @@ def survey(name: str, attributes: Mapping[str, object], values_max: int | None =
 
 
 def difference(now: Survey, restored: Survey) -> str | None:
-    """The first place where a restored state would be another one, in words."""
+    """Describe the first path at which the restored state differs, or return None."""
     for place in sorted(now):
         here, there = now[place], restored.get(place, set())
-        if float in there:  # people write `self.total: float = 0`, and it is the same number
+        if float in there:  # `self.total: float = 0` is common, and the same number
             here, there = ({float if kind is int else kind for kind in kinds} for kinds in (here, there))
         if here != there:
             return f"{place}: found {_names(here - there)}, and a snapshot would make {_names(there - here)} of it"
@@ -97,18 +97,18 @@ def difference(now: Survey, restored: Survey) -> str | None:
 
 
 def _references(values: list[Any]) -> list[int]:
-    """How many references each value has; one of them is in `values`."""
+    """The reference count of each value, including the reference from `values`."""
     return list(map(getrefcount, values))
 
 
 _ONCE: Final = _references([[]])[0] + 1
-"""Of a value that stands in one place of the state, and in `values`."""
+"""The count for a value that is referenced once by the state and once by `values`."""
 
 
 def _check_shared(place: str, values: list[Any], once: int, shared: dict[int, str]) -> None:
     """Raise `TypeError` if one of `values` was seen before.
 
-    Few values have more than `once` references, so that few have to be noted.
+    Only values with more than `once` references can be aliased, so only those are recorded.
     """
     counts = _references(values)
     if max(counts) <= once:
@@ -152,7 +152,7 @@ def _parts(kind: Any, values: Sequence[Any]) -> Iterator[tuple[str, Iterator[Any
 
 @lru_cache(maxsize=1_000)
 def field_names(kind: Any) -> tuple[str, ...]:
-    """Those of a class with fields; none for any other."""
+    """The field names of a struct, dataclass or attrs class; empty for any other type."""
     if issubclass(kind, msgspec.Struct):
         return tuple(kind.__struct_fields__)
     if is_dataclass(kind):

@@ -1,12 +1,12 @@
-"""Taking back what a command has changed before it raised.
+"""Rollback of a command that raised, using a shadow copy of the object.
 
-Each object has a twin with the same state, which lags behind: it gets the commands later, in one
-go. A command that raises is never given to the twin. So the twin shows what the state was before,
-and only what differs has to be copied back.
+The shadow copy (`Twin`) lags behind the object and replays its successful commands in batches. A
+command that raises is never replayed, so the copy holds the previous state, and only the attributes
+that differ are copied back.
 
-This costs a second run of each command, and memory for a second state. A command that raises costs
-a comparison of both states. ``@command(undo=False)`` spares all this where a command raises before
-it changes anything. An object whose commands all say so has no twin.
+The cost is a second run of each command, memory for a second state, and a comparison of both states
+when a command raises. `@command(undo=False)` opts out for commands that raise before they change
+anything. If all commands of an object opt out, it has no shadow copy.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Step = bytes | int
 
 
 class Twin:
-    """The state of `original` before its last steps, and these steps."""
+    """A shadow copy of `original`, and the steps that it has not replayed yet."""
 
     def __init__(self, original: Replicated, run: Callable[[Replicated, bytes], object]) -> None:
         """`run` applies an encoded command to an object."""
@@ -37,15 +37,15 @@ class Twin:
         self.reset(deepcopy(vars(original)))
 
     def reset(self, attributes: dict[str, Any]) -> None:
-        """The original has a new state, of which `attributes` are a copy."""
+        """Restart from `attributes`, a copy of the original's new state."""
         self.steps.clear()
         set_state(self.instance, attributes)
 
     def catch_up(self) -> bool:
-        """Have the twin do what the original has done.
+        """Replay the pending steps.
 
-        Returns False if it could not, although the original could. The class is not deterministic
-        then.
+        Returns False if one fails although it succeeded on the original, which means that the class
+        is nondeterministic.
         """
         steps, self.steps[:] = self.steps[:], []
         try:
@@ -67,9 +67,9 @@ class Twin:
     def again(
         self, step: bytes, encode_result: Callable[[Any], bytes], *, elsewhere: bool
     ) -> tuple[dict[str, Any], bytes]:
-        """What a copy of the twin holds after the command `step`, and what that returns.
+        """Run the command `step` on a copy of the shadow copy; return its state and result.
 
-        Raises what it raises. `elsewhere`: sets have another order, as on other nodes.
+        Exceptions propagate. `elsewhere` changes the order of sets, to simulate another node.
         """
         copy = type(self._original).__new__(type(self._original))
         state = deepcopy(vars(self.instance))
@@ -78,9 +78,9 @@ class Twin:
         return vars(copy), result
 
     def undo(self) -> None:
-        """The original has failed in the middle of a step: give it the state from before."""
+        """Restore the original's state from before the step that failed."""
         if not self.catch_up():
-            return  # nobody knows what that was
+            return  # the previous state is unknown
         now, before = vars(self._original), vars(self.instance)
         for name in now.keys() - before.keys():
             del now[name]
@@ -89,9 +89,9 @@ class Twin:
                 now[name], before[name] = self._copied(value, now.get(name))
 
     def undo_all(self) -> None:
-        """As `undo`, where the state has other types, or one value in two places.
+        """Like `undo`, but copy the whole state.
 
-        `undo` compares what a snapshot would have, and does not see that.
+        `undo` compares encodings, so it misses changed types and aliasing.
         """
         set_state(self._original, deepcopy(vars(self.instance)))
 
@@ -100,16 +100,13 @@ class Twin:
         try:
             return deepcopy(value), value
         except Exception:
-            # All nodes do the same here. The failed command has hardly changed this very value.
+            # All nodes do the same here. The failed command is unlikely to have changed this value.
             logger.exception("%r holds a %s, which cannot be copied", self._original, type(value).__name__)
             return value, spoilt
 
 
 def _same(one: object, other: object) -> bool:
-    """Whether a snapshot would show no difference.
-
-    Two equal dicts may still differ in their order.
-    """
+    """Whether both encode identically. Unlike `==`, this notices the order of dicts."""
     try:
         return encode(one) == encode(other)
     except (TypeError, ValueError, OverflowError, RecursionError):
@@ -117,7 +114,7 @@ def _same(one: object, other: object) -> bool:
 
 
 def _in_another_order(kind: type, items: Any) -> Any:
-    """The order of a set depends on the size of its table, which is larger here than usual."""
+    """Rebuild a set with a larger hash table, which changes its iteration order."""
     if kind is not set:
         return kind(items)
     found = set(items)

@@ -1,27 +1,25 @@
-"""Which commands may be used while old and new versions of the application run side by side.
+"""Admission of commands while different versions of an application run in one cluster.
 
-A node that applied a command which another one does not know would have another state for ever. So
-each node tells its peers which commands it knows, when it connects to them, and the leader writes
-that into the log. All nodes see the same announcements, and come to the same decision at the same
-index:
+A node that applied a command unknown to another would diverge from it permanently. So each node
+sends its list of commands when it connects to a peer, and the leader announces the lists in the
+log. All nodes apply the same announcements and reach the same decision at the same index:
 
-- The first announcement of a cluster admits the commands of version 1 (``since=1``) that all nodes
-  know which have connected by then. A majority is enough for a start, so nobody waits for the
-  others.
-- Any other command is admitted when every member has it. A member that the leader has not heard of
-  counts as old. One that was removed is forgotten.
-- Until then a call is refused with `UpgradePending`, on every node alike.
+- The first announcement admits the commands with `since=1` that all nodes connected so far know.
+  A majority suffices, so a new cluster does not wait for every member.
+- Any other command is admitted once every member has it. A member that the leader has not heard
+  from counts as outdated. Removed members are forgotten.
+- Until then, every node rejects calls to it with `UpgradePending`.
 
-No client can write an announcement: it is an entry of the system's own (`EntryKind.SYSTEM`).
+Clients cannot forge an announcement, because it is an `EntryKind.SYSTEM` entry.
 
-What was admitted stays so until no member can read it any more. A node may still meet a command
-that it does not know: its application was put back to an older version, or it joined late with one.
-It stops there (`ApplicationOutdated`), because it cannot have the others' state.
+A command stays admitted until no member can read it any more. A node can still meet an unknown
+command, if its application was downgraded or it joined late with an old version. It then stops with
+`ApplicationOutdated` rather than diverge.
 
-A command is known by its tag: its name and a fingerprint of its parameters
+A command is identified by its tag: its name and a fingerprint of its parameters
 (`replog.objects.calls`). Parameters, and fields of their types, may be added if they have defaults.
-A node of the new version reads the old calls then. One of the old version stops at a new call, as
-it would lose a part of it.
+New nodes can then read old calls. An old node stops at a new call, because it would drop part of
+it.
 """
 
 from __future__ import annotations
@@ -37,22 +35,22 @@ Commands = dict[Tag, Command]
 
 
 class Announcement(msgspec.Struct):
-    """What a leader writes: who the members are, and which commands they know."""
+    """The log entry in which a leader lists the members and the commands that they know."""
 
     members: list[str]
     commands: dict[str, Commands]
-    """By member, as far as the leader has heard of them."""
+    """By member, for those that the leader has heard from."""
 
 
 class Versions(msgspec.Struct):
-    """What was announced, and what follows from it. It is part of every snapshot."""
+    """The announcements so far and the commands that they admit. Part of every snapshot."""
 
     announced: dict[str, Commands] = {}
     """By member."""
     members: list[str] = []
-    """As a leader has announced them; empty before."""
+    """The members in the last announcement; empty before the first."""
     admitted: dict[str, Commands] = {}
-    """By name of the command. There are several if its parameters have changed, newest last."""
+    """By command name. A command has several tags if its parameters changed, the newest last."""
 
     def announce(self, news: Announcement) -> None:
         known = {**self.announced, **news.commands}
@@ -68,7 +66,7 @@ class Versions(msgspec.Struct):
                     del tags[tag]
 
     def _known_everywhere(self) -> list[tuple[Tag, Command]]:
-        """What all members have that were heard of."""
+        """The commands common to all members that have announced theirs."""
         first, *others = self.announced.values() or [{}]
         return [(tag, command) for tag, command in sorted(first.items()) if all(tag in each for each in others)]
 
@@ -97,12 +95,12 @@ class Versions(msgspec.Struct):
 
 
 def name_of(tag: Tag) -> str:
-    """``Flags.put`` of ``Flags.put:1f0c3a``."""
+    """`Flags.put` for the tag `Flags.put:1f0c3a`."""
     return tag.partition(":")[0]
 
 
 def object_of(tag: Tag) -> str:
-    """``Flags`` of ``Flags.put:1f0c3a``."""
+    """`Flags` for the tag `Flags.put:1f0c3a`."""
     return name_of(tag).rpartition(".")[0]
 
 
@@ -110,15 +108,15 @@ OBJECTS = "objects "
 
 
 def describe_objects(objects: dict[str, str]) -> str:
-    """For people, and for `are_alike`. `objects`: the name of each, and that of its class."""
+    """Describe `objects` (name to class name), for display and for `are_alike`."""
     each = (name if name == cls else f"{name} ({cls})" for name, cls in sorted(objects.items()))
     return OBJECTS + ", ".join(each)
 
 
 def are_alike(one: str, other: str) -> bool:
-    """Whether two state machines may belong to one cluster, by what `describe_objects` says.
+    """Whether two state machines may share a cluster, judging by their descriptions.
 
-    One node may have more objects than the other: an upgrade adds or removes them.
+    One may have a superset of the other's objects, because upgrades add or remove objects.
     """
     if not (one.startswith(OBJECTS) and other.startswith(OBJECTS)):
         return one == other
