@@ -1,14 +1,14 @@
-"""Taking over what was written to another store, such as etcd.
+"""Importing the writes of another store, such as etcd.
 
-The keys keep their revisions, versions and leases. So a client that remembers a revision goes on as
-if nothing had happened. That is possible only while nobody else writes here::
+Keys keep their revisions, versions and leases, so a client can resume from a revision that it
+remembers. This is possible only while this store has no other writer::
 
-    a new store   <- Adopt(source, revision 900, ...)   all keys, in steps, in their order
-                  <- Adopt(source, revision 901, ...)   what was written there since
-                  <- Adopt(0, revision 901, ...)        this was all
+    a new store   <- Adopt(source, revision 900, ...)   all keys, in batches, in revision order
+                  <- Adopt(source, revision 901, ...)   later writes at the source
+                  <- Adopt(0, revision 901, ...)        the import is finished
 
-In between no lease ends: their holders renew them at the other store. They get their full time when
-all is there, or when somebody else writes here, which ends the taking over, too.
+No lease expires during the import, because its holder still renews it at the source. Leases get
+their full TTL when the import finishes, or when any other write arrives, which also ends it.
 """
 
 from __future__ import annotations
@@ -24,26 +24,27 @@ from replog.kv.versions import Versions
 from replog.types import Time
 
 _REVISION_MAX: Final = 2**62
-"""Room for as many writes again."""
+"""Leaves headroom for as many writes again."""
 
 
 class Adoption(Struct, frozen=True, array_like=True):
-    """Whose writes this store has, and nobody else's."""
+    """The state of an import."""
 
     source: int = 0
-    """0: it is no copy, or one that is finished."""
+    """The ID of the source store; 0 if this store is not, or no longer, a copy."""
     revision: int = 0
-    """The newest one that was taken over. Nobody else has written while it is the store's."""
+    """The last imported revision. While it equals the store's, there has been no other write."""
     is_finished: bool = False
 
     def holds_leases(self, revision: int) -> bool:
-        """Whether no lease may end. `revision`: the store's."""
+        """Whether lease expiry is suspended, given the store's `revision`."""
         return bool(self.source) and not self.is_finished and self.revision == revision
 
 
 def adopt(versions: Versions, leases: Leases, known: Adoption, command: Adopt, revision: int, now: Time) -> Adoption:
-    """Carry `command` out on a store at `revision`. Raises `InvalidCommand` or `NotACopy`, and has
-    changed nothing then.
+    """Apply `command` to a store at `revision`.
+
+    Raises `InvalidCommand` or `NotACopy`, leaving the state unchanged.
     """
     source = command.source or known.source
     is_copy = known.source == source and known.revision == revision
@@ -70,7 +71,7 @@ def adopt(versions: Versions, leases: Leases, known: Adoption, command: Adopt, r
 
 
 def _match_leases(versions: Versions, leases: Leases, at_source: dict[int, int], now: Time) -> None:
-    """No watch tells that a lease has ended, or that its number was granted anew."""
+    """Reconcile leases with the source's. Watches do not report ended or regranted leases."""
     for number, lease in list(leases.by_id.items()):
         if number not in at_source:
             if not any(map(versions.live, lease.keys)):

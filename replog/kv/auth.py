@@ -1,7 +1,7 @@
-"""Users and roles, as etcd has them: who may read and write which keys.
+"""etcd's role-based access control: users, roles and key-range permissions.
 
-They are part of the store's state. etcd's API asks them; replog's own asks only whether a user has
-the rights to all keys (`replog.kv.etcd.guard`).
+They are part of the store's state. The etcd API enforces them per range; the native API checks only
+whether a user has access to all keys (`replog.kv.etcd.guard`).
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from replog.kv.commands.auth import (
 from replog.kv.errors import StoreRefusal
 
 ROOT: Final = "root"
-"""User and role that may do everything."""
+"""The name of the superuser and of its role."""
 NAMES_MAX: Final = 10_000
-"""Users, and roles, and permissions of a role."""
+"""The limit on users, on roles, and on the permissions of one role."""
 
 
 class AuthRefused(StoreRefusal):
-    """Users or roles cannot be changed so. `reason` is etcd's word for why."""
+    """A change to users or roles was rejected. `reason` is etcd's error text."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -45,14 +45,14 @@ class AuthRefused(StoreRefusal):
 class User(Struct, frozen=True, array_like=True):
     name: str
     password: bytes
-    """Salted and hashed; empty: the user has none."""
+    """The salted hash; empty if the user has no password."""
     roles: list[str] = []
     number: int = 0
-    """Another one after each change of the password. Tokens hold it."""
+    """Changes with each password change. Tokens include it, so that they are invalidated."""
 
 
 class Auth(Struct, array_like=True):
-    """The state. `apply` raises `AuthRefused`, and has changed nothing then."""
+    """The replicated auth state. If `apply` raises `AuthRefused`, the state is unchanged."""
 
     is_on: bool = False
     revision: int = 1
@@ -112,7 +112,7 @@ class Auth(Struct, array_like=True):
             raise AuthRefused("root user does not exist")
         if is_on and ROOT not in self.users[ROOT].roles:
             raise AuthRefused("root user does not have root role")
-        if is_on != self.is_on:  # otherwise the tokens stay good, as in etcd
+        if is_on != self.is_on:  # otherwise existing tokens stay valid, as in etcd
             self.is_on, self.secret = is_on, secret
 
     def _check_new(self, name: str, what: str, is_there: bool, count: int) -> None:
@@ -124,7 +124,7 @@ class Auth(Struct, array_like=True):
             raise AuthRefused(f"there are at most {NAMES_MAX} names")
 
     def _check_root(self, is_root: bool) -> None:
-        """Nobody could undo it while this is on."""
+        """Protect root while authentication is on: its loss would lock out every admin."""
         if is_root and self.is_on:
             raise AuthRefused("invalid auth management")
 
@@ -145,10 +145,10 @@ class Auth(Struct, array_like=True):
         self.users[user.name] = User(user.name, user.password, roles, user.number)
 
     def copy(self) -> Auth:
-        """What is in the dicts is replaced, and never changed."""
+        """A shallow copy, which suffices because the dicts' values are never mutated."""
         return Auth(self.is_on, self.revision, self.secret, {**self.users}, {**self.roles})
 
-    # -- who may what -----------------------------------------------------------------------------
+    # -- authorization ----------------------------------------------------------------------------
 
     def is_root(self, name: str) -> bool:
         return name in self.users and ROOT in self.users[name].roles
@@ -177,7 +177,7 @@ class Auth(Struct, array_like=True):
 
 
 def _end_of(key: bytes, end: bytes) -> bytes | None:
-    """Where a range ends; None: nowhere."""
+    """The exclusive end of a range; None if it is unbounded."""
     if not end:
         return key + b"\0"
     return None if end == TO_THE_END else end

@@ -1,6 +1,7 @@
-"""The keys as a transaction will have left them so far, before it writes anything.
+"""An overlay of a transaction's pending writes on the store.
 
-Its ranges see its own writes. With a draft their answers are measured while it can be refused.
+A transaction's ranges see its own writes. The overlay lets their results be computed and measured
+before anything is written, while the transaction can still be rejected.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ class Draft:
         self._versions = versions
         self._revision = revision
         self.writes: list[Put | Delete] = []
-        """Append to this. They wait here until somebody reads, which most transactions never do."""
+        """Callers append here. Writes are merged only on a read, which most transactions lack."""
         self._made: dict[bytes, Version] = {}
         self._keys: list[bytes] = []
-        """Invariant: those of `_made`, in order."""
+        """Invariant: the keys of `_made`, sorted."""
         self._borders: list[bytes] = []
-        """In order: where deleted ranges begin and end, in turns. The last one may have no end."""
+        """The sorted starts and ends of deleted ranges, alternating. The last may be open."""
 
     def between(self, key: bytes, end: bytes) -> Iterator[Version]:
         """The live versions of a range, in the order of their keys."""
@@ -63,7 +64,7 @@ class Draft:
         insort(self._keys, key)
 
     def _delete(self, key: bytes, end: bytes) -> None:
-        # An odd place is within a deleted range. That one grows, and needs no new border there.
+        # An odd index lies inside a deleted range, which is extended and needs no new border.
         first = bisect_left(self._borders, key)
         begins = [] if first % 2 else [key]
         if end == TO_THE_END:

@@ -1,8 +1,7 @@
-"""Leases: they end when nobody renews them, and their keys end with them.
+"""Leases, which expire unless they are renewed, and take their keys with them.
 
-Time is the cluster's, which is the same on every node and stands still while nobody leads. When a
-new leader begins, all leases get their full time again: their holders may have found nobody to
-renew them.
+Expiry uses the cluster time, which is the same on every node and stops while there is no leader. A
+new leader resets all leases to their full TTL, because their holders may have been unable to renew.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ from replog.wal.format.checksum import crc32
 _NUMBER_MAX: Final = 2**63 - 1
 _FINDING_MS: Final = 1_000
 _LEASE_BYTES: Final = 500
-"""Of memory, for a lease without keys."""
+"""The memory charged for a lease without keys."""
 _MARK = struct.Struct("<qQQ")
 
 
 class Lease(Struct, array_like=True, gc=False):
     lease: int
     ttl: int
-    """Seconds without a renewal."""
+    """In seconds."""
     expires: Time
     keys: set[bytes] = set()
 
@@ -48,9 +47,9 @@ class Leases:
             self.by_id[lease.lease] = lease
             uncollected(lease.keys)
         self.sum = sum(map(_mark_of, self.by_id.values()))
-        """Of marks, for the digest of the state."""
+        """The sum of the leases' checksums, for the state digest."""
         self._heap = self._new_heap()
-        """Of all leases, and some that ended. Renewals do not change the times in it."""
+        """The expiry heap, updated lazily: it may hold ended leases and outdated times."""
 
     def _new_heap(self) -> list[tuple[Time, int]]:
         heap = [(lease.expires, number) for number, lease in self.by_id.items()]
@@ -84,7 +83,7 @@ class Leases:
         heappush(self._heap, (granted.expires, lease))
 
     def renew(self, lease: int, now: Time) -> int:
-        """Returns its time to live, and 0 where there is no such lease."""
+        """Renew a lease and return its TTL, or 0 if it does not exist."""
         found = self.by_id.get(lease)
         if found is None:
             return 0
@@ -94,9 +93,9 @@ class Leases:
         return found.ttl
 
     def renew_all(self, now: Time) -> None:
-        """Another leader has begun. The holders have to find it, which takes some time, too."""
+        """Reset all TTLs after a leader change, plus time for the holders to find the leader."""
         pack, begins, change = _MARK.pack, now + _FINDING_MS, 0
-        for each in self.by_id.values():  # `renew` in place: this runs in one step, for all leases
+        for each in self.by_id.values():  # `renew` inlined: this runs in one step for all leases
             if (expires := begins + 1000 * each.ttl) > each.expires:
                 change += crc32(pack(each.lease, each.ttl, expires)) - crc32(pack(each.lease, each.ttl, each.expires))
                 each.expires = expires
@@ -113,13 +112,13 @@ class Leases:
         return found.keys
 
     def detach(self, versions: Iterable[Version]) -> None:
-        """These are no longer the newest versions of their keys."""
+        """Detach the keys of `versions` from their leases, because they were superseded."""
         for version in versions:
             if version.lease and (lease := self.by_id.get(version.lease)) is not None:
                 lease.keys.discard(version.key)
 
     def next_end(self) -> Time | None:
-        """When the next lease ends if nobody renews it."""
+        """The earliest expiry time, or None if there are no leases."""
         heap = self._heap
         while heap:
             expires, number = heap[0]
@@ -133,7 +132,7 @@ class Leases:
         return None
 
     def ended(self, now: Time) -> Iterator[int]:
-        """The leases whose time is over. End each of them before the next one is asked for."""
+        """Yield the expired leases. The caller must end each before requesting the next."""
         while (expires := self.next_end()) is not None and expires <= now:
             yield self._heap[0][1]
 

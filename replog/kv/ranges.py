@@ -18,7 +18,7 @@ from replog.kv.steps import finished
 from replog.kv.versions import Version, Versions, count_at, scan
 
 ITEM_BYTES: Final = 32
-"""What an item costs in an answer, beside its key and its value."""
+"""The size charged per item of a result, in addition to its key and value."""
 NEWEST: Final = sys.maxsize
 """In place of a revision, for a read during which nothing is written."""
 _STEP_BYTES: Final = 1024 * 1024
@@ -38,7 +38,7 @@ _Steps = Iterator[list[Version]]
 
 
 def find_range(versions: Versions, wanted: Range) -> Found:
-    """The answer to `wanted`, whose revision was checked, all at once."""
+    """Answer `wanted` without pausing. Its revision must have been checked."""
     if wanted.end or wanted.revision or wanted.count_only or _is_filtered(wanted):
         return finished(gathered(read_range(versions, wanted, wanted.revision or NEWEST)))
     found = versions.live(wanted.key)
@@ -46,7 +46,7 @@ def find_range(versions: Versions, wanted: Range) -> Found:
 
 
 def gathered(parts: Iterable[Found]) -> Generator[None, None, Found]:
-    """The answer that consists of the `parts` from `read_range`, with a step for each."""
+    """Merge the `parts` from `read_range` into one result, one step per part."""
     items: list[Item] = []
     for part in parts:
         items += part.items
@@ -74,7 +74,7 @@ def read_range(versions: Versions, wanted: Range, revision: int) -> Iterator[Fou
 
 
 def limit_of(wanted: Range) -> int | None:
-    """None: all. `islice` does not take every number that a caller may send."""
+    """The limit, or None for none. `islice` rejects some values that a client may send."""
     return wanted.limit if 0 < wanted.limit < sys.maxsize else None
 
 
@@ -153,7 +153,7 @@ def _item_of(version: Version, wanted: Range) -> Item:
 
 
 def fitting(steps: Iterable[list[Version]], wanted: Range) -> Iterator[tuple[list[Item], bool]]:
-    """As many items as the limits allow, and whether a further one was left out."""
+    """Yield the items that fit the limits, in steps, each with whether more were omitted."""
     taken, limit, room_bytes = 0, limit_of(wanted), wanted.bytes_max
     for step in steps:
         items: list[Item] = []

@@ -38,25 +38,25 @@ _LENGTH = struct.Struct("<I")
 _BLOCK_BYTES: Final = 64 * 1024
 """Keys and values of a block, or a single item that is larger."""
 _PAUSE_SECONDS_MIN: Final = 100e-6
-"""Behind each block. Without it, this thread is the next one that has the interpreter, too."""
+"""The minimum sleep after each block, without which this thread would retake the GIL."""
 _encoder = msgspec.msgpack.Encoder()
 
 
 class Head(Struct, frozen=True, array_like=True):
-    """All of the state but the versions.
+    """The whole state except the versions.
 
-    Nodes of two versions exchange snapshots while a cluster is upgraded. So a new field comes last,
-    and has a value for older snapshots.
+    Nodes of different releases exchange snapshots during an upgrade, so a new field must come last
+    and have a default.
     """
 
     revision: int
     compacted: int
     sum: int
-    """Of the marks of all writes."""
+    """The sum of the marks of all writes."""
     applied_index: Index
     time: Time
     count: int
-    """Versions that follow."""
+    """The number of versions that follow."""
     history: History
     alarms: list[tuple[int, int]]
     auth: Auth
@@ -71,9 +71,9 @@ _items = msgspec.msgpack.Decoder(list[Item])
 
 
 class Damage:
-    """What the thread that writes a snapshot has found, for the store.
+    """Reports memory corruption from the snapshot thread to the store's digest.
 
-    `found` is 0 while each item agrees with its mark.
+    `found` is 0 as long as every item matches its mark.
     """
 
     __slots__ = ("found",)
@@ -83,7 +83,7 @@ class Damage:
 
 
 class StoreSnapshot:
-    """The store at one index, written in another thread while the store goes on."""
+    """The store at one log index, written in another thread while the store keeps applying."""
 
     def __init__(self, head: Head, versions: Frozen, damage: Damage) -> None:
         self.head = head
@@ -91,7 +91,7 @@ class StoreSnapshot:
         self._damage = damage
 
     def write(self, sink: BinaryIO) -> None:
-        """Raises `SnapshotDamaged` when an item in memory is not the one that was put there."""
+        """Raises `SnapshotDamaged` if an item has been corrupted in memory."""
         sink.write(_MAGIC)
         _write_block(sink, self.head)
         for versions in self.parts():
@@ -99,10 +99,10 @@ class StoreSnapshot:
         sink.write(_LENGTH.pack(0))
 
     def parts(self) -> Iterator[list[Version]]:
-        """All versions in their order, some at a time. Raises `SnapshotDamaged`, as `write`.
+        """Yield all versions in order, in parts. Raises `SnapshotDamaged` like `write`.
 
-        Behind each part the thread rests for as long as it has worked on it. So the node's loop
-        has the interpreter for half of the time at least.
+        After each part the thread sleeps for as long as it worked, which leaves the GIL to the
+        node's loop at least half of the time.
         """
         began = thread_time()
         for versions, marks in self._versions.blocks():
@@ -133,7 +133,7 @@ def _write_block(sink: BinaryIO, content: Head | list[Item]) -> None:
 
 
 def read_state(source: BinaryIO) -> tuple[Head, Versions, Leases]:
-    """All of a snapshot's body. Raises `SnapshotDamaged`."""
+    """Read a whole snapshot body. Raises `SnapshotDamaged`."""
     magic = source.read(len(_MAGIC))
     if magic == format_1_kv.SNAPSHOT_MAGIC:
         index, versions = format_1_kv.read_snapshot(source)
@@ -172,7 +172,7 @@ def _read_head(magic: bytes, source: BinaryIO) -> Head:
 
 
 def read_items(source: BinaryIO, count: int) -> Iterator[Item]:
-    """The `count` items behind the head, to the end of `source`."""
+    """Yield the `count` items after the head, and check that `source` ends there."""
     found = 0
     while (items := _read_block(source, _items)) is not None:
         found += len(items)
@@ -182,7 +182,7 @@ def read_items(source: BinaryIO, count: int) -> Iterator[Item]:
 
 
 def _read_block(source: BinaryIO, decoder: msgspec.msgpack.Decoder[_T]) -> _T | None:
-    """None: the last one was read."""
+    """Returns None at the terminator."""
     prefix = source.read(_LENGTH.size)
     length = _LENGTH.unpack(prefix)[0] if len(prefix) == _LENGTH.size else -1
     if length == 0:

@@ -1,9 +1,9 @@
-"""What a command does to the versions and leases, all of it or nothing.
+"""Atomic execution of operations on the versions and leases.
 
-A transaction is planned before anything is written: which branch is taken on each level, whether
-all of it can be done, and what its ranges return. So nothing ever has to be undone, and the long
-part changes nothing and can be done in steps. All comparisons see the state before the transaction.
-Ranges see what the transaction has written in front of them.
+A transaction is planned before anything is written: which branch is taken at each level, whether
+every operation can succeed, and what its ranges return. So no rollback is needed, and the long part
+is read-only and can run in steps. All comparisons see the state before the transaction. Ranges see
+the transaction's earlier writes.
 """
 
 from __future__ import annotations
@@ -62,7 +62,9 @@ from replog.wal.format.checksum import crc32
 
 _T = TypeVar("_T")
 PAST_RANGES_MAX: Final = 16
-"""Each may pass keys that are compacted and not yet freed, which no node may count: they differ."""
+"""Each may scan compacted keys that are not freed yet. Those differ between nodes, so they cannot
+count towards the key limit.
+"""
 _ENCODED_MIN: Final = 1024
 _DEFERRED_MIN: Final = 512
 """A deletion of fewer keys is always done at once: each deferred one slows down reads a little."""
@@ -85,7 +87,7 @@ _NUMBERS: Final[dict[Field, Callable[[Version], int]]] = {
 
 
 def check_operation(operation: Operation) -> None:
-    """Raise `InvalidCommand` or a `StoreRefusal` if no state allows this."""
+    """Raise `InvalidCommand` or a `StoreRefusal` if `operation` is invalid in every state."""
     if isinstance(operation, Transaction):
         check_limits(operation)
     check_rules(operation)
@@ -102,7 +104,7 @@ def check_rules(operation: Operation) -> None:
 
 
 def check_size(transaction: Transaction, operations_max: int = OPERATIONS_MAX) -> None:
-    """The quick part of `check_operation`. `operations_max` counts as in etcd: along each path."""
+    """The cheap part of `check_operation`. As in etcd, `operations_max` applies per path."""
     check_limits(transaction)
     _check_shape(transaction, operations_max)
 
@@ -149,11 +151,11 @@ def _check_transaction(transaction: Transaction, room: int, operations_max: int)
 
 
 def _writes(operations: Sequence[Operation]) -> tuple[set[bytes], list[_Interval]]:
-    """The keys that are put, and the ranges that are deleted. Raises `KeyWrittenTwice`.
+    """The keys that are put and the ranges that are deleted. Raises `KeyWrittenTwice`.
 
-    Of two branches only one is taken, so both may write the same key. As in etcd, a nested
-    transaction may delete what an earlier nested one has put. So each write has a turn: deletions
-    come first, then the nested transactions in their order, then puts.
+    Only one of two branches runs, so both may write the same key. As in etcd, a nested transaction
+    may delete what an earlier nested one has put. So each write has a rank (`turn`): deletions
+    first, then the nested transactions in order, then puts.
     """
     puts: list[tuple[bytes, int]] = []
     deletes: list[tuple[_Interval, int]] = []
@@ -171,7 +173,7 @@ def _writes(operations: Sequence[Operation]) -> tuple[set[bytes], list[_Interval
 
 
 def _check_apart(puts: list[tuple[bytes, int]], deletes: list[tuple[_Interval, int]]) -> None:
-    """No key is put twice, or in a later turn than it is deleted. One pass in the order of keys."""
+    """Check in one sweep that no key is put twice, or at a higher rank than it is deleted."""
     ahead = sorted(deletes, reverse=True)
     begun: list[tuple[int, _Interval]] = []
     last = None
@@ -190,7 +192,7 @@ def _check_apart(puts: list[tuple[bytes, int]], deletes: list[tuple[_Interval, i
 
 
 def copied_bytes_max(versions: Versions, command: Command) -> int:
-    """How much `command` would copy now by puts that keep a value, whichever branches it takes."""
+    """The most bytes that `command` would now copy for puts that keep a value, in any branch."""
     if type(command) is Transaction:
         branches = command.success, command.failure
         return max(sum(copied_bytes_max(versions, each) for each in branch) for branch in branches)
@@ -202,7 +204,7 @@ _Steps = Generator[None, None, _T]
 
 
 class _Items:
-    """The items of a result. If it will only be encoded, many of them are encoded as they come."""
+    """Collects the items of a result. With `encodes`, long lists are encoded incrementally."""
 
     def __init__(self, *, encodes: bool) -> None:
         self._encodes = encodes
@@ -225,7 +227,7 @@ class _Items:
 
 
 def _array_header(count: int) -> bytes:
-    """Of msgpack, in the shortest form."""
+    """The shortest msgpack header of an array."""
     if count < 16:
         return bytes((0x90 | count,))
     return b"\xdc" + count.to_bytes(2) if count < 2**16 else b"\xdd" + count.to_bytes(4)
@@ -248,12 +250,12 @@ class _Plan:
         self._draft = Draft(versions, newest + 1)
         self._room_bytes = ANSWER_BYTES_MAX
         self._looked_at = 0
-        """Keys of the ranges so far."""
+        """The number of keys in the ranges so far."""
         self._uncounted: _Steps[int] | None = None
-        """Those of the first range. They only matter if there is a second one."""
+        """The lazy count of the first range, which matters only if there is a second."""
 
     def add(self, operation: Operation) -> _Steps[None]:
-        """Raises a `StoreRefusal` unless all of it can be done."""
+        """Plan `operation`. Raises a `StoreRefusal` if any part of it would fail."""
         match operation:
             case Range():
                 _check_revision(self._versions, operation.revision, self._newest)
@@ -328,9 +330,10 @@ class _Plan:
         self.deleted.append((items.result(), marks_sum))
 
     def _look_at(self, key: bytes, end: bytes, revision: int = 0, *, with_draft: bool = False) -> _Steps[None]:
-        """Count the keys of a range, and those that the draft puts into it. Raises `TooManyKeys`.
+        """Count the keys of a range, including pending puts. Raises `TooManyKeys`.
 
-        A short transaction can have many long ranges. All nodes would do nothing else for minutes.
+        Without this limit, a short transaction with many long ranges could stall all nodes for
+        minutes.
         """
         if not end and not revision:
             return
@@ -349,7 +352,7 @@ class _Plan:
         self._looked_at += count
 
     def _measure(self, versions: Iterable[Version], *, keys_only: bool = False) -> None:
-        """Take them from the room for the answer. Raises `AnswerTooLarge`."""
+        """Charge `versions` to the result's size limit. Raises `AnswerTooLarge`."""
         for version in versions:
             self._room_bytes -= ITEM_BYTES + (len(version.key) if keys_only else version.size_bytes)
             if self._room_bytes < 0:
@@ -359,7 +362,7 @@ class _Plan:
         if compare.end:
             yield from self._look_at(compare.key, compare.end)
         holds, expected, is_empty = _HOLDS[compare.relation], compare.expected, True
-        if isinstance(expected, bytes):  # no later byte matters, and a value may have millions
+        if isinstance(expected, bytes):  # compare only a prefix: the value may be megabytes long
             field: Callable[[Version], Any] = operator.methodcaller("value_begins", len(expected) + 1)
         else:
             field = _NUMBERS[compare.field]
@@ -379,34 +382,36 @@ def _check_revision(versions: Versions, revision: int, newest: int) -> None:
 
 
 class Transactions:
-    """Carries operations out on the state of a store."""
+    """Executes operations on the state of a store."""
 
     def __init__(self, versions: Versions, leases: Leases) -> None:
         self._versions = versions
         self._leases = leases
         self.copied_bytes = 0
-        """Of the values that the last command has written again, though it does not have them."""
+        """The size of the values that the last command rewrote without carrying them."""
         self._prepared: tuple[int, int, Split | None] | None = None
-        """What `prepare_revoke` has found for a lease, at a revision."""
+        """The cached result of `prepare_revoke`: lease, revision and split."""
         versions.on_deleted = leases.detach
 
     def check_revision(self, revision: int, newest: int) -> None:
-        """Raise `RevisionInFuture` or `RevisionCompacted` unless it can be read."""
+        """Raise `RevisionInFuture` or `RevisionCompacted` unless `revision` is readable."""
         _check_revision(self._versions, revision, newest)
 
     def check_compaction(self, revision: int, newest: int) -> None:
-        """Raise `RevisionInFuture` or `RevisionCompacted` unless that can be done."""
+        """Raise `RevisionInFuture` or `RevisionCompacted` unless `revision` can be compacted."""
         if revision > newest:
             raise RevisionInFuture(revision, newest)
         if revision <= self._versions.compacted:
             raise RevisionCompacted(revision, self._versions.compacted)
 
     def run(self, operation: Operation, newest: int, *, encodes: bool = False) -> _Steps[tuple[Result, int]]:
-        """Returns the result, and the store's new revision. Raises a `StoreRefusal`.
+        """Run `operation` in steps; return its result and the store's new revision.
 
-        `newest`: the store's revision now. Only the last step writes. Nobody else may write between
-        the steps, unless `operation` only reads and its revisions are pinned.
-        `encodes`: the result is only for `encode_answer`, so its long lists may be encoded already.
+        `newest` is the current revision. Only the last step writes. Nothing else may write between
+        the steps, unless `operation` is read-only and its revisions are pinned. With `encodes`, the
+        result is only for `encode_answer`, so long lists may be pre-encoded.
+
+        Raises a `StoreRefusal`.
         """
         plan = _Plan(self._versions, self._leases, newest, encodes=encodes)
         yield from plan.add(operation)
@@ -456,7 +461,7 @@ class Transactions:
         return Deleted(len(found), previous)
 
     def prepare_revoke(self, lease: int, newest: int) -> _Steps[None]:
-        """The long part of `revoke`, which changes no state. Nobody may write between its steps."""
+        """The long, read-only part of `revoke`. Nothing may write between its steps."""
         versions, keys = self._versions, self._leases.find(lease).keys
         if self._prepared is not None and self._prepared[:2] == (lease, newest):
             return

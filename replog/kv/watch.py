@@ -1,16 +1,16 @@
-"""Who waits for which keys, and how he learns of what was written.
+"""Watch registry and event delivery.
 
 ::
 
-    store  --since-->  WatchHub  --add-->  WatchQueue  --take-->  whoever sends it on
+    store  --since-->  WatchHub  --add-->  WatchQueue  --take-->  the stream's sender
 
-The hub looks at each new version once, and hands it to the queues of those who watch its key. A
-queue is bounded. Whoever does not keep up loses his part of it, not his place: his watch is
-*behind* then, remembers a revision, and reads on from the store's history. So a slow reader costs
-no memory. A watch that begins in the past is behind at first, too.
+The hub reads each new version once and adds it to the queues of the watches on its key. Queues are
+bounded. When one overflows, the watch drops its queued events but keeps its revision: it is
+*behind*, and catches up from the store's history. So a slow reader costs no memory and misses
+nothing. A watch that starts in the past also starts behind.
 
-The hub works in *rounds*, each for some whole revisions. With very many watches a round takes
-several iterations of the loop. A watch gets all that a round has for it at once.
+The hub delivers in *rounds* of whole revisions. With very many watches, a round spans several loop
+iterations. A watch receives all its events of a round in one step.
 """
 
 from __future__ import annotations
@@ -30,23 +30,25 @@ from replog.kv.watchers import ByKey, Watchers
 from replog.net.quotas import RequestQuota, bytes_for
 
 _AT_ONCE: Final = 2048
-"""Versions of a round, and watches that end in one step."""
+"""Versions per round, and watches cancelled per step."""
 _WORK_MAX: Final = 16_384
-"""Then others have the event loop. A version that is queued counts as 1."""
+"""The work per step before yielding to the event loop. Queueing a version costs 1."""
 _WATCH_WORK: Final = 4
-"""... and a watch, or a step of the search for them, as so much."""
+"""The cost of a watch, or of one step of the search for watches."""
 _STEPS_MAX: Final = 16
 _FEW: Final = 256
-"""After so many steps of a round, who has more versions than these reads them from the history.
-So those who watch little do not wait until thousands of others have got everything."""
+"""After `_STEPS_MAX` steps of a round, watches with more events than this read the history.
+
+This keeps light watches from waiting behind thousands of heavy ones.
+"""
 QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of one queue."""
+"""The limit per queue."""
 WATCHES_MAX: Final = 1_000_000
-"""Of all clients. One has half."""
+"""The limit over all clients. One client may use half."""
 _PART_BYTES: Final = 64 * 1024
-"""Of history at once, for one watch. Thousands of readers may ask for it and never take it."""
+"""The minimum history part per watch. Thousands of readers may request one and never read it."""
 _PART_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A watch gets so much at once while few others do."""
+"""The maximum history part, granted while few other watches are catching up."""
 _VERSION_BYTES: Final = 200
 
 
@@ -64,43 +66,45 @@ class Watched(Protocol):
 
 
 class Watch:
-    """A range of keys, from a revision on."""
+    """A subscription to a key range, from a revision on."""
 
     __slots__ = ("end", "goes_on", "key", "next", "queue", "skipped")
 
     def __init__(self, queue: WatchQueue, key: bytes, end: bytes, start: int) -> None:
-        """`start`: the first revision that counts."""
+        """`start` is the first revision to report."""
         self.queue = queue
         self.key = key
         self.end = end
         self.next = start
-        """Nothing older is of interest, or it was taken."""
+        """The revision to read from. Older ones are not wanted or were already delivered."""
         self.skipped = 0
-        """Versions of that revision that were taken. Above 0: `catch_up` has ended within it."""
+        """Versions of that revision already read. Nonzero if `catch_up` stopped inside it."""
         self.goes_on = False
-        """It has got something, or was up to date. So it also gets what was compacted lately."""
+        """The watch is established, so it may also read recently compacted history."""
 
     def __repr__(self) -> str:
         return f"<Watch {self.key!r} to {self.end!r} from revision {self.next}>"
 
 
 _News = Iterator[tuple[dict[Watch, None], list[Version] | None]]
-"""Watches, and what each of them gets. None: they read it from the history."""
+"""Groups of watches with their events; None means that they must read the history."""
 
 
 class WatchHub:
-    """Looks at what the store writes. All calls are on one event loop."""
+    """Dispatches the store's writes to watches. All calls are on one event loop."""
 
     def __init__(self, store: Watched, caller_bytes_max: int = CALLER_BYTES_DEFAULT) -> None:
         self.store = store
         self.delivered = store.revision
-        """Every watch that is not behind has everything up to this revision when the round ends."""
+        """When the round ends, every watch that is not behind has all events up to this
+        revision.
+        """
         self._watchers: Watchers[Watch] = Watchers()
         self._round: Iterator[bool] | None = None
         self._woken: set[WatchQueue] = set()
         self._wait_for_round: set[WatchQueue] = set()
         self.watches = 0
-        """How many there are, those that are behind included."""
+        """The number of watches, including those that are behind."""
         self.room = RequestQuota("watches", WATCHES_MAX, "watched keys", bytes_for("watched keys", caller_bytes_max))
         self.joined: Callable[[], None] = _nothing
         """Called when a watch begins, and `left` when it ends."""
@@ -112,16 +116,16 @@ class WatchHub:
         store.on_written = self.look
 
     def look(self) -> None:
-        """There may be something new. It is handed on in the loop's next iteration."""
+        """Schedule the delivery of any new writes for the next loop iteration."""
         if not self.watches:
-            # Nobody is to be told. An iteration of the loop would cost a lone write a tenth more.
+            # No watches. An extra loop iteration would make a single write 10% more expensive.
             self.delivered = max(self.delivered, self.store.revision)
         elif not self._is_due and self.store.revision > self.delivered:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._deliver)
 
     def _deliver(self) -> None:
-        """One step."""
+        """Run one step of a round."""
         self._is_due = False
         with self.store.changing:
             self._round = self._round or self._begin_round()
@@ -139,7 +143,7 @@ class WatchHub:
             asyncio.get_running_loop().call_soon(self._deliver)
 
     def has_handed_on(self, queue: WatchQueue) -> bool:
-        """Whether all up to `delivered` was queued. If not, `queue` is woken when it is."""
+        """Whether everything up to `delivered` is queued. If not, `queue` is woken once it is."""
         if self._round is not None:
             self._wait_for_round.add(queue)
         return self._round is None
@@ -168,7 +172,7 @@ class WatchHub:
             work += count
 
     def _begin_round(self) -> Iterator[bool] | None:
-        """Move `delivered` on, and return the steps for that. None: it was little, and is done."""
+        """Advance `delivered` and return the round's steps; None if it was completed inline."""
         versions, first = self.store.versions, self.delivered + 1
         if first < versions.kept:  # as when a snapshot has replaced the state
             self.delivered = versions.kept - 1
@@ -192,7 +196,7 @@ class WatchHub:
         return None
 
     def _with_removals(self, parts: list[tuple[list[Version], Removal | None]]) -> _News:
-        """Very many keys are deleted. Who watches many of them reads on from the history."""
+        """Find the events of a round with removals. Watches with too many read the history."""
         versions, ordered = self.store.versions, [(ByKey(some), removal) for some, removal in parts]
         for group in filter(None, self._watchers.groups()):
             watch = next(iter(group))
@@ -216,7 +220,7 @@ class WatchHub:
 
     @contextmanager
     def room_for_history(self) -> Iterator[int]:
-        """How many bytes `catch_up` may return now. They count until the reader has them."""
+        """Reserve a byte budget for `catch_up`, held until the reader has sent the events."""
         bytes_max = max(_PART_BYTES, min(_PART_BYTES_MAX, (self._parts_bytes_max - self._parts_bytes) // 2))
         self._parts_bytes += bytes_max
         try:
@@ -258,24 +262,24 @@ class WatchHub:
         finally:
             queue.forget(watch)
 
-    # -- who watches ------------------------------------------------------------------------------
+    # -- registration -----------------------------------------------------------------------------
 
     def count_in(self, client: str | None, keys_bytes: int) -> None:
-        """`client` has one watch more. Raises `Busy`."""
+        """Charge one watch to `client`. Raises `Busy`."""
         if client is not None:
             self.room.take(client, keys_bytes)
         self.watches += 1
         self.joined()
 
     def count_out(self, client: str | None, keys_bytes: int) -> None:
-        """... and one fewer."""
+        """Undo `count_in`."""
         if client is not None:
             self.room.give_back(client, keys_bytes)
         self.watches -= 1
         self.left()
 
     def forget_all(self, watches: Iterable[Watch]) -> None:
-        """Their reader is gone. If there are very many, they end in steps."""
+        """Cancel the watches of a departed reader, in bounded steps."""
         is_under_way = bool(self._ended)
         self._ended += watches
         if self._ended and not is_under_way:
@@ -289,20 +293,20 @@ class WatchHub:
             asyncio.get_running_loop().call_soon(self._forget_some)
 
     def join(self, watch: Watch) -> None:
-        """From now on `watch` gets what comes behind `delivered`."""
+        """Deliver all revisions after `delivered` to `watch`."""
         watch.goes_on = True
         self._watchers.add(watch, watch.key, watch.end)
 
     def leave(self, watch: Watch) -> None:
-        """It may have left before."""
+        """Stop delivering to `watch`. Idempotent."""
         self._watchers.remove(watch, watch.key, watch.end)
 
 
 class WatchQueue:
-    """What one reader has to be told. Bounded by `QUEUED_BYTES_MAX`."""
+    """The pending events of one reader, bounded by `QUEUED_BYTES_MAX`."""
 
     def __init__(self, hub: WatchHub, client: str | None = "") -> None:
-        """`client`: for whom its watches are counted. None: they are limited in another way."""
+        """`client` is charged for the watches; None if they are limited in another way."""
         self.hub = hub
         self._client = client
         self.behind: dict[Watch, None] = {}
@@ -310,7 +314,7 @@ class WatchQueue:
         self.queued_bytes = 0
         self._news = asyncio.Event()
         self.on_news: Callable[[], None] = self._news.set  # as `wake`, without a cycle
-        """Called when the hub has queued something. A reader may take it there and then."""
+        """Called when the hub has queued events. The callback may take them synchronously."""
 
     def __bool__(self) -> bool:
         return bool(self._queued)
@@ -347,13 +351,13 @@ class WatchQueue:
             self.fall_behind_at(watch, version.revision)
 
     def fall_behind_at(self, watch: Watch, revision: int) -> None:
-        """It reads what `revision` has later, from the store's history, and what is queued."""
+        """Make `watch` read its queued events, and those from `revision` on, from the history."""
         queued = self._queued.get(watch)
         watch.next = queued[0].revision if queued else revision
         self.fall_behind(watch)
 
     def fall_behind(self, watch: Watch) -> None:
-        """It goes on from its `next` revision, by the store's history."""
+        """Make `watch` continue from the history, at its `next` revision."""
         self.hub.leave(watch)
         self._drop(watch)
         self.behind[watch] = None
@@ -379,7 +383,7 @@ class WatchQueue:
         return taken
 
     def skip(self) -> None:
-        """Drop all news, for a reader who looks at the store itself."""
+        """Drop all events, for a reader that only needs the wake-up."""
         self.take()
         while self.behind:
             watch, _ = self.behind.popitem()
@@ -387,14 +391,14 @@ class WatchQueue:
             self.hub.join(watch)
 
     def put_back(self, taken: dict[Watch, list[Version]]) -> None:
-        """Undo `take`. Nothing was queued since."""
+        """Undo `take`. Nothing may have been queued since."""
         assert not self._queued
         self._queued, self.queued_bytes = taken, sum(map(_bytes_of, taken.values()))
 
     def catch_up(self, watch: Watch, bytes_max: int = _PART_BYTES) -> list[Version]:
-        """The next part of what a watch that is behind has missed, as `written_to` has it.
+        """Return the next part (see `written_to`) of the history for a watch that is behind.
 
-        When it has all, it is not behind any more. Ask `WatchHub.has_history_of` before.
+        A watch that has caught up rejoins the hub. Check `WatchHub.has_history_of` first.
         """
         watch.goes_on = True
         hub, place = self.hub, Place(watch.next, watch.skipped)
@@ -405,7 +409,7 @@ class WatchQueue:
         if watch.next > hub.delivered:
             hub.join(watch)
         else:
-            self.behind[watch] = None  # the others come first
+            self.behind[watch] = None  # round robin
         return found
 
 
@@ -414,7 +418,7 @@ def _bytes_of(versions: Iterable[Version]) -> int:
 
 
 def in_parts(versions: list[Version], bytes_max: int, *, with_previous: bool = False) -> Iterator[list[Version]]:
-    """Cut `versions`: a part has at most `bytes_max` bytes, unless a single one has more."""
+    """Split `versions` into parts of at most `bytes_max`, or of a single larger version."""
     start = size_bytes = 0
     for position, version in enumerate(versions):
         version_bytes = _VERSION_BYTES + version.size_bytes

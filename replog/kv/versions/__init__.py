@@ -1,27 +1,26 @@
-"""Every version of every key since the last compaction.
+"""The multi-version (MVCC) key space: every version of every key since the last compaction.
 
 ::
 
-    log     a1 b1 a2 c1 b- a3     versions in the order of their revisions; b- is a deletion
+    log     a1 b1 a2 c1 b- a3     versions in revision order; b- is a deletion (tombstone)
     newest  a -> a3, b -> b-, c -> c1
 
-Each version knows the one before it: ``a3 -> a2 -> a1``. So a read at an older revision starts at
-the newest version and goes back.
+Each version links to its predecessor (`a3 -> a2 -> a1`), so a read at an older revision walks back
+from the newest one.
 
-Compaction at a revision forgets what was replaced or deleted before it. Reads of older revisions
-are refused at once. Only watches that have begun can go on from there for a while (`kept`). The
-memory is freed later, in steps between the batches (`clean`)::
+Compacting at a revision discards what was replaced or deleted before it. Reads of older revisions
+fail immediately, but running watches may still use them for a grace period (`kept`). Memory is
+freed incrementally between batches (`clean`)::
 
-    1. Go over the versions up to that revision. Whatever has a successor there is marked.
-    2. Copy what is not marked into a new log, which takes the place of the old one.
+    1. Walk the versions up to that revision, and mark those that are superseded.
+    2. Copy the unmarked versions into a new log, which replaces the old one.
 
-The log only grows at its end, until another one takes its place. So a snapshot is the log and its
-length: freezing it costs nothing, and it can be read in another thread.
+A log is append-only until it is replaced. So a snapshot is just the log and its length: it is free
+to take, and can be read in another thread.
 
-Ranges need an order, writes do not. So new keys wait in `fresh` until a range asks.
+Only range reads need the keys in order, so new keys wait in `fresh` until one needs them.
 
-Very many keys are deleted in steps, too: see `replog.kv.versions.removal`. What was written is read
-in parts (`replog.kv.versions.past`), and so are ranges (`replog.kv.versions.scans`).
+Large deletions (`removal`), history reads (`past`) and range scans (`scans`) are incremental too.
 """
 
 from replog.kv.versions.frozen import Frozen

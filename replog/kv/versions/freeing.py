@@ -1,4 +1,4 @@
-"""How the memory of versions is freed: after a compaction, and when a whole state is dropped."""
+"""Freeing the memory of versions, after a compaction or when a whole state is dropped."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from replog.kv.versions.uncollected import uncollected
 from replog.kv.versions.version import Version, size_of
 
 _SUPERSEDED: Final = Version(b"", b"", 0, 0, 0, None)
-"""Marks versions that are forgotten, in the place of their `previous`."""
+"""A sentinel stored in `previous` to mark a version for removal."""
 _CHAIN_MAX: Final = 100
-"""Versions that one of them may take with it when it is freed. They fit on any thread's stack."""
+"""The longest chain that is freed recursively. It fits on any thread's stack."""
 
 
 def supersede(versions: Iterable[Version], newest: dict[bytes, Version], upto: int) -> list[bytes]:
-    """Mark what `versions` have replaced. Returns the keys whose deletions are forgotten now."""
+    """Mark the predecessors of `versions`. Returns the keys whose tombstones were dropped."""
     forgotten: list[bytes] = []
     for version in versions:
         if version.previous is not None and version.previous is not _SUPERSEDED:
@@ -66,12 +66,12 @@ def copy_kept(
 def drop_chains(
     newest: dict[bytes, Version], chain_max: int = _CHAIN_MAX, copy: Callable[..., Version] = replace
 ) -> None:
-    """Empty `newest`, and cut the chain of each key into short ones.
+    """Empty `newest`, and cut each key's version chain into short pieces.
 
-    Python frees a chain by recursion in C, so a long one would overflow the stack. A watch may
-    have any version in its queue, and needs the one before it. So a copy of that ends each part.
+    Python frees a chain by recursion in C, so a long one would overflow the stack. A watch may hold
+    any version and need its predecessor, so each piece ends with a copy of that.
 
-    This uses no globals: Python may have cleared them at the end of the program.
+    This uses no globals, because they may be gone at interpreter exit.
     """
     while newest:
         version, length = newest.popitem()[1], 0

@@ -10,7 +10,7 @@ from replog.kv.versions.removal import Removal
 from replog.kv.versions.version import Version, marks_of
 
 _AT_ONCE: Final = 256
-"""Few, because the thread keeps the interpreter from the node's loop meanwhile."""
+"""Small, because the snapshot thread holds the GIL while it processes a block."""
 
 
 class Frozen:
@@ -21,7 +21,7 @@ class Frozen:
         self._marks = marks
         self._count = count
         self._removed = [(each.place, each.revision, each.keys.blocks[each.blocks_done :]) for each in removals]
-        """Deletions that were not made yet: where, when and of which keys."""
+        """The pending removals: log position, revision and remaining keys."""
 
     def __len__(self) -> int:
         return self._count

@@ -1,4 +1,4 @@
-"""How much of the past is kept."""
+"""The policy for automatic compaction."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from replog.kv.commands import HISTORY_BYTES_MAX
 
 
 class History(Struct, array_like=True):
-    """Measures what was written, and says when to forget some of it.
+    """Tracks the volume of writes and decides when to compact.
 
-    It remembers one point of the past. When half of what is allowed was written since, all that is
-    older than that point is forgotten, and the next point is now. So this takes no list of sizes.
+    It remembers one checkpoint. Once half of a limit has been written since then, the store
+    compacts at the checkpoint, and the present becomes the new one. This needs no per-revision
+    sizes.
     """
 
     revisions_max: int = 0
@@ -24,7 +25,7 @@ class History(Struct, array_like=True):
     middle_bytes: int = 0
 
     def forgets(self, revision: int) -> int:
-        """Compact at this revision, if it is not 0. `revision`: the newest one."""
+        """The revision to compact at, or 0 for none. `revision` is the current one."""
         is_long = self.revisions_max and 2 * (revision - self.middle_revision) > self.revisions_max
         is_large = self.bytes_max and 2 * (self.written_bytes - self.middle_bytes) > self.bytes_max
         if not is_long and not is_large:

@@ -1,12 +1,12 @@
-"""The order of very many keys, from which a whole range can be taken at once.
+"""A sorted set of keys from which a whole range can be removed cheaply.
 
 ::
 
     lasts     c         k         z       the last key of each block
-    blocks    a b c     f g k     p z     some thousand keys in each
+    blocks    a b c     f g k     p z     about a thousand keys each
 
-To take a range cuts two blocks, and those between them go as they are. This is why there is no
-`SortedList` here: it removes one key after another, which takes a second for a million.
+Removing a range splits two blocks and moves those between them as a whole. `SortedList` removes
+keys one by one, which takes a second for a million.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from replog.kv.steps import finished
 from replog.kv.versions.uncollected import uncollected
 
 _BLOCK_KEYS: Final = 1_000
-"""A block with twice as many is cut."""
+"""A block is split when it reaches twice this size."""
 _MANY: Final = 16
-"""One in so many keys of a block: then it is made anew, and not changed key by key."""
+"""If at least 1/n of a block's keys change, it is rebuilt rather than edited."""
 _FEW: Final = 32
-"""One in so many keys of all: to order them takes less time than to look at all others."""
+"""Below 1/n of all keys, sorting a subset is cheaper than scanning the rest."""
 
 
 _SORTED_MAX: Final = 16_384
 """This many keys can be sorted and taken out in one step."""
 Split = tuple[list[list[bytes]], list[list[bytes]]]
-"""The blocks of some keys, and those of all others."""
+"""The blocks of the selected keys, and those of the rest."""
 
 
 class KeyOrder:
-    """A set of keys. Nothing may be changed while somebody goes over a range."""
+    """A sorted set of keys. It must not be modified while a range is being iterated."""
 
     __slots__ = ("_lasts", "_sizes", "blocks")
 
@@ -56,7 +56,7 @@ class KeyOrder:
         return place < len(self.blocks) and self.blocks[place][spot] == key
 
     def add(self, keys: Iterable[bytes]) -> None:
-        """Those that are there already stay."""
+        """Add `keys`, ignoring those already present."""
         ordered = sorted(keys)
         if ordered and not self.blocks:
             self._replace(0, 0, [ordered[:1]])
@@ -65,7 +65,7 @@ class KeyOrder:
             place, end = bisect_left(self._lasts, ordered[at]), len(ordered)
             if place < len(self._lasts) - 1:
                 end = bisect_right(ordered, self._lasts[place], at)
-            place = min(place, len(self._lasts) - 1)  # what comes behind all others goes into the last block
+            place = min(place, len(self._lasts) - 1)  # keys beyond the end go into the last block
             block = self.blocks[place]
             if (end - at) * _MANY < len(block):
                 for key in ordered[at:end]:
@@ -78,7 +78,7 @@ class KeyOrder:
             at = end
 
     def discard(self, keys: Iterable[bytes]) -> None:
-        """Take out those that are there."""
+        """Remove `keys`, ignoring those not present."""
         ordered = sorted(keys)
         at = 0
         while at < len(ordered) and (place := bisect_left(self._lasts, ordered[at])) < len(self._lasts):
@@ -96,7 +96,7 @@ class KeyOrder:
             at = end
 
     def take(self, key: bytes, end: bytes) -> KeyOrder:
-        """Take out all keys of a range."""
+        """Remove and return all keys of a range."""
         (first, low), (last, high) = self._span(key, end)
         if first == last:
             block = self.blocks[first] if high > low else []
@@ -110,9 +110,9 @@ class KeyOrder:
         return KeyOrder(finished(_joining(taken)))
 
     def take_these(self, keys: AbstractSet[bytes], split: Split | None = None) -> KeyOrder:
-        """Take out very many keys, wherever they are. All of them must be there.
+        """Remove and return a large set of scattered keys, all of which must be present.
 
-        `split`: what `split` has found for them, if nothing was changed since.
+        `split` is the result of `split(keys)`, valid if nothing has changed since.
         """
         if len(keys) == len(self):
             return self.take(b"", TO_THE_END)
@@ -125,7 +125,7 @@ class KeyOrder:
         return KeyOrder(taken)
 
     def split(self, keys: AbstractSet[bytes]) -> Generator[None, None, Split | None]:
-        """The slow part of `take_these` in steps, which change nothing. None: there is none."""
+        """Do the slow part of `take_these` in read-only steps. Returns None if there is none."""
         if len(keys) == len(self) or (len(keys) <= _SORTED_MAX and len(keys) * _FEW < len(self)):
             return None
         return (yield from self._split(keys))
@@ -174,7 +174,7 @@ class KeyOrder:
         return sum(self._sizes[first:last]) - low + high
 
     def at(self, begin: int, end: int) -> list[bytes]:
-        """The keys at these places."""
+        """The keys with ranks from `begin` up to `end`."""
         found: list[bytes] = []
         for block, size in zip(self.blocks, self._sizes, strict=True):
             if end <= 0:
@@ -185,17 +185,17 @@ class KeyOrder:
         return found
 
     def _span(self, key: bytes, end: bytes) -> tuple[tuple[int, int], tuple[int, int]]:
-        """Where a range begins and ends: the blocks, and the places in them."""
+        """The block index and offset of a range's start and end."""
         begin = self._find(key)
         return begin, (len(self.blocks), 0) if end == TO_THE_END else max(begin, self._find(end))
 
     def _find(self, key: bytes) -> tuple[int, int]:
-        """The place of the first key that is not before `key`."""
+        """The block index and offset of the first key at or after `key`."""
         place = bisect_left(self._lasts, key)
         return place, bisect_left(self.blocks[place], key) if place < len(self.blocks) else 0
 
     def _put(self, place: int, block: list[bytes]) -> None:
-        """`block` takes the place of another one, or of itself."""
+        """Store `block` at index `place`, splitting or dropping it if necessary."""
         if 0 < len(block) < 2 * _BLOCK_KEYS:
             if block is not self.blocks[place]:
                 self.blocks[place] = uncollected(block)

@@ -1,8 +1,8 @@
-"""What was written to a range, in parts that take little time.
+"""Reading the write history of a range, in parts of bounded cost.
 
-Most parts have whole revisions. One with very many keys comes in several parts, so a reader has to
-remember how far he is in it. Its order is the same on every node, and it stays until the revision
-is older than the last compaction.
+Most parts hold whole revisions. A revision with very many keys spans several parts, so a cursor
+(`Place`) includes an offset into it. The order within a revision is the same on every node, and
+stable until the revision is compacted.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from replog.kv.versions.version import Version
 from replog.kv.versions.versions import Versions
 
 _AT_ONCE: Final = 2048
-"""Versions that are looked at for a part."""
+"""Versions scanned per part."""
 _VERSION_BYTES: Final = 200
 
 
 class Place(NamedTuple):
-    """Where to read on."""
+    """A cursor into the write history."""
 
     revision: int
     skipped: int = 0
-    """Versions of the revision that were looked at. Above 0, the last part has ended within it."""
+    """Versions of that revision already scanned. Nonzero if the last part ended inside it."""
 
 
 def all_at(versions: Versions, revision: int) -> Iterator[list[Version]]:
@@ -36,15 +36,15 @@ def all_at(versions: Versions, revision: int) -> Iterator[list[Version]]:
 def written_to(
     versions: Versions, key: bytes, end: bytes, place: Place, newest: int, bytes_max: int
 ) -> tuple[list[Version], Place]:
-    """The next part, and the place behind it: whole revisions, or some of a single one.
+    """Return the next part and the cursor after it: whole revisions, or a slice of one.
 
-    `newest`: the last revision that counts. `bytes_max`: of keys and values, what was there before
-    included; what goes over it is the last of its part.
+    `newest` is the last revision to include. `bytes_max` limits keys and values, including previous
+    values; the version that exceeds it is the last of its part.
     """
     looked_at = versions.since(place.revision, _AT_ONCE + 1, place.skipped)
     found: list[Version] = []
     size_bytes = whole = found_whole = 0
-    """`whole`: versions of revisions that are over."""
+    """`whole` counts the scanned versions that belong to completed revisions."""
     for position, version in enumerate(looked_at):
         revision = version.revision
         if revision > newest:

@@ -1,13 +1,13 @@
-"""A deletion of very many keys.
+"""Deferred deletion of very many keys.
 
-Python takes a second to delete a million keys. So whoever asks finds them deleted at once, and the
-deletions are made later, in steps between the batches::
+Deleting a million keys takes Python a second. So readers see the keys as deleted immediately, and
+the tombstones are created later, in steps between batches::
 
-    log     a1 b1 c1 ?  ?  ?  d2      b- and c- follow; their places are kept
-    keys    a  b  c                   what was taken out of the order
-    newest  a- b1 c1 d2               not true for b and c: `Removal.covers` says so
+    log     a1 b1 c1 ?  ?  ?  d2      slots reserved for the tombstones
+    keys    a  b  c                   taken out of the key order
+    newest  a- b1 c1 d2               outdated for b and c, as `Removal.covers` tells
 
-The state is what it would be without any steps, so it does not matter how far a node is.
+The observable state does not depend on how far a node has got.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from replog.kv.versions.order import KeyOrder
 from replog.kv.versions.version import Version
 
 LARGE_MIN: Final = 8_192
-"""Fewer keys are deleted at once, which takes some 10 ms."""
+"""Fewer keys are deleted immediately, which takes about 10 ms."""
 
 
 class Removal:
-    """All keys of a range or of a lease, as they are deleted by one command."""
+    """The pending deletion of all keys of a range or a lease by one command."""
 
     __slots__ = ("ahead", "blocks_done", "end", "keys", "leftover", "place", "revision", "whose")
 
@@ -32,20 +32,20 @@ class Removal:
         self.revision = revision
         self.whose = whose
         self.keys = keys
-        """Those that were live."""
+        """The keys that were live."""
         self.place = place
         self.end = place + len(keys)
-        """In the log, of the next deletion, and behind the last one."""
+        """The log positions of the next tombstone (`place`) and after the last one (`end`)."""
         self.blocks_done = 0
-        """Of `keys`."""
+        """The number of blocks of `keys` that are done."""
         self.leftover: set[bytes] = set()
         """The key set of the lease. It is freed with the blocks: all at once takes too long."""
         self.ahead: dict[bytes, Version] = {}
-        """Deletions that were made before it was their turn, as somebody has written to the key."""
+        """Tombstones created early, because their keys were written again."""
 
     @property
     def begin(self) -> int:
-        """In the log, of the first deletion."""
+        """The log position of the first tombstone."""
         return self.end - len(self.keys)
 
     def covers(self, version: Version) -> bool:

@@ -16,7 +16,7 @@ _T = TypeVar("_T", bound=list[Any] | set[Any] | dict[Any, Any])
 
 
 def _find() -> Any:
-    """Python's own function for this, which belongs to its public C interface."""
+    """Return the untrack function of CPython's public C API, or a no-op elsewhere."""
     if sys.implementation.name != "cpython":
         return lambda items: None  # noqa: ARG005
     untrack = ctypes.pythonapi.PyObject_GC_UnTrack
@@ -28,6 +28,6 @@ _untrack: Final = _find()
 
 
 def uncollected(items: _T) -> _T:
-    """`items`, which must hold nothing that refers to a container. It is freed as usual."""
+    """Untrack and return `items`, which must hold nothing that refers to a container."""
     _untrack(items)
     return items

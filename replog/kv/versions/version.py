@@ -11,32 +11,32 @@ from replog.kv.commands import PUT_HEAD_BYTES, Item, encode_put, value_at
 from replog.wal.format.checksum import crc32
 
 VERSION_BYTES: Final = 300
-"""What a version costs, beside its key and its value."""
+"""The memory charged for a version, in addition to its key and value."""
 MARK_MASK: Final = 2**32 - 1
 
 
 class Version(Struct, gc=False):
-    """A key as it was left by a write, and what came before.
+    """One version of a key, linked to its predecessor.
 
-    Python's garbage collector leaves these alone. There are many, and they form no circles.
+    Versions are numerous and form no cycles, so the garbage collector does not track them.
     """
 
     key: bytes
     put: bytes
-    """What `encode_put` makes of it; b"" for a deletion. Of a plain put it is the entry's payload.
+    """The output of `encode_put`; empty for a deletion. For a plain put it is the entry's payload.
 
-    So a write copies no value, and the log's cache and the store share the memory.
+    So a write copies no value, and the store shares its memory with the log cache.
     """
     revision: int
     created: int
     version: int
-    """0: this is a deletion."""
+    """0 marks a deletion."""
     previous: Version | None
     lease: int = 0
 
     @property
     def value(self) -> bytes:
-        """A copy, so ask for it once."""
+        """Each access copies the value."""
         return self.put[value_at(self.key) :]
 
     def value_begins(self, size: int) -> bytes:
@@ -46,7 +46,7 @@ class Version(Struct, gc=False):
 
     @property
     def size_bytes(self) -> int:
-        """Of its key and its value."""
+        """The size of the key and the value."""
         return len(self.put) - value_at(self.key) + len(self.key) if self.put else len(self.key)
 
     @property
@@ -54,14 +54,14 @@ class Version(Struct, gc=False):
         return Item(self.key, self.revision, self.value, self.created, self.version, self.lease)
 
     def deletion(self, revision: int) -> Version:
-        """What deletes this one."""
+        """The tombstone that deletes this version at `revision`."""
         return Version(self.key, b"", revision, 0, 0, self)
 
 
 def mark_of(version: Version) -> int:
-    """CRC-32 of the put that would write it, begun at the revision in place of 0.
+    """A version's checksum: the CRC-32 of its put, or of its key for a deletion.
 
-    Of a deletion it is that of the key.
+    The CRC is seeded with the revision.
     """
     content = encode_put(version.key, version.value) if version.version else version.key
     mark: int = crc32(content, version.revision & MARK_MASK)
@@ -69,7 +69,7 @@ def mark_of(version: Version) -> int:
 
 
 def marks_of(versions: Sequence[Version]) -> list[int]:
-    """`mark_of` each. A put that has its key in the usual place is not made again for that."""
+    """`mark_of` for each version, without re-encoding puts that already contain the right key."""
     return [
         crc32(each.put, each.revision & MARK_MASK)
         if each.version and each.put and each.put[PUT_HEAD_BYTES : PUT_HEAD_BYTES + each.put[1]] == each.key

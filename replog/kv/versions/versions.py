@@ -1,4 +1,4 @@
-"""All versions: see the package."""
+"""`Versions`: the MVCC key space. The package docstring explains the design."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from replog.types import Time
 from replog.wal.format.checksum import crc32
 
 _STEP: Final = 2048
-"""Versions that are looked at, or copied, at a time when memory is freed. Some 100 us."""
+"""Versions visited or copied per step of freeing memory, about 100 us."""
 _FRESH_MAX: Final = 4096
-"""New keys that wait for a range. To order a million at once takes a tenth of a second."""
+"""The most new keys left unsorted. Sorting a million in one step would take 100 ms."""
 KEPT_MS: Final = 30_000
-"""A watch may be a moment behind, or in the middle of a large deletion, when somebody compacts."""
+"""The grace period after a compaction, for watches that lag or are inside a large deletion."""
 _KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
-"""When so much more was written, it has to go before its time."""
+"""The grace period ends early once this much more has been written."""
 _COUNTED_MAX: Final = 256
 """This many clients can page through old revisions without evicting each other's counts."""
 _revision_of = attrgetter("revision")
@@ -51,32 +51,36 @@ class Counted(NamedTuple):
 
 
 class Versions:
-    """Ask `live` for a key. `newest` may have its deletion, or not yet the one by a removal."""
+    """All versions of all keys.
+
+    Read a key with `live`: `newest` may hold a tombstone, or a version that a pending removal
+    deletes.
+    """
 
     def __init__(self) -> None:
         self.newest: dict[bytes, Version] = uncollected({})
         self.log: list[Version] = uncollected([])
-        """Take this attribute again after each `clean`."""
+        """`clean` may replace this list, so do not keep a reference across it."""
         self.removals: list[Removal] = []
-        """What is not done yet of deletions of very many keys, in their order."""
+        """The unfinished large deletions, oldest first."""
         self.fresh: list[bytes] = []
-        """Keys that were made since somebody has asked for their order."""
+        """Keys created since the key order was last updated."""
         self._ended: list[bytes] = []
-        """... and those that were deleted. A key may be in both."""
+        """Keys deleted since then. A key may be in both lists."""
         self.compacted = 0
         """The oldest revision that can be read."""
         self.kept = 0
-        """... and the oldest one that a watch can go on from. Invariant: at most `compacted`."""
+        """The oldest revision that a watch can continue from. Invariant: at most `compacted`."""
         self._leaving = 0
         self._leaves_at: Time = 0
         self._leaves_above = 0
-        """What `kept` will be, and when: at this time, or with so many bytes."""
+        """The next value of `kept`, and the time or size at which it takes effect."""
         self.sum = 0
-        """Of the marks of all that was ever written."""
+        """The sum of the marks of all writes ever made."""
         self.size_bytes = 0
-        """Invariant: `size_of` the log. Whoever appends to the log from outside adds to it."""
+        """Invariant: `size_of(log)`. Code that appends to the log directly must update it."""
         self.on_deleted: Callable[[Iterable[Version]], None] = _ignore
-        """Gets the last versions of deleted keys. For a removal that is later, step by step."""
+        """Called with the last versions of deleted keys; incrementally for a `Removal`."""
         self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
         """A cache for `replog.kv.versions.scans.count_at`."""
         self._pins = Counter[int]()
@@ -86,13 +90,13 @@ class Versions:
         self._order = KeyOrder()
         """The live keys."""
         self._former = KeyOrder()
-        """Keys with deletions in `newest`. One that was put again stays until that is forgotten."""
+        """Keys with a tombstone in `newest`. A recreated key stays until that is compacted."""
         self._cleaned = 0
         """Value of `kept` for which memory was freed."""
         self._looked_at = 0
-        """Versions at the beginning of the log of which none replaces another one."""
+        """The length of the log's prefix in which no version supersedes another."""
         self._frozen: list[ref[Frozen]] = []
-        """Those that may still be read."""
+        """Snapshots that may still be reading a log."""
         self._cleaning: Iterator[None] | None = None
 
     # -- writing ----------------------------------------------------------------------------------
@@ -120,9 +124,9 @@ class Versions:
         self.mark(map(crc32, keys, repeat(revision & MARK_MASK)))
 
     def remove_range(self, revision: int, key: bytes, end: bytes, marks_sum: int | None = None) -> None:
-        """Delete all keys of a range, which has some. However many there are, this is quick.
+        """Delete all keys of a non-empty range, deferring the per-key work to a `Removal`.
 
-        With the sum of the deletions' marks, the digest is the one that `remove` would leave.
+        With the sum of the deletions' marks, the digest is the same as after `remove`.
         """
         self._remove_later(revision, (key, end), self._ordered().take(key, end), marks_sum)
 
@@ -131,7 +135,7 @@ class Versions:
         return self._ordered().split(keys)
 
     def remove_leased(self, revision: int, lease: int, keys: set[bytes], split: Split | None = None) -> None:
-        """Delete `keys`, which are all that have this lease. There are some. Takes the set over."""
+        """Delete `keys`, the non-empty key set of `lease`. Takes ownership of the set."""
         self._remove_later(revision, lease, self._ordered().take_these(keys, split), None)
         self.removals[-1].leftover = keys
 
@@ -141,7 +145,7 @@ class Versions:
         count, first, last = len(keys), keys.blocks[0][0], keys.blocks[-1][-1]
         self.removals.append(Removal(revision, whose, keys, len(self.log)))
         stands_in = Version(first, b"", revision, 0, 0, None)
-        for block in keys.blocks:  # a list of a million takes some ms, and is not needed
+        for block in keys.blocks:  # by block: one list of a million would take milliseconds
             self.log += [stands_in] * len(block)
             self._marks.frombytes(bytes(len(block) * self._marks.itemsize))
         self.size_bytes += VERSION_BYTES * count
@@ -155,18 +159,18 @@ class Versions:
         return deletions
 
     def _settle(self, key: bytes) -> None:
-        """See that `newest` has the truth about a key, as it is to be written."""
+        """Apply a pending removal to `key` early, so that `newest` is accurate for it."""
         found = self.newest.get(key) if self.removals else None
         removal = self._removal_of(found) if found is not None else None
         if removal is not None:
             (removal.ahead[key],) = self._delete(removal.revision, (key,))
 
     def _removal_of(self, version: Version) -> Removal | None:
-        """What has deleted the newest version that is known of a key."""
+        """The pending removal that deletes `version`, the entry of its key in `newest`."""
         return next((removal for removal in self.removals if removal.covers(version)), None)
 
     def _remove_some(self) -> None:
-        """Make the next deletions that are due."""
+        """Carry out the next block of the oldest removal."""
         removal = self.removals[0]
         keys, ahead, revision = removal.keys.blocks[removal.blocks_done], removal.ahead, removal.revision
         deletions = self._delete(revision, [key for key in keys if key not in ahead] if ahead else keys)
@@ -184,7 +188,7 @@ class Versions:
             del self.removals[0]
 
     def adopt(self, item: Item) -> None:
-        """Take over a write with the numbers of another store. It is newer than all here."""
+        """Append a write of another store with its own revision, which is newer than all here."""
         key = item.key
         self._settle(key)
         previous = self.newest.get(key)
@@ -199,7 +203,7 @@ class Versions:
         self.mark((mark_of(made),))
 
     def mark(self, marks: Iterable[int]) -> None:
-        """Keep the marks of the versions that were appended to the log last."""
+        """Record the marks of the versions that were just appended to the log."""
         listed = list(marks)
         self._marks.fromlist(listed)
         self.sum += sum(listed)
@@ -207,17 +211,17 @@ class Versions:
     # -- reading ----------------------------------------------------------------------------------
 
     def live(self, key: bytes) -> Version | None:
-        """`key` as it is now."""
+        """The current version of `key`, or None if it is absent."""
         found = self.newest.get(key)
         return None if found is None or not found.version or self._removal_of(found) else found
 
     @property
     def quick_find(self) -> Callable[[bytes], Version | None]:
-        """As `live`, but it may find a deletion. Take it again after each command."""
+        """A faster `live` that may return a tombstone. Valid only until the next command."""
         return self.live if self.removals else self.newest.get
 
     def __len__(self) -> int:
-        """Of the keys that are live."""
+        """The number of live keys."""
         return len(self._ordered())
 
     def find(self, key: bytes, revision: int) -> Version | None:
@@ -270,7 +274,7 @@ class Versions:
         return (version for each in self._known(key, end) if (version := self.find(each, revision)) is not None)
 
     def _known(self, key: bytes, end: bytes) -> Iterator[bytes]:
-        """The keys of a range, live or not. Those that were compacted differ between nodes."""
+        """The live and deleted keys of a range. Compacted ones may differ between nodes."""
         ranges = [order.between(key, end) for order in self.orders() if order.count(key, end)]
         return map(itemgetter(0), groupby(merge(*ranges))) if len(ranges) > 1 else chain(*ranges)
 
@@ -280,16 +284,16 @@ class Versions:
         return deletion is None or deletion.revision > self.compacted
 
     def orders(self) -> list[KeyOrder]:
-        """Each key is in one of them, or in several."""
+        """All key indexes. Every known key is in at least one."""
         return [self._ordered(), self._former, *(removal.keys for removal in self.removals)]
 
     def count(self, key: bytes, end: bytes) -> int:
-        """Of the keys of a range that are live."""
+        """The number of live keys in a range."""
         return self._ordered().count(key, end) if end else int(self.live(key) is not None)
 
     @property
     def is_removing_range(self) -> bool:
-        """Whether `on_deleted` is still to be told of some deleted keys whose lease lives on."""
+        """Whether a pending range removal has keys that are still attached to their leases."""
         return any(isinstance(removal.whose, tuple) for removal in self.removals)
 
     def since(self, revision: int, limit: int, skipped: int = 0) -> list[Version]:
@@ -306,9 +310,9 @@ class Versions:
         return found
 
     def news(self, revision: int, limit: int) -> Iterator[tuple[list[Version], Removal | None]]:
-        """Whole revisions, with some `limit` versions, in parts.
+        """Yield about `limit` versions from `revision` on, in whole revisions.
 
-        Behind each part but the last one comes all that a removal deletes.
+        Each part but the last is paired with the pending removal that follows it.
         """
         log = self.log
         begin = bisect_left(log, revision, key=_revision_of)
@@ -321,7 +325,7 @@ class Versions:
         yield log[begin:end], None
 
     def deletion(self, removal: Removal, key: bytes) -> Version:
-        """The one of a key that `removal` deletes."""
+        """The tombstone that `removal` leaves for `key`."""
         self._settle(key)
         found: Version | None = self.newest[key]
         while found is not None and found.revision > removal.revision:
@@ -331,11 +335,11 @@ class Versions:
         return found
 
     def _removals_at(self, begin: int, end: int) -> list[Removal]:
-        """Those with deletions at these places of the log that are not made yet."""
+        """The removals with pending tombstones between these log positions."""
         return [removal for removal in self.removals if begin < removal.end and removal.place < end]
 
     def _ordered(self) -> KeyOrder:
-        """The live keys. `_former` is as new then, too."""
+        """Bring `_order` and `_former` up to date, and return the live keys."""
         if self._ended:
             changed = {*self.fresh, *self._ended}
             gone = {key for key in changed if not self.newest[key].version}
@@ -369,9 +373,9 @@ class Versions:
         return min([self.kept, *self._pins])
 
     def forget(self, time: Time, *, at_once: bool) -> None:
-        """Let go of what was compacted `KEPT_MS` ago, or up to twice as long; or `at_once`.
+        """Advance `kept` past what was compacted one to two `KEPT_MS` ago, or all if `at_once`.
 
-        Call it now and then while `kept` is older than `compacted`.
+        Call this periodically while `kept` is below `compacted`.
         """
         if self._leaving <= self.kept:
             self._leaving, self._leaves_at = self.compacted, time + KEPT_MS
@@ -382,24 +386,23 @@ class Versions:
             self.kept = self._leaving
 
     def hurry(self) -> bool:
-        """Room is needed: let go at once. Returns whether memory is still being freed.
+        """End the grace period now, to free space. Returns whether memory is still being freed.
 
-        One node may do so alone. Only its own watches depend on what is kept.
+        A node may do this on its own, because only its local watches depend on `kept`.
         """
         self.kept = self.compacted
         return self._cleaning is not None or self._cleaned != self.kept
 
     def goes_on_at(self, time: Time) -> Time | None:
-        """When `forget` or `clean` is to be called though nobody writes. None: all is done."""
+        """When an idle store next needs `forget` or `clean`; None if no work is pending."""
         if self.removals or self._cleaning is not None or self._cleaned < self._freeable():
             return time + 1
         return max(time + 1, self._leaves_at) if self.kept < self.compacted else None
 
     def clean(self, writes: int) -> None:
-        """Do a part of what was put off. Call it before a batch of so many `writes`.
+        """Do a share of the deferred work. Call this before a batch of `writes` commands.
 
-        Very many keys are deleted, memory of what was compacted is freed, and new keys are put into
-        their order.
+        That work is sorting new keys, carrying out removals and freeing compacted versions.
         """
         if len(self.fresh) + len(self._ended) >= _FRESH_MAX:
             self._ordered()
@@ -417,12 +420,12 @@ class Versions:
         log, upto = self.log, self._freeable()
         older = bisect_left(log, upto, key=_revision_of)
         for start, end in steps(self._looked_at, bisect_right(log, upto, lo=older, key=_revision_of), _STEP):
-            self._ordered()  # it looks for all keys that were deleted
+            self._ordered()  # it needs the tombstones that `supersede` drops from `newest`
             self._former.discard(supersede(log[start:end], self.newest, upto))
             yield
         kept, kept_marks, dropped_bytes = yield from copy_kept(log, self._marks, older, _STEP)
         self._looked_at = older + len(kept) - len(log)
-        for removal in self.removals:  # all of them have begun meanwhile, so their places were copied
+        for removal in self.removals:  # all started during the copy, so their slots were copied
             removal.place += len(kept) - len(log)
             removal.end += len(kept) - len(log)
         self.log, self._marks = kept, kept_marks
@@ -438,15 +441,15 @@ class Versions:
     # -- snapshots --------------------------------------------------------------------------------
 
     def freeze(self) -> Frozen:
-        """All that is known now, at once."""
+        """Capture the current versions for a snapshot, without copying them."""
         frozen = Frozen(self.log, self._marks, len(self.log), self.removals)
         self._frozen = [each for each in self._frozen if each() is not None] + [ref(frozen)]
         return frozen
 
     def restore(self, items: Iterable[Item], compacted: int, kept: int | None, total: int) -> None:
-        """Put `items` into these versions, which are empty: a frozen log, in its order.
+        """Fill this empty instance with `items`, a frozen log in its original order.
 
-        `kept`: None if nobody knows; `total`: what `sum` was.
+        `kept` is None if the snapshot lacks it, and `total` is the saved `sum`.
         """
         newest, log, marks = self.newest, self.log, self._marks
         for item in items:
@@ -456,7 +459,7 @@ class Versions:
             log.append(made)
             marks.append(crc32(written or key, revision & MARK_MASK))
         versions = iter(newest.values())
-        while some := list(islice(versions, _FRESH_MAX)):  # as sorting keeps the interpreter from the node's loop
+        while some := list(islice(versions, _FRESH_MAX)):  # in chunks: a long sort would hold the GIL
             self._order.add([version.key for version in some if version.version])
             self._former.add([version.key for version in some if not version.version])
         self.compacted = compacted
@@ -465,12 +468,12 @@ class Versions:
         self.size_bytes = sum(size_of(log[start:end]) for start, end in steps(0, len(log), _STEP))
 
     def let_go(self) -> None:
-        """Free all of it in small steps, in any thread. Nobody may use these versions any more."""
+        """Free everything in small steps, from any thread. The instance is unusable afterwards."""
         drop_chains(self.newest)
         if not any((frozen := each()) and frozen.has(self.log) for each in self._frozen):
             while self.log:
                 del self.log[-_STEP:]
 
     def __del__(self, drop: Callable[[dict[bytes, Version]], None] = drop_chains) -> None:
-        """For a dropped store, a failed restore, and the program's end, when globals are gone."""
+        """`drop` is bound early because module globals may be gone at interpreter exit."""
         drop(self.newest)
