@@ -1,7 +1,7 @@
-"""Finds who watches the keys of some versions, in small steps.
+"""An index of watchers by key and range, searched in small steps.
 
-Those who watch the same keys are a *group*. A range is filed under its *stem*: the bytes with which
-all of its keys begin. So most ranges are not looked at for a write.
+Watchers of the same key or range form a *group*. A range is indexed by its *stem*, the common
+prefix of all its keys, so a write skips most ranges.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from replog.kv.versions import Version
 
 _W = TypeVar("_W")
 _STEM_BYTES_MAX: Final = 256
-"""Each length of a stem costs a look at every version."""
+"""Each distinct stem length costs one lookup per version."""
 _AT_ONCE: Final = 32
-"""Versions that are looked at in one step."""
+"""Versions examined per step."""
 _WHOLE: Final = b"", TO_THE_END
 """Stands for the range of all keys with a stem."""
 
 
 class Watchers(Generic[_W]):
-    """They may come and go between the steps. Who is there all the time is found exactly once."""
+    """Watchers may come and go during a search. One that stays throughout is found exactly once."""
 
     def __init__(self) -> None:
         self._exact: dict[bytes, dict[_W, None]] = {}
         self._doubles = 0
-        """Watchers of single keys beside the first one of each."""
+        """The number of single-key watchers beyond the first of each key."""
         self._stems: dict[bytes, dict[tuple[bytes, bytes], dict[_W, None]]] = {}
         self._lengths: Counter[int] = Counter()
         """How many of the stems have each length."""
@@ -45,7 +45,7 @@ class Watchers(Generic[_W]):
         self._stems.setdefault(stem, {}).setdefault(span, {})[watcher] = None
 
     def remove(self, watcher: _W, key: bytes, end: bytes) -> None:
-        """It need not be there."""
+        """Remove `watcher` if it is present."""
         if not end:
             if watcher in (group := self._exact.get(key, {})):
                 del group[watcher]
@@ -66,17 +66,17 @@ class Watchers(Generic[_W]):
                     del self._lengths[len(stem)]
 
     def by_key(self, group_max: int) -> dict[bytes, dict[_W, None]] | None:
-        """All groups, if nobody watches a range and surely none has more than `group_max`."""
+        """The groups by key, if there are no range watchers and none can exceed `group_max`."""
         return None if self._stems or self._doubles >= group_max else self._exact
 
     def groups(self) -> Iterator[dict[_W, None]]:
-        """All of them. One may have become empty."""
+        """All groups. One may have become empty by the time it is yielded."""
         yield from [*self._exact.values()]
         for ranges in [*self._stems.values()]:
             yield from [*ranges.values()]
 
     def of(self, versions: list[Version]) -> Iterator[tuple[dict[_W, None], list[Version]]]:
-        """Groups, each with all of its versions. An empty group is a step that has found nobody."""
+        """Yield each matching group with its versions. An empty group marks an idle step."""
         exact, stems = self._exact, self._stems
         found: dict[bytes, list[Version]] = {}
         for at in range(0, len(versions), _AT_ONCE):
@@ -107,7 +107,7 @@ class Watchers(Generic[_W]):
 
 
 class ByKey:
-    """Versions of which many ranges are asked for."""
+    """Versions indexed by key, for repeated range lookups."""
 
     def __init__(self, versions: list[Version]) -> None:
         keys = [version.key for version in versions]
@@ -116,14 +116,14 @@ class ByKey:
         self._keys = [keys[place] for place in self._places]
 
     def between(self, key: bytes, end: bytes) -> list[Version]:
-        """In the order in which they were written."""
+        """The versions in a range, in write order."""
         low = bisect_left(self._keys, key)
         high = len(self._keys) if end == TO_THE_END else bisect_left(self._keys, end, low)
         return [self._versions[place] for place in sorted(self._places[low:high])] if low < high else []
 
 
 def _filed(key: bytes, end: bytes) -> tuple[bytes, tuple[bytes, bytes]]:
-    """The stem of a range, and its name there."""
+    """The stem of a range, and its key in that stem's table."""
     if (key, end) == (b"\0", TO_THE_END):
         return b"", _WHOLE
     if len(key) <= _STEM_BYTES_MAX and end_of(key) == end:

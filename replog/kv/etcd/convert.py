@@ -1,4 +1,4 @@
-"""etcd's messages as the store's commands, and the store's results as etcd's messages."""
+"""Conversion of etcd requests to store commands, and of store results to etcd responses."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _check_key(key: bytes) -> bytes:
 
 
 def range_of(request: pb.RangeRequest) -> Range:
-    """Raises `Refused`, as all of these."""
+    """Convert a request. Like all converters here, raises `Refused` if it is invalid."""
     if request.sort_order not in pb.RangeRequest.SortOrder.values() or request.sort_target not in _SORT_FIELDS:
         raise Refused(INVALID_ARGUMENT, "etcdserver: invalid sort option")
     return Range(
@@ -150,7 +150,7 @@ def in_steps(items: Sequence[Item]) -> Iterator[list[pb.KeyValue]]:
 
 
 def decided(header: pb.ResponseHeader, result: Decided) -> Generator[None, None, pb.TxnResponse]:
-    """As etcd has it: what comes before the first write has the revision before it."""
+    """Build the response. As in etcd, results before the first write have the old revision."""
     response = pb.TxnResponse(header=header)
     yield from _fill(response, result, header.revision - _has_written(result), header.revision)
     return response
@@ -166,7 +166,7 @@ def _has_written(result: Result) -> bool:
 
 
 def _fill(response: pb.TxnResponse, outcome: Decided, revision: int, newest: int) -> Generator[None, None, int]:
-    """Returns the revision after `outcome`. `newest`: the one of all writes."""
+    """Returns the revision after `outcome`. `newest` is the revision of the writes."""
     response.succeeded = outcome.succeeded
     for result in outcome.results:
         yield

@@ -1,4 +1,4 @@
-"""Our errors as etcd's. Clients recognise them by their texts."""
+"""Translation of replog's errors to etcd's. Clients match on the exact texts."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ PERMISSION_WRONG: Final = _INVALID, "etcdserver: invalid auth management"
 USER_EMPTY: Final = _INVALID, "etcdserver: user name is empty"
 PERMISSION_DENIED: Final = streams.PERMISSION_DENIED, "etcdserver: permission denied"
 NOT_ALLOWED: Final = frozenset((AUTH_FAILED, BAD_TOKEN, USER_EMPTY, PERMISSION_DENIED))
-"""Refusals because of who calls."""
+"""Authentication and permission failures."""
 _INVALID_AUTH: Final = {"user name is empty", "role name is empty", "invalid auth management"}
 
 _REFUSALS: Final = {
@@ -84,7 +84,7 @@ _REFUSALS: Final = {
 
 
 def refused(error: Exception, *, has_leader: bool) -> Refused | None:
-    """What the caller is told; None: this is a mistake of ours."""
+    """The etcd error for `error`, or None if it is an internal error."""
     match error:
         case Refused():
             return error

@@ -1,9 +1,8 @@
-"""Who calls, and whether his roles allow it. All of it is as this node knows it.
+"""Authentication and authorization for the etcd API, based on this node's local state.
 
-A token is signed with a secret that all nodes share. So each node can check it, and none has to
-remember it::
+Tokens are stateless: they are signed with a replicated secret, so every node can verify them::
 
-    user . number of his password . when it ends . signature
+    user . password generation . expiry time . signature
 """
 
 from __future__ import annotations
@@ -28,23 +27,24 @@ if TYPE_CHECKING:
 
 _BOUND: Final = (Role.READER, Role.WRITER)
 _CHECKED_MAX: Final = 10_000
-"""Checks of leases, or of users, that are remembered. With more, all are forgotten."""
+"""The size of each permission cache. A full cache is cleared."""
 
 
 class Guard:
     def __init__(self, api: EtcdApi) -> None:
         self._api = api
         self._checked: dict[tuple[str, int], tuple[int, int]] = {}
-        """When a user could write all keys of a lease: the revisions of rights and of the store."""
+        """The auth and store revisions at which a user could last write all keys of a lease."""
         self._has_all: dict[tuple[str, bool, int], bool] = {}
-        """By user, whether to write, and the revision of rights."""
+        """Cached access to all keys, by user, write flag and auth revision."""
         self.knows_rights = False
-        """Not so after a start: the state is that of the last snapshot, where auth may be off."""
+        """False after a restart, when the state is the last snapshot's and auth may appear off."""
 
     def is_early_for(self, caller: Caller) -> bool:
-        """Whether the node has to catch up before it judges `caller`.
+        """Whether the node must catch up before it authorizes `caller`.
 
-        A client that its certificate binds to a user is judged by no rights from before the start.
+        A client whose certificate binds it to a user is never checked against permissions from
+        before the restart.
         """
         self.knows_rights = self.knows_rights or has_caught_up(self._api.node)
         if self.knows_rights:
@@ -53,9 +53,9 @@ class Guard:
         return is_bound or self._api.gate.refusal() is not None
 
     def missing_rights(self, user: str, writes: bool) -> str:
-        """Why replog's own API, which looks at no key, does not serve `user`; empty: it does.
+        """Why the native API, which checks no keys, rejects `user`; empty if it does not.
 
-        Who writes must be allowed to read, too: the answer to a command can show any key.
+        A writer needs read access too, because a command's result can reveal any key.
         """
         auth = self._api.store.auth
         if not auth.is_on:
@@ -80,7 +80,7 @@ class Guard:
         return hmac.new(self._api.store.auth.secret, content.encode(), hashlib.sha256).hexdigest()
 
     def user_of(self, call: Call) -> str:
-        """Raises `Refused` if nobody is named, or the token is not good."""
+        """The authenticated user. Raises `Refused` if there is none or the token is invalid."""
         token = call.token
         if not token:
             if call.certificate_user:
@@ -128,7 +128,7 @@ class Guard:
             self._need(self.user_of(call), key, end, writes=False)
 
     def check_lease(self, call: Call, lease: int) -> None:
-        """The caller may write the keys that end with a lease."""
+        """The caller may write all keys attached to the lease."""
         found = self._api.store.leases.by_id.get(lease)
         if self._api.store.auth.is_on and found is not None and found.keys:
             self._check_lease(self.user_of(call), lease)
@@ -141,7 +141,7 @@ class Guard:
                 self._need(user, key, b"", writes=False)
 
     def check_token(self, call: Call) -> None:
-        """For what everybody may do: a token that is shown has to be good all the same."""
+        """For calls that anyone may make: a token, if present, must still be valid."""
         if self._api.store.auth.is_on and call.token:
             self.user_of(call)
 

@@ -1,7 +1,7 @@
-"""etcd's messages as JSON and back, in steps: a large message must not block the event loop.
+"""Incremental JSON encoding of etcd's messages, so that large ones do not block the event loop.
 
-Names are those of the messages, 64-bit numbers are strings, bytes are in base64, and a field that
-has its default is left out.
+Fields have their protobuf names, 64-bit integers are strings, bytes are base64, and fields with
+default values are omitted.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from google.protobuf.message import Message
 from replog.kv.etcd.methods import Encoded
 
 _BASE64_DIGITS: Final = re.compile(r"[\w+/-]*", re.ASCII)
-"""Of either alphabet."""
+"""The standard and the URL-safe alphabet."""
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,4})?")
 """JSON's grammar, which also holds inside quotes. Python's `int` would take ``1_0`` and ``+1``."""
 _INTEGERS: Final = (FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64)
 _REQUESTS_MAX: Final = 1_000
-"""In the body of such a stream."""
+"""Requests in the body of a streaming call."""
 _SPACE: Final = re.compile(r"\s*", re.ASCII)
 UNREADABLE: Final = (json_format.ParseError, ValueError, ArithmeticError, RecursionError, SystemError)
 """What a bad body causes. protobuf raises the last one for text with a lone surrogate."""
 _decoder: Final = json.JSONDecoder(parse_float=Decimal)
 """A float would round a lease ID such as ``9007199254740993.0`` to another one."""
 _DEPTH_MAX: Final = 100
-"""Of nested messages, as in protobuf's own parser."""
+"""The nesting limit, as in protobuf's own parser."""
 _STEP_PIECES: Final = 1024
 _STEP_CHARACTERS: Final = 256 * 1024
-"""A step of encoding ends at the first of these."""
+"""An encoding step ends at whichever of these two limits comes first."""
 
 
 # -- Requests ------------------------------------------------------------------------------------
@@ -168,7 +168,7 @@ def encode(response: Message | Encoded) -> Iterator[bytes]:
 
 
 def _pieces(message: Message) -> Iterator[str]:
-    """What `json_format` would write, which can only do it all at once, and takes much longer."""
+    """The output of `json_format`, produced incrementally and much faster."""
     text, comma = "{", ""
     for field, value in message.ListFields():
         text += f'{comma}"{field.name}":'

@@ -1,7 +1,7 @@
-"""The JSON form of etcd's API, on the same address: ``POST /v3/kv/put`` and so on.
+"""etcd's JSON gateway, served on the same address: `POST /v3/kv/put` and so on.
 
-`replog.kv.etcd.json_codec` has the form of the messages. A stream has all its requests in the body,
-one after another, and a line ``{"result": ...}`` for each answer.
+`replog.kv.etcd.json_codec` encodes the messages. A streaming call sends all its requests in the
+body, and receives one `{"result": ...}` line per response.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _ALIASES: Final = {
 }
 _JSON: Final = "application/json"
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
-"""Of a request. A comma or a bracket stands in front of each, and base64 has neither."""
+"""JSON values per request, counted as commas and brackets, which base64 does not contain."""
 _TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
 """Streams that take several requests. The others take one."""
 _WHOLE_BYTES_MAX: Final = 1024 * 1024
@@ -59,7 +59,7 @@ _HTTP_STATUS: Final = {
     streams.UNAVAILABLE: 503,
     streams.UNAUTHENTICATED: 401,
 }
-"""For gRPC's status; any other one is a 500."""
+"""The HTTP status for each gRPC status; any other maps to 500."""
 _RESPONSES: Final[dict[str, type[Message]]] = {
     "Watch/Watch": pb.WatchResponse,
     "Lease/LeaseKeepAlive": pb.LeaseKeepAliveResponse,
@@ -79,7 +79,7 @@ class JsonPages:
         self.needs |= {"/version": Role.READER, "/health": Role.READER}
 
     async def answer(self, request: Request) -> Response | None:
-        """None: the request is not for this API."""
+        """Serve a request, or return None if it is not for this API."""
         if request.path == "/version":
             return _json(200, {"etcdserver": VERSION, "etcdcluster": VERSION.rpartition(".")[0] + ".0"})
         if request.path == "/health":
@@ -111,7 +111,7 @@ class JsonPages:
         if method.converse is not None:
             stream = _WholeRequests(request, messages)
             return Response(200, b"", _JSON, parts=self._lines(method, stream, call))
-        room.take(call.client, size_bytes)  # it was given back in this very step
+        room.take(call.client, size_bytes)  # cannot fail: it was released in this same step
         task = asyncio.get_running_loop().create_task(self._api.run(method, messages[0], call))
         task.add_done_callback(lambda _: room.give_back(call.client, size_bytes))
         if method.waits and not await _is_done_soon(task):
@@ -123,7 +123,7 @@ class JsonPages:
         return await self._response(response, call)
 
     async def _response(self, response: Message | Encoded, call: Call) -> Response:
-        """A small one has a body and a length, and a large one is a stream."""
+        """Send a small response as one body, and stream a large one."""
         parts, begun, size_bytes = json_codec.encode(response), [], 0
         for part in parts:
             begun.append(part)
@@ -142,7 +142,7 @@ class JsonPages:
         return Response(200, b"", _JSON, parts=self._counted(chain(begun, parts), call, size_bytes))
 
     async def _counted(self, parts: Iterator[bytes], call: Call, size_bytes: int) -> AsyncGenerator[bytes, None]:
-        """The response stays in memory for as long as the client takes to read it."""
+        """Charge the response to the quota for as long as the client takes to read it."""
         self._api.answers.add(call.client, size_bytes)
         try:
             async for part in self._paced(parts):
@@ -157,7 +157,7 @@ class JsonPages:
             await self._api.query_time.wait()
 
     async def _health(self, request: Request) -> Response:
-        """As etcd: whether a linearizable read succeeds, and no alarm is on."""
+        """As in etcd, healthy means that a read succeeds and no alarm is raised."""
         reason, excluded = "", parse_qs(request.query).get("exclude", [])
         kinds = [kind for _, kind in self._api.alarms if pb.AlarmType.Name(kind) not in excluded]
         if kinds:
@@ -168,12 +168,12 @@ class JsonPages:
             try:
                 async with asyncio.timeout(self._api.request_seconds_max):
                     await self._api.read(stale="serializable=true" in request.query)
-            except Exception as error:  # noqa: BLE001 - whatever it is, this node cannot serve
+            except Exception as error:  # noqa: BLE001 - any error means unhealthy
                 reason = f"RANGE ERROR:{self._api.refused(error).text}"
         return _json(503 if reason else 200, {"health": "false" if reason else "true", "reason": reason})
 
     async def _when_ready(self, task: asyncio.Task[Message | Encoded]) -> AsyncGenerator[bytes, None]:
-        """The one answer, however long it takes. The status has left by then, also of a failure."""
+        """Stream the response of a blocking call. Status 200 is already sent, even if it fails."""
         try:
             yield b"".join(json_codec.encode(await task))
         except Refused as refused:
@@ -182,7 +182,7 @@ class JsonPages:
             task.cancel()  # the caller is gone
 
     async def _lines(self, method: Method, stream: _WholeRequests, call: Call) -> AsyncGenerator[bytes, None]:
-        """What the method writes, as lines."""
+        """Run a streaming method and yield its responses as JSON lines."""
         task = asyncio.get_running_loop().create_task(self._api.converse(method, stream, call))
         task.add_done_callback(lambda _: stream.end())
         try:
@@ -204,7 +204,7 @@ class JsonPages:
 
 
 class _WholeRequests:
-    """A stream (`replog.net.streams.Stream`) whose requests have all come. It takes answers."""
+    """A `replog.net.streams.Stream` over a fully received body, which queues the responses."""
 
     def __init__(self, request: Request, messages: list[Message]) -> None:
         self.peer = request.peer
@@ -234,7 +234,7 @@ class _WholeRequests:
         return False
 
     async def next_written(self) -> Sequence[bytes] | None:
-        """None: that was all."""
+        """The next response, or None at the end of the stream."""
         if self._is_over and self._written.empty():
             return None
         return await self._written.get()
@@ -246,7 +246,7 @@ class _WholeRequests:
 
 
 async def _is_done_soon(task: asyncio.Task[Message | Encoded]) -> bool:
-    """Wait for a short time, so that a refusal still has its own status."""
+    """Wait briefly for `task`, so that an early rejection still gets its own HTTP status."""
     try:
         done, _ = await asyncio.wait([task], timeout=SOON_SECONDS)
     except asyncio.CancelledError:

@@ -1,1 +1,1 @@
-"""Moving keys between etcd and replog, while both are running."""
+"""Live migration of keys between etcd and replog, in either direction."""

@@ -1,14 +1,14 @@
-"""Copies a running store to another one, and compares both in the end.
+"""Copies a running store to another one, and verifies the copy.
 
 ::
 
     read      all keys at one revision, in pages
     write     what differs at the target
-    follow    what was written since, until somebody says that it is enough
+    follow    later writes, until the caller says to stop
     compare   all keys of both sides
 
-If the source forgets its history while we follow it, all keys are read again, and what differs is
-written. So a copy that was interrupted goes on when it is begun again.
+If the source compacts history that has not been followed yet, all keys are read again and the
+differences are written. In the same way, rerunning an interrupted copy resumes it.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ _LOOK_SECONDS: Final = 0.2
 FOLLOWING: Final = "following, at revision"
 
 Say = Callable[[str, int, int], None]
-"""What is done, how much of it, and how much there is."""
+"""A progress callback: the phase, the amount done and the total."""
 
 
 class Differs(ReplogError):
-    """It is not known that both sides have the same. Let nobody write there, and copy again."""
+    """The copy could not be verified. Stop all writers and copy again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,12 +49,12 @@ class Copied:
     keys: int
     leases: int
     revision: int
-    """Of the source. All that was written up to it is at the target, and nothing else."""
+    """The source's revision. The target has exactly the writes up to it."""
     target_revision: int
     digest: str
-    """SHA-256 of what both sides have."""
+    """The SHA-256 of the contents, equal on both sides."""
     keys_written_since: int
-    """At the source, and not copied. Deletions do not count: leases end when their holders stop."""
+    """Later source writes, not copied. Deletions are excluded: leases expire as clients stop."""
 
 
 class Copying:
@@ -65,12 +65,12 @@ class Copying:
         self._into = into
         self._say = say
         self._leases: dict[int, int] = {}
-        """Those that the target knows, with their seconds."""
+        """The TTLs of the leases that the target has, by ID."""
 
     async def run(self, enough: asyncio.Event | None = None) -> Copied:
-        """`enough`: follow the source until it is set; None: copy what there is now.
+        """Copy the source, and follow its writes until `enough` is set; without it, copy once.
 
-        Raises `Differs`, `NotACopy` and what `EtcdClient.call` does.
+        Raises `Differs`, `NotACopy` and the errors of `EtcdClient.call`.
         """
         while True:
             reading = await self._fill()
@@ -106,15 +106,15 @@ class Copying:
         return reading
 
     async def _missing(self, items: list[Item]) -> dict[int, int]:
-        """The leases of `items` that are new.
+        """The TTLs of the leases in `items` that the target lacks.
 
-        One that has ended by now gets a second. What happened to its keys follows.
+        A lease that has already ended gets one second; the deletion of its keys will follow.
         """
         new = {item.lease for item in items if item.lease and item.lease not in self._leases}
         return dict.fromkeys(new, 1) | await read_leases(self._source, new)
 
     async def _follow(self, revision: int, enough: asyncio.Event) -> int:
-        """Returns the last revision that was written to the target, with all before it."""
+        """Mirror later writes. Returns the revision up to which the target is complete."""
         writing = asyncio.Lock()
         seen = revision
 
@@ -137,7 +137,7 @@ class Copying:
                 await asyncio.wait([work], timeout=_LOOK_SECONDS)
             if work.done():
                 work.result()
-            async with writing:  # what has begun is finished
+            async with writing:  # let the write in flight finish
                 work.cancel()
             return seen
         finally:
@@ -165,4 +165,4 @@ class Copying:
 
 
 def _nobody(_done: int, _total: int) -> None:
-    """Nobody is told."""
+    """A no-op progress callback."""

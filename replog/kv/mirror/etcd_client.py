@@ -1,4 +1,4 @@
-"""A client of etcd's API, for nodes of any make."""
+"""A minimal etcd v3 client, for etcd and replog servers alike."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _T = TypeVar("_T")
 _ATTEMPT_SECONDS: Final = 15.0
 _PAUSE_SECONDS: Final = 0.2
 _ELSEWHERE: Final = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
-_TOKEN_ENDED: Final = "invalid auth token"  # noqa: S105 - what etcd says, and no token
+_TOKEN_ENDED: Final = "invalid auth token"  # noqa: S105 - etcd's error text, not a token
 
 
 class EtcdRefused(CallerError):
-    """The other side understands the request, and refuses it. `text`: what it says."""
+    """The server rejected the request. `text` is its message."""
 
     def __init__(self, where: str, text: str) -> None:
         super().__init__(f"{where}: {text}")
@@ -30,18 +30,18 @@ class EtcdRefused(CallerError):
 
 
 class EtcdUnreachable(ReplogError):
-    """No endpoint answers. Look whether it runs, and whether it wants a certificate."""
+    """No endpoint responds. Check that the server runs, and whether it requires a certificate."""
 
 
 class EtcdClient:
-    """Calls go to one endpoint, and to the next one if it does not answer."""
+    """Sends calls to one endpoint, and fails over to the next if it does not respond."""
 
     def __init__(
         self, channels: Mapping[str, Any], *, user: tuple[str, str] | None = None, timeout: float = 10.0
     ) -> None:
-        """`channels`: gRPC's, by their addresses; closing this client closes them.
+        """Take ownership of `channels`, which maps addresses to gRPC channels.
 
-        `user`: name and password. `timeout`: seconds without an answer until a call is given up.
+        `user` is a name and password. `timeout` is how long a call is retried, in seconds.
         """
         self._channels = list(channels.items())
         self._user = user
@@ -54,18 +54,18 @@ class EtcdClient:
 
     @property
     def user(self) -> str:
-        """The name that we log in with; empty: none."""
+        """The login name; empty if there is none."""
         return self._user[0] if self._user is not None else ""
 
     @property
     def is_known(self) -> bool:
-        """Whether the other side has asked for our name and password, so rights count there."""
+        """Whether this client has logged in, which means that the server enforces auth."""
         return bool(self._metadata)
 
     async def call(self, method: str, request: Message, response: type[_M]) -> _M:
-        """`method`: such as ``KV/Range``. Raises `EtcdRefused` or `EtcdUnreachable`.
+        """Call a unary method such as `KV/Range`. Raises `EtcdRefused` or `EtcdUnreachable`.
 
-        It may be sent more than once. Whoever writes has to ask for what can be done twice.
+        The request may be sent more than once, so writes must be idempotent.
         """
         data = request.SerializeToString()
 
@@ -76,7 +76,9 @@ class EtcdClient:
         return response.FromString(await self.attempt(send))
 
     async def send_all(self, method: str, requests: Sequence[Message]) -> None:
-        """As `call`, on one stream. Returns when all are answered, whatever the answers say."""
+        """Like `call`, for many requests on one stream. Waits for the responses and ignores
+        them.
+        """
         data = [request.SerializeToString() for request in requests]
 
         async def send(channel: Any) -> None:
@@ -87,7 +89,7 @@ class EtcdClient:
         await self.attempt(send)
 
     async def attempt(self, send: Callable[[Any], Awaitable[_T]]) -> _T:
-        """Do something with a channel, or with the next one. Errors as `call`."""
+        """Run `send` on a channel, with login and failover. Raises like `call`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout
         while True:
@@ -105,7 +107,7 @@ class EtcdClient:
                     raise EtcdRefused(where, text) from None
                 if loop.time() > deadline:
                     raise EtcdUnreachable(f"{where}: {text}") from None
-            if self.where == where:  # or another call has moved on already
+            if self.where == where:  # otherwise another call has already failed over
                 self._channels.append(self._channels.pop(0))
             await asyncio.sleep(_PAUSE_SECONDS)
 
@@ -116,7 +118,7 @@ class EtcdClient:
         self._metadata = (("token", pb.AuthenticateResponse.FromString(answer).token),)
 
     async def converse(self, method: str) -> Any:
-        """A stream in both directions, of one endpoint."""
+        """Open a bidirectional stream to the current endpoint."""
 
         async def begin(channel: Any) -> Any:
             return channel.stream_stream(f"/etcdserverpb.{method}")(metadata=self._metadata)

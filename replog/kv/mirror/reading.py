@@ -1,4 +1,4 @@
-"""What a running store of etcd's API has, and what is written to it."""
+"""Reading the keys, leases and writes of a running store through the etcd API."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from replog.rpc.channel import EOF
 from replog.rpc.etcd import api_pb2 as pb
 
 EVERYTHING: Final = b"\0"
-"""As the begin and as the end of a range."""
+"""As both the start and the end of a range, this selects all keys."""
 _PAGE_BYTES: Final = 4 * 1024 * 1024
 _PAGE_ITEMS_MIN: Final = 16
 _PAGE_ITEMS_MAX: Final = 10_000
@@ -26,11 +26,11 @@ _CALLS_AT_ONCE: Final = 64
 _COMPACTED: Final = "required revision has been compacted"
 
 Tell = Callable[[int, int], None]
-"""Called with how much is done, and how much there is."""
+"""A progress callback: the amount done and the total."""
 
 
 class HistoryLost(ReplogError):
-    """The other side has forgotten what was written since. Read all keys anew."""
+    """The server has compacted the revisions that are needed. Read all keys again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +43,9 @@ class Reading:
 
 
 async def read_all(client: EtcdClient, tell: Tell, *, revision: int = 0, keys_only: bool = False) -> Reading:
-    """Everything at `revision`; 0: at the newest one.
+    """Read all keys at `revision`, or at the current one if it is 0.
 
-    Raises `HistoryLost` if the revision is compacted again and again while it is read.
+    Raises `HistoryLost` if compaction keeps overtaking the read.
     """
     for _ in range(_READINGS_MAX if not revision else 1):
         try:
@@ -76,7 +76,7 @@ def item_of(found: pb.KeyValue) -> Item:
 
 
 async def read_leases(client: EtcdClient, wanted: Iterable[int] | None = None) -> dict[int, int]:
-    """Leases that have not ended, with the seconds that they were made for; None: all."""
+    """The granted TTL of each live lease in `wanted`, or of all leases if it is None."""
     if wanted is None:
         answer = await client.call("Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse)
         wanted = [each.ID for each in answer.leases]
@@ -93,12 +93,12 @@ async def read_leases(client: EtcdClient, wanted: Iterable[int] | None = None) -
 
 
 async def changes(client: EtcdClient, since: int) -> AsyncIterator[list[Item]]:
-    """What is written from the revision `since` on, whole revisions at a time, for ever.
+    """Yield the writes from revision `since` on, in whole revisions, indefinitely.
 
-    A deletion has the version 0, and no other number but its revision. Raises `HistoryLost`.
+    A deletion has version 0 and only its revision set. Raises `HistoryLost`.
     """
     while True:
-        await newest_revision(client)  # finds an endpoint that answers, and a token that holds
+        await newest_revision(client)  # finds a live endpoint and refreshes the token
         stream = await client.converse("Watch/Watch")
         create = pb.WatchCreateRequest(key=EVERYTHING, range_end=EVERYTHING, start_revision=since)
         try:
@@ -123,7 +123,7 @@ def _change_of(event: pb.Event) -> Item:
 
 
 def digest_of(items: Sequence[Item], *, with_revisions: bool) -> str:
-    """Of keys, values and leases, and of revisions and versions if they are to be the same."""
+    """A SHA-256 of keys, values and leases, and optionally of revisions and versions."""
     found = hashlib.sha256()
     for item in items:
         numbers = (item.revision, item.created, item.version) if with_revisions else ()
@@ -132,7 +132,7 @@ def digest_of(items: Sequence[Item], *, with_revisions: bool) -> str:
 
 
 async def keys_written_since(client: EtcdClient, revision: int) -> int:
-    """How many keys were put behind `revision`, and are still there."""
+    """The number of live keys that were put after `revision`."""
     if await newest_revision(client) == revision:
         return 0
     request = pb.RangeRequest(key=EVERYTHING, range_end=EVERYTHING, keys_only=True, min_mod_revision=revision + 1)

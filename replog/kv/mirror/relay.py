@@ -1,7 +1,7 @@
-"""Channels of gRPC whose TLS is ours, because gRPC knows no revoked keys.
+"""gRPC channels that use replog's own TLS, because gRPC cannot check key revocation.
 
-gRPC speaks plain text with a socket that this user alone can reach. Each of its connections is
-passed on to the node once that is believed. HTTP/2's flow control limits what waits in between.
+gRPC connects in plaintext to a Unix socket that only this user can access. Each connection is
+relayed to the node once its certificate is verified. HTTP/2 flow control bounds the buffering.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from replog.rpc.channel import open_channel
 async def judged_channel(
     address: str, message_bytes_max: int, certificates: Certificates, tell: Callable[[str], None]
 ) -> AsyncIterator[Any]:
-    """As `open_channel`. `certificates` ask for HTTP/2. `tell` hears why a connection fails."""
+    """Like `open_channel`. `certificates` must negotiate HTTP/2; `tell` gets connect errors."""
     with TemporaryDirectory() as directory:
         path, loop = f"{directory}/s", asyncio.get_running_loop()
         with closing(await loop.create_unix_server(lambda: _FromGrpc(address, certificates, tell), path)):
@@ -31,7 +31,7 @@ async def judged_channel(
 
 
 class _FromGrpc(asyncio.Protocol):
-    """Keeps what gRPC sends until the node is believed. gRPC hangs up if that takes too long."""
+    """Buffers gRPC's data until the node is verified. gRPC disconnects if that takes too long."""
 
     def __init__(self, address: str, certificates: Certificates, tell: Callable[[str], None]) -> None:
         self._address = address

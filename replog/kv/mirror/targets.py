@@ -1,4 +1,4 @@
-"""Where keys are moved to: a replog cluster that takes them as they are, or any other store."""
+"""The targets of a copy: a replog cluster that keeps revisions, or any etcd-compatible store."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from replog.kv.mirror.reading import Reading, Tell, read_all, read_leases
 from replog.rpc.etcd import api_pb2 as pb
 
 _STEP_BYTES: Final = 512 * 1024
-"""Keys and values that are written together, or those of one revision if they are more."""
+"""The size of a write batch. A single revision may exceed it."""
 _STEP_ITEMS: Final = 2048
 _OPERATIONS_MAX: Final = 128
-"""Of a transaction, at etcd."""
+"""etcd's default limit for a transaction."""
 _ADVICE: Final = "Copy into a new cluster, or have what is there replaced (--replace)"
 _RENEWALS_A_TERM: Final = 3
 _RENEWALS_A_STREAM: Final = 500
@@ -29,7 +29,9 @@ _by_revision = attrgetter("revision")
 
 
 class Target(Protocol):
-    """Invariant: what was written is what the source had at some revision."""
+    """The destination of a copy. Invariant: what is written is what the source had at a
+    revision.
+    """
 
     keeps_revisions: bool
 
@@ -37,25 +39,25 @@ class Target(Protocol):
         """Make the keys equal to `reading`. Returns how many had to be written or deleted."""
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
-        """Write what was written since. `leases`: with their seconds; those that `items` name."""
+        """Apply later writes. `leases` has the TTLs of the new leases that `items` refer to."""
 
     def can_finish(self, leases: Mapping[int, int]) -> bool:
-        """Whether `finish` can give these leases their seconds. If not, `fill` can."""
+        """Whether `finish` can set the TTLs of these leases. If not, `fill` must run again."""
 
     async def finish(self, leases: Mapping[int, int]) -> None:
-        """This was all. `leases`: all that there are."""
+        """End the copy. `leases` is the source's complete set."""
 
 
 class Adopting:
-    """A replog cluster that is new, or has nothing but an earlier copy of the same source.
+    """A replog cluster that is empty, or holds only an earlier copy of the same source.
 
-    Its keys get the revisions, versions and leases that they have there.
+    Keys keep their revisions, versions and leases.
     """
 
     keeps_revisions = True
 
     def __init__(self, store: KeyValueClient, client: EtcdClient) -> None:
-        """Both are of the same cluster."""
+        """`store` and `client` must connect to the same cluster."""
         self._store = store
         self._client = client
         self._source = self._revision = 0
@@ -89,7 +91,7 @@ class Adopting:
         for step in _steps(items):
             await self._adopt(step, step[-1].revision, list(leases.items()), is_complete=True)
 
-    def can_finish(self, leases: Mapping[int, int]) -> bool:  # noqa: ARG002 - whatever they are
+    def can_finish(self, leases: Mapping[int, int]) -> bool:  # noqa: ARG002 - any TTL can be adopted
         return True
 
     async def finish(self, leases: Mapping[int, int]) -> None:
@@ -118,22 +120,22 @@ class Adopting:
 
 
 class Putting:
-    """Any store with etcd's API. Its keys get new revisions.
+    """Any store with the etcd API. Keys get new revisions.
 
-    Keys with leases are created one after another, in the order in which they were at the source.
-    That order says who holds a lock or leads, and who is next.
+    Leased keys are created one by one, in their creation order at the source, because that order
+    determines the holders and waiters of locks and elections.
     """
 
     keeps_revisions = False
 
     def __init__(self, client: EtcdClient, *, replaces: bool = False) -> None:
-        """`replaces`: other keys may be there, which are deleted."""
+        """`replaces` allows a non-empty target, whose other keys are deleted."""
         self._client = client
         self._replaces = replaces
         self._leases: dict[int, int] = {}
         self._renewing: asyncio.Task[None] | None = None
         self._seconds_min = TTL_SECONDS_MAX
-        """Of all leases so far."""
+        """The shortest TTL so far."""
         self._has_shorter = asyncio.Event()
 
     async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> int:
@@ -143,8 +145,8 @@ class Putting:
                 f"{self._client.where} has {len(there)} keys already. Is it the right one? --replace deletes them"
             )
         await self._check_size(reading.items)
-        self._replaces = True  # from now on they are ours
-        # Nobody can change the seconds of a lease. So it ends, with its keys, and is granted anew.
+        self._replaces = True  # from now on, the target's keys are this copy's
+        # A lease's TTL cannot be changed, so revoke it with its keys and grant it again.
         changed = _changed(await read_leases(self._client), leases)
         await self._revoke(changed)
         there = {key: item for key, item in there.items() if item.lease not in changed}
@@ -176,7 +178,7 @@ class Putting:
                 self._renewing.cancel()
 
     async def _check_size(self, items: Sequence[Item]) -> None:
-        """Raise `NotACopy` if the largest one does not fit. Nothing is written."""
+        """Raise `NotACopy` if the target rejects the largest item's size. Writes nothing."""
         largest = max(items, key=_size_of, default=None)
         if largest is not None and _size_of(largest) > _STEP_BYTES:
             await self._send(pb.TxnRequest(failure=[_operation_of(largest)]), [largest])
@@ -194,7 +196,7 @@ class Putting:
             ) from None
 
     async def _write(self, items: Sequence[Item], tell: Tell, *, follows: bool = False) -> None:
-        """A transaction may not have a key twice."""
+        """Write `items` in transactions."""
         done = 0
         for step in _transactions(items, follows=follows):
             request = pb.TxnRequest(success=map(_operation_of, step))
@@ -203,7 +205,7 @@ class Putting:
             except EtcdRefused as error:
                 if "lease not found" not in error.text:
                     raise
-                await self._grant(self._leases)  # one has ended before it was renewed
+                await self._grant(self._leases)  # a lease expired before it was renewed
                 await self._send(request, step)
             done += len(step)
             tell(done, len(items))
@@ -238,13 +240,13 @@ class Putting:
                 raise
 
     async def _renew(self) -> None:
-        """Their holders renew them at the source. Here we do it until they come."""
+        """Keep the leases alive at the target until their holders switch over from the source."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._seconds_min / _RENEWALS_A_TERM):
                     await self._has_shorter.wait()
             self._has_shorter.clear()
-            with suppress(EtcdRefused, EtcdUnreachable):  # the next write says it
+            with suppress(EtcdRefused, EtcdUnreachable):  # the next write reports it
                 await self._renew_all()
 
     async def _renew_all(self) -> None:
@@ -254,7 +256,7 @@ class Putting:
 
 
 def _changed(granted: Mapping[int, int], wanted: Mapping[int, int]) -> set[int]:
-    """The leases that were granted for other seconds than are wanted."""
+    """The leases whose granted TTL differs from the wanted one."""
     return {lease for lease, seconds in granted.items() if wanted.get(lease, seconds) != seconds}
 
 
@@ -281,7 +283,7 @@ def _operation_of(item: Item) -> pb.RequestOp:
 
 
 def _steps(items: Iterable[Item]) -> Iterator[list[Item]]:
-    """Whole revisions together, as many as fit."""
+    """Split `items` into batches of whole revisions."""
     step: list[Item] = []
     size_bytes = 0
     for item in items:
@@ -295,9 +297,10 @@ def _steps(items: Iterable[Item]) -> Iterator[list[Item]]:
 
 
 def _transactions(items: Iterable[Item], *, follows: bool) -> Iterator[list[Item]]:
-    """As many as fit, no key twice. Keys with leases are created together only if they were.
+    """Split `items` into transactions that fit the limits and write no key twice.
 
-    `follows`: these are all writes, so only a first version creates its key.
+    Leased keys are created in one transaction only if they were at the source. With `follows`,
+    `items` is a complete history, so only version 1 creates a key.
     """
     step: dict[bytes, Item] = {}
     size_bytes = created = 0
@@ -317,4 +320,4 @@ def _transactions(items: Iterable[Item], *, follows: bool) -> Iterator[list[Item
 
 
 def _nobody(_done: int, _total: int) -> None:
-    """Nobody is told."""
+    """A no-op progress callback."""

@@ -1,4 +1,4 @@
-"""Copies users and roles. Passwords cannot be copied: nobody can read them."""
+"""Copies users and roles. Passwords cannot be copied, because the API does not expose them."""
 
 from __future__ import annotations
 
@@ -17,26 +17,28 @@ from replog.rpc.etcd import api_pb2 as pb
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Users:
     users: list[str]
-    """They have no passwords yet that anybody knows."""
+    """Newly created users have random passwords."""
     roles: list[str]
     is_enabled: bool
-    """Whether they bind anybody at the source. At the target nobody, until it is switched on."""
+    """Whether the source has auth enabled. The copy does not enable it at the target."""
     other_users: list[str]
     other_roles: list[str]
-    """These two are at the target alone. They stay: somebody may need them to get in."""
+    """Users and roles that only the target has. They are kept, since they may be needed to log
+    in.
+    """
 
 
 async def copy_users(source: EtcdClient, target: EtcdClient) -> Users:
-    """Give the target all users and roles of the source, with their rights and no others.
+    """Copy all users and roles to the target, with exactly the permissions of the source.
 
-    Raises `EtcdRefused` if we may not read or change them.
+    Raises `EtcdRefused` if the client may not read or change them.
     """
     users, roles = await _names(source)
     users_there, roles_there = await _names(target)
     for role in roles:
         await _copy_role(source, target, role)
     surplus = [each for user in users for each in await _copy_user(source, target, user)]
-    surplus.sort(key=lambda each: (each.role == ROOT, each.name == target.user))  # what lets us in goes last
+    surplus.sort(key=lambda each: (each.role == ROOT, each.name == target.user))  # revoke our own access last
     for request in surplus:
         await _change(target, "UserRevokeRole", request)
     is_enabled = source.is_known
@@ -52,7 +54,7 @@ async def copy_users(source: EtcdClient, target: EtcdClient) -> Users:
 
 
 async def _names(store: EtcdClient) -> tuple[list[str], list[str]]:
-    """Of its users, and of its roles."""
+    """The names of the users and of the roles."""
     users = await store.call("Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
     roles = await store.call("Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
     return list(users.users), list(roles.roles)
@@ -60,7 +62,7 @@ async def _names(store: EtcdClient) -> tuple[list[str], list[str]]:
 
 async def _copy_role(source: EtcdClient, target: EtcdClient, role: str) -> None:
     await _change(target, "RoleAdd", pb.AuthRoleAddRequest(name=role))
-    if role == ROOT:  # it may do everything by its name
+    if role == ROOT:  # root needs no explicit permissions
         return
     request = pb.AuthRoleGetRequest(role=role)
     wanted, there = [
@@ -70,7 +72,7 @@ async def _copy_role(source: EtcdClient, target: EtcdClient, role: str) -> None:
     rights = {(key or b"\0", end): kind for (key, end), kind in _rights(wanted).items() if key or end}
     rights_there = _rights(there)
     for (key, end), kind in rights_there.items():
-        if rights.get((key, end)) != kind:  # a grant does not always take the place of an older one
+        if rights.get((key, end)) != kind:  # a grant does not always replace an existing one
             revoke = pb.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end)
             await _change(target, "RoleRevokePermission", revoke)
     for (key, end), kind in rights.items():
@@ -82,7 +84,7 @@ async def _copy_role(source: EtcdClient, target: EtcdClient, role: str) -> None:
 
 
 def _rights(permissions: Iterable[pb.Permission]) -> dict[tuple[bytes, bytes], pb.Permission.Type]:
-    """By range. etcd may have several permissions for one, and they add up."""
+    """The permission for each range. etcd may hold several for one range, which add up."""
     rights: dict[tuple[bytes, bytes], pb.Permission.Type] = {}
     for each in permissions:
         if rights.setdefault((each.key, each.range_end), each.permType) != each.permType:
@@ -91,8 +93,8 @@ def _rights(permissions: Iterable[pb.Permission]) -> dict[tuple[bytes, bytes], p
 
 
 async def _copy_user(source: EtcdClient, target: EtcdClient, user: str) -> list[pb.AuthUserRevokeRoleRequest]:
-    """Returns what takes back the roles that it has at the target alone."""
-    # Etcd never gives a password to a user that was made without one. So this one is random.
+    """Copy a user. Returns the requests that revoke the roles it has only at the target."""
+    # A user created without a password can never get one in etcd, so set a random one.
     await _change(target, "UserAdd", pb.AuthUserAddRequest(name=user, password=token_urlsafe(32)))
     request = pb.AuthUserGetRequest(name=user)
     wanted, there = [
@@ -104,7 +106,7 @@ async def _copy_user(source: EtcdClient, target: EtcdClient, user: str) -> list[
 
 
 async def _change(target: EtcdClient, method: str, request: Message) -> None:
-    """It is no error if it was done before."""
+    """Apply an auth change idempotently."""
     try:
         await target.call(f"Auth/{method}", request, pb.AuthResponse)
     except EtcdRefused as error:

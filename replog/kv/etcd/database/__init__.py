@@ -1,1 +1,1 @@
-"""The store as a database file of etcd: `buckets` has what is in it, `bolt` its bytes."""
+"""Export of the store as an etcd database: `buckets` has the schema, `bolt` the file format."""

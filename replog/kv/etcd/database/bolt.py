@@ -1,23 +1,23 @@
-"""Writes a database of bbolt, the library with which etcd keeps its data, in one pass.
+"""A single-pass writer for the file format of bbolt, etcd's storage engine.
 
 ::
 
-    page 0, 1   meta        where the root is, and how many pages there are
-    page 2      free pages  none
+    page 0, 1   meta        the root and the number of pages
+    page 2      freelist    empty
     page 3 ...  leaves and branches
 
-    page    | number u64 | kind u16 | elements u16 | pages that follow and belong to it u32 |
+    page    | id u64 | flags u16 | elements u16 | overflow pages u32 |
             | elements | their keys and values |
-    leaf    element  | kind u32 | place u32 | bytes of the key u32 | bytes of the value u32 |
-    branch  element  | place u32 | bytes of the key u32 | page u64 |
 
-An element's place is where its key is, counted from the element itself. The value follows the key.
-A branch has the first key of each page below it.
+    leaf    element  | flags u32 | offset u32 | key size u32 | value size u32 |
+    branch  element  | offset u32 | key size u32 | page u64 |
 
-A bucket is a tree of pages. One more tree has the names of all buckets, and their first pages.
+The offset locates the key, relative to the element. The value follows the key. A branch holds the
+first key of each child.
 
-The pages of a tree are written as they become full, those of the leaves before the branches above
-them. So no more than one page of each level is in memory.
+Each bucket is a B+ tree, and one more tree maps the bucket names to their root pages.
+
+Pages are written bottom-up as they fill, so only one page per level is in memory.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ _MAGIC: Final = 0xED0CDAED
 _VERSION: Final = 2
 _FIRST_PAGE: Final = 3
 _BRANCH_CHILDREN_MIN: Final = 2
-"""bbolt stops the program when it deletes something below a branch with a single page."""
+"""bbolt panics when it deletes from under a branch with a single child."""
 
 _head = Struct("<QHHI")
 _leaf_element = Struct("<IIII")
 _branch_element = Struct("<IIQ")
 _bucket = Struct("<QQ")
-"""The first page, and a counter that etcd does not use."""
+"""The root page, and a sequence counter that etcd does not use."""
 _meta = Struct("<IIII16sQQQ")
 
 
@@ -72,16 +72,16 @@ class BoltWriter:
         self._buckets.append((name, _bucket.pack(self._write_tree(items, 0), 0)))
 
     def finish(self) -> None:
-        """The file ends with its last page then."""
+        """Write the root bucket, the meta pages and the freelist."""
         root = _bucket.pack(self._write_tree(self._buckets, 1), 0)
         self._file.seek(0)
-        for number in (0, 1):  # the newer one counts, and bbolt overwrites the older one first
+        for number in (0, 1):  # bbolt uses the newer meta page and overwrites the older
             meta = _meta.pack(_MAGIC, _VERSION, PAGE_BYTES, 0, root, 2, self._pages, number)
             self._write(number, _META, 0, meta + _checksum(meta).to_bytes(8, "little"))
         self._write(2, _FREE, 0, b"")
 
     def _write_tree(self, items: Iterable[tuple[bytes, bytes]], kind: int) -> int:
-        """Returns the number of its first page. `kind`: 1 for buckets, 0 for all else."""
+        """Write a tree and return its root page. `kind` is 1 for buckets and 0 for values."""
         leaf = _Page()
         branches: list[_Page] = []
         """From the leaves up."""

@@ -1,18 +1,18 @@
-"""The store as etcd keeps it, so that `etcdctl snapshot restore` makes an etcd of it.
+"""The store in etcd's database schema, so that `etcdctl snapshot restore` accepts it.
 
 ::
 
-    key        | revision u64 | "_" | place in it u64 | and "t" for a deletion     KeyValue
-    lease      | number u64 |                                                      Lease
+    key        | revision u64 | "_" | sub-revision u64 | and "t" for a tombstone   KeyValue
+    lease      | ID u64 |                                                          Lease
     authUsers  name                                                                User
     authRoles  name                                                                Role
     auth       "authEnabled", "authRevision"
     meta       "consistent_index", "term", "scheduledCompactRev", "finishedCompactRev"
 
-Numbers are big-endian here. What belongs to a cluster and its members stays empty, as they are new
-ones then. So do alarms.
+Integers are big-endian. The cluster, member and alarm buckets stay empty, because a restore creates
+a new cluster.
 
-Users have no passwords, and bind nobody: etcd hashes passwords in another way.
+Users are exported without passwords, which etcd hashes differently, and auth is disabled.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _revision = Struct(">QcQ")
 
 
 def write_database(snapshot: StoreSnapshot, term: Term, file: IO[bytes]) -> None:
-    """`file` is empty. Raises `SnapshotDamaged`, as `StoreSnapshot.write`."""
+    """Write the database to the empty `file`. Raises `SnapshotDamaged` for corrupt items."""
     head = snapshot.head
     meta = {b"consistent_index": _number.pack(head.applied_index), b"term": _number.pack(term)}
     if head.compacted:

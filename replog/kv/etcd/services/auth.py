@@ -1,4 +1,4 @@
-"""etcd's service Auth."""
+"""etcd's Auth service."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 _SALT_BYTES: Final = 16
 _HASHES_AT_ONCE: Final = 2
-"""For all who log in. In the other threads the node looks for addresses of its peers."""
+"""Concurrent login hashes. The other executor threads stay free for resolving peer addresses."""
 _PERMISSIONS: Final = {
     pb.Permission.READ: (True, False),
     pb.Permission.WRITE: (False, True),
@@ -122,7 +122,7 @@ class AuthService:
         if not api.store.auth.is_on:
             raise Refused(*errors.AUTH_OFF)
         user = api.store.auth.users.get(request.name)
-        # A name that nobody has takes as long as a wrong password.
+        # Hash for unknown users too, so that timing does not reveal which names exist.
         known = user.password if user is not None and user.password else bytes(_SALT_BYTES)
         async with self._hashing:
             hashed = await _hashed(request.password, known[:_SALT_BYTES])
@@ -197,6 +197,6 @@ def _granted(request: pb.AuthRoleGrantPermissionRequest) -> AuthCommand:
 
 
 async def _hashed(password: str, salt: bytes) -> bytes:
-    """The salt, and the hash behind it. It takes tens of milliseconds, off the loop."""
+    """The salt followed by the scrypt hash, which takes tens of milliseconds in a thread."""
     hashed = await asyncio.to_thread(hashlib.scrypt, password.encode(), salt=salt, n=2**14, r=8, p=1)
     return salt + hashed

@@ -1,4 +1,4 @@
-"""etcd's service Election."""
+"""etcd's Election service."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class Election:
         ]
 
     async def campaign(self, request: pb.CampaignRequest, call: Call) -> pb.CampaignResponse:
-        """Returns once the caller leads. Whoever gives up waiting leaves the queue."""
+        """Wait until the caller leads. A caller that cancels is removed from the queue."""
         api = self._api
         key, created, lease = await line_up(api, call, request.name, request.lease, request.value)
         await until_first(api, request.name, key, created)
@@ -117,7 +117,7 @@ class Election:
         return pb.LeaderResponse(header=header, kv=key_value(found))
 
     async def observe(self, stream: Stream, call: Call) -> None:
-        """Who leads, and whatever he proclaims, until the client is gone."""
+        """Stream the leader and its proclaimed values until the client disconnects."""
         api = self._api
         try:
             name = pb.LeaderRequest.FromString(await next_message(stream, api.options) or b"").name
@@ -142,9 +142,9 @@ class Election:
             queue.forget(watch)
 
     async def _tell_proclaimed(self, stream: Stream, queue: WatchQueue, told: Item | Version) -> Item | Version:
-        """Tell each new value of the leader's key. Returns the last one that was told.
+        """Send each new value of the leader's key, and return the last one sent.
 
-        It ends when the key is deleted, or when the observer has fallen far behind.
+        Ends when the key is deleted or the observer falls behind.
         """
         while True:
             await queue.wait()
@@ -153,10 +153,10 @@ class Election:
             for version in chain(*queue.take().values()):
                 if version.key != told.key or version.revision < told.revision:
                     continue
-                if not version.version:  # also by the transaction that has put it
+                if not version.version:  # possibly deleted by the transaction that put it
                     return told
                 if version.revision > told.revision:
-                    await self._api.query_time.wait()  # thousands of observers may have as much to tell
+                    await self._api.query_time.wait()  # thousands of observers may be sending too
                     await self._tell(stream, told := version)
 
     async def _tell(self, stream: Stream, leader: Item | Version) -> None:

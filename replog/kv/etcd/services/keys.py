@@ -1,4 +1,4 @@
-"""etcd's service KV."""
+"""etcd's KV service."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Keys:
         ]
 
     async def range(self, request: pb.RangeRequest, call: Call) -> Encoded:
-        """All of it is read at one revision, which a compaction does not take away meanwhile."""
+        """Read a range at one revision, which is pinned against compaction meanwhile."""
         api, wanted = self._api, range_of(request)
         await api.read(stale=request.serializable)
         api.guard.check(call, wanted)
@@ -173,9 +173,9 @@ def _may_be_stale(request: pb.TxnRequest) -> bool:
 
 
 def _check_count(request: pb.TxnRequest) -> None:
-    """Count before it is converted, which takes a second for the largest request.
+    """Reject an oversized transaction before converting it, which can take a second.
 
-    `check_size` has the rule itself, for all clients. This only spares the conversion.
+    This is only a shortcut; `check_size` enforces the limit for all clients.
     """
     count, nested = 0, [request]
     for each in nested:
@@ -186,7 +186,7 @@ def _check_count(request: pb.TxnRequest) -> None:
 
 
 def _kinds_in(transaction: Transaction) -> set[type]:
-    """Of its operations, nested ones included."""
+    """The types of its operations, including nested ones."""
     kinds: set[type] = set()
     for each in (*transaction.success, *transaction.failure):
         kinds |= _kinds_in(each) if isinstance(each, Transaction) else {type(each)}

@@ -1,4 +1,4 @@
-"""etcd's service Lease."""
+"""etcd's Lease service."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
 
 _RENEWALS_MAX: Final = 512
-"""Of one stream, that wait for the next commit. With so many, the stream is not read on."""
+"""Pending renewals per stream at which reading pauses (backpressure)."""
 
 
 class LeaseService:
@@ -85,9 +85,9 @@ class LeaseService:
         return pb.LeaseRevokeResponse(header=self._api.header(answer.revision))
 
     async def keep_alive(self, stream: Stream, _call: Call) -> None:
-        """A lease that is lost is no error here: its time to live is 0.
+        """Renew leases. A lost lease is not an error; it is reported with a TTL of 0.
 
-        The renewals that arrive during one commit share the next one.
+        Renewals that arrive during one commit are batched into the next.
         """
         asked: asyncio.Queue[int | Exception | None] = asyncio.Queue(_RENEWALS_MAX)
         reading = asyncio.get_running_loop().create_task(_read_renewals(self._api, stream, asked))
@@ -159,13 +159,13 @@ def _listed(header: pb.ResponseHeader, leases: list[Lease]) -> Generator[pb.Leas
 
 
 async def _read_renewals(api: EtcdApi, stream: Stream, asked: asyncio.Queue[int | Exception | None]) -> None:
-    """Put the number of each lease into `asked`. Then None, or the error that ended the stream."""
+    """Queue each lease ID in `asked`, followed by None or the error that ended the stream."""
     try:
         while (data := await next_message(stream, api.options)) is not None:
             await asked.put(pb.LeaseKeepAliveRequest.FromString(data).ID)
     except DecodeError:
         await asked.put(Refused(streams.INVALID_ARGUMENT, "the request does not parse"))
-    except Exception as error:  # noqa: BLE001 - it is raised when all before it are answered
+    except Exception as error:  # noqa: BLE001 - raised after the earlier renewals are answered
         await asked.put(error)
     else:
         await asked.put(None)

@@ -1,4 +1,4 @@
-"""etcd's service Lock."""
+"""etcd's Lock service."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Locks:
         ]
 
     async def lock(self, request: pb.LockRequest, call: Call) -> pb.LockResponse:
-        """Whoever gives up waiting leaves the queue."""
+        """Wait for the lock. A caller that cancels is removed from the queue."""
         api = self._api
         key, created, _ = await line_up(api, call, request.name, request.lease)
         await until_first(api, request.name, key, created)

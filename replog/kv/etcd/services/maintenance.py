@@ -1,4 +1,4 @@
-"""etcd's service Maintenance."""
+"""etcd's Maintenance service."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ if TYPE_CHECKING:
 
 _PART_BYTES: Final = 64 * 1024
 _COPIES_MAX: Final = 2
-"""Each takes room on the disk for as long as its client reads."""
+"""Concurrent snapshot downloads. Each takes disk space for as long as its client reads."""
 UNREAD_SECONDS_MAX: Final = 30.0
-"""A client that has not read on for so long loses its copy when another one asks for one."""
+"""A download that has stalled for this long is aborted if another client needs its slot."""
 
 
 class Maintenance:
     def __init__(self, api: EtcdApi) -> None:
         self._api = api
         self._copies: dict[asyncio.Timeout, float] = {}
-        """Those that are made or sent, and since when each one's client has not read on."""
+        """The active downloads, each with the time since which it has waited for its client."""
 
     def methods(self) -> list[Method]:
         reader, admin = Role.READER, Role.ADMIN
@@ -84,7 +84,7 @@ class Maintenance:
         alarms = [f"memberID:{member} alarm:{pb.AlarmType.Name(kind)} " for member, kind in api.alarms]
         size_bytes, refusal = api.size_bytes, api.gate.refusal()
         problems = [] if status.leader is not None else [errors.NO_LEADER[1]]
-        if refusal is not None:  # the status is for operators, so it is given in any case
+        if refusal is not None:  # operators need the status even then
             problems.append(f"etcdserver: {refusal}")
         return pb.StatusResponse(
             header=api.header(),
@@ -154,7 +154,7 @@ class Maintenance:
     async def downgrade(self, _request: pb.DowngradeRequest, _call: Call) -> pb.DowngradeResponse:
         raise Refused(streams.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
 
-    # -- what there is ----------------------------------------------------------------------------
+    # -- hashes and snapshots ---------------------------------------------------------------------
 
     async def hash(self, _request: pb.HashRequest, call: Call) -> pb.HashResponse:
         """The digest that replog's nodes compare among themselves."""
@@ -178,7 +178,7 @@ class Maintenance:
         )
 
     async def snapshot(self, stream: Stream, call: Call) -> None:
-        """A database file of etcd, and its SHA-256 behind it."""
+        """Stream an etcd database file, followed by its SHA-256."""
         self._api.guard.check_admin(call)
         try:
             pb.SnapshotRequest.FromString(await next_message(stream, self._api.options) or b"")
@@ -200,7 +200,7 @@ class Maintenance:
             self._copies.pop(place, None)
 
     def _make_room(self) -> None:
-        """Raises `Refused` if all copies are read."""
+        """Free a download slot by aborting a stalled download, or raise `Refused`."""
         if len(self._copies) < _COPIES_MAX:
             return
         now = asyncio.get_running_loop().time()
@@ -241,9 +241,9 @@ class Maintenance:
 
 
 def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[list[Version]]:
-    """What was there at `compacted`, and all that was written from then to `revision`.
+    """Yield the keys at `compacted`, then all writes from there up to `revision`.
 
-    The store may be written to meanwhile, and compacted if `compacted` is pinned.
+    The store may be written meanwhile, and compacted if `compacted` is pinned.
     """
     yield from all_at(store.versions, compacted)
     place = Place(compacted + 1)
@@ -253,16 +253,16 @@ def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[li
 
 
 def _directory_of(node: Node) -> str | None:
-    """Where a file as large as the state has room. `/tmp` may be in memory.
+    """The directory for a temporary file as large as the state, since `/tmp` may be a tmpfs.
 
-    None: the node itself keeps all in memory.
+    None if the node has no data directory.
     """
     directory = node.config.directory
     return directory if Path(directory).is_dir() else None
 
 
 def _check_room(directory: str, store_bytes: int, *, copies: int) -> None:
-    """The log is on the same disk, and must not run out of room because somebody makes a copy."""
+    """Raise `Refused` if the copy could leave the log, on the same disk, without free space."""
     free_bytes, wanted_bytes = shutil.disk_usage(directory).free, (1 + 2 * copies) * store_bytes
     if free_bytes < wanted_bytes:
         raise Refused(
@@ -278,7 +278,7 @@ def _discard_copy(making: asyncio.Future[tuple[IO[bytes], int]]) -> None:
 
 
 def _make_copy(snapshot: StoreSnapshot, term: Term, directory: str | None) -> tuple[IO[bytes], int]:
-    """A file without a name, at its beginning, and its size. Raises `OSError`."""
+    """Return an anonymous, rewound file with the copy, and its size. Raises `OSError`."""
     file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 - the caller closes it
     try:
         write_database(snapshot, term, file)

@@ -1,4 +1,4 @@
-"""etcd's service Cluster. Changes do what replog's own do."""
+"""etcd's Cluster service, mapped to replog's membership changes."""
 
 from __future__ import annotations
 
@@ -98,14 +98,14 @@ class Members:
         raise Refused(*errors.MEMBER_UNKNOWN)
 
     async def list(self, request: pb.MemberListRequest, _call: Call) -> pb.MemberListResponse:
-        """Operators need it without a quorum, so a node that has a log answers from that."""
+        """Operators need this without a quorum, so a node with a log answers from local state."""
         self._api.gate.admit()
         if request.linearizable or not self._api.node.status().last_index:
             await self._api.read(stale=not request.linearizable)
         return pb.MemberListResponse(header=self._api.header(0), members=self._members())
 
     async def add(self, request: pb.MemberAddRequest, call: Call) -> pb.MemberAddResponse:
-        """The new member has no name yet, so it is its address. Start the node with it."""
+        """Add a member. The request has no name, so its node ID is derived from its address."""
         self._api.guard.check_admin(call)
         address = _address_of(request.peerURLs)
         await self._check_unused(address)
@@ -120,7 +120,7 @@ class Members:
     async def remove(self, request: pb.MemberRemoveRequest, call: Call) -> pb.MemberRemoveResponse:
         self._api.guard.check_admin(call)
         await self._change(MemberChange(kind=MemberChange.REMOVE, node=self.name_of(request.ID)))
-        # This node may be the one that goes, and not have heard of it.
+        # This node may be the one removed, and never learn of it.
         members = [member for member in self._members() if member.ID != request.ID]
         return pb.MemberRemoveResponse(header=self._api.header(0), members=members)
 
@@ -131,7 +131,7 @@ class Members:
         await self._change(MemberChange(kind=MemberChange.UPDATE_ADDRESS, node=node, address=address))
         members = self._members()
         for member in members:
-            if member.name == node:  # this node may be the one that moves, and not have heard of it
+            if member.name == node:  # this node may be the one that moved, and not know yet
                 member.peerURLs[:] = member.clientURLs[:] = [f"{self._scheme}://{address}"]
         return pb.MemberUpdateResponse(header=self._api.header(0), members=members)
 
@@ -154,17 +154,17 @@ class Members:
             return any(address == member.address for name, member in members.items() if name != but_for)
 
         if is_used():
-            await self._api.read()  # a follower may not know yet that it was given up
+            await self._api.read()  # a follower may not know yet that the address was freed
             if is_used():
                 raise Refused(*errors.MEMBER_EXISTS)
 
     async def _change(self, change: MemberChange) -> None:
-        """Here, or on the leader. It is known here then, unless this node itself moves or goes."""
+        """Apply `change` via the leader, and wait for it here unless this node moves or leaves."""
         node = self._api.node
         clock = asyncio.get_running_loop().time
         ends = clock() + _CHANGE_SECONDS_MAX
         address: str | None = None
-        while True:  # a leader that is to move, or to go, hands over first
+        while True:  # a leader that is moved or removed transfers leadership first
             try:
                 if address is None:
                     await MembershipPlan(node, _CHANGE_SECONDS_MAX).change([change_of(change)])

@@ -1,7 +1,7 @@
-"""etcd's service Watch: one stream carries many watches.
+"""etcd's Watch service, which multiplexes many watches on one stream.
 
-What is said first counts first: a watch's beginning, its events, its end. An answer about progress
-leaves when all events up to its revision did.
+Responses are ordered: a watch's creation, its events, then its cancellation. A progress
+notification is sent only after all events up to its revision.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from replog.kv.etcd.api import EtcdApi
 
 _SAID_MAX: Final = 1_000
-"""Answers to requests that were not sent yet. With more, the client's requests wait."""
+"""Unsent control responses at which reading requests pauses (backpressure)."""
 _AT_ONCE: Final = 500
-"""Events that are made at a time. With more, they are made in parts."""
+"""More events than this are encoded in parts."""
 _PART_BYTES: Final = 128 * 1024
 _SMALL_BYTES: Final = 16 * 1024
-"""So much may be told without the stream's task, which costs more than an event."""
+"""Up to this size, events are sent inline: waking the stream's task costs more than an event."""
 _RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024 - 1024
 """Events in one response. With the header they fit into gRPC's default receive limit."""
 _RESPONSE_REVISIONS_MAX: Final = 1_000
@@ -52,9 +52,9 @@ _CODES: Final = {
     streams.UNAUTHENTICATED: "Unauthenticated",
 }
 _FILTERS: Final = frozenset(pb.WatchCreateRequest.FilterType.values())
-"""Other numbers are not kept: a request may name very many."""
+"""Unknown filters are dropped, because a request may list very many."""
 _NOBODY: Final = -1
-"""Stands for a watch that could not be made, and in an answer about progress for all of them."""
+"""The watch ID of a failed creation, and of a progress notification for the whole stream."""
 
 
 class WatchService:
@@ -64,7 +64,7 @@ class WatchService:
         self._newest = 0, b""
 
     def _header(self, revision: int) -> bytes:
-        """How an answer with events begins. Many streams ask for the same one."""
+        """The encoded header of an event response, cached because many streams need the same."""
         if revision != self._newest[0]:
             self._newest = revision, self._headers.answer(revision, self._api.node.term)
         return self._newest[1]
@@ -75,8 +75,8 @@ class WatchService:
         ]
 
     async def watch(self, stream: Stream, call: Call) -> None:
-        """Until the client is gone. Its watches go on when it has said its last request."""
-        if self._api.guard.is_early_for(call.caller):  # a watch is judged once, and may last for ever
+        """Serve a stream until the client disconnects. Watches outlive the client's half-close."""
+        if self._api.guard.is_early_for(call.caller):  # a watch is authorized only once
             await self._api.read()
         watching = _Watching(self._api, stream, call, self._header)
         try:
@@ -90,7 +90,7 @@ class WatchService:
 
 
 class _Watched:
-    """What a client has asked of one watch."""
+    """The client's options for one watch."""
 
     __slots__ = (
         "filters",
@@ -115,7 +115,7 @@ class _Watched:
         self.in_fragments = request.fragment
         self.tells_progress = request.progress_notify
         self.has_news = True
-        """It got something since the last time that quiet ones were told how far they are."""
+        """Whether it has had events since the last periodic progress notification."""
 
     def passes(self, version: Version) -> bool:
         filtered = pb.WatchCreateRequest.NOPUT if version.version else pb.WatchCreateRequest.NODELETE
@@ -135,14 +135,14 @@ class _Watching:
         self._by_watch: dict[Watch, _Watched] = {}
         self._next_number = 0
         self._said: deque[pb.WatchResponse] = deque()
-        """Answers to requests, which go before events."""
+        """Pending control responses, which are sent before events."""
         self._response = WatchResponseBuilder(stream, api.answers, call.client)
         self._has_said = asyncio.Event()
         self._progress_requests = 0
         self._seen = 0
         """The store's revision at the last request. Progress is never reported below it."""
         self._is_time = False
-        """To tell quiet watches how far they are."""
+        """Whether periodic progress notifications are due."""
 
     async def run(self) -> None:
         try:
@@ -185,7 +185,7 @@ class _Watching:
         self._queue.wake()
 
     def _create(self, request: pb.WatchCreateRequest) -> None:
-        """The answer promises every event behind its revision."""
+        """Create a watch. The response promises every event after its header's revision."""
         header = self._api.header()
         key, end = request.key or b"\0", request.range_end
         if reason := self._refusal(request, key, end):
@@ -218,7 +218,7 @@ class _Watching:
             self._api.guard.check_range(self._call, key, end)
         except Refused as refused:
             self._api.tell_refused("Watch/Watch", self._call, refused)
-            # Go's client looks for the whole text, and asks for a new token then.
+            # The Go client matches this exact text to refresh its token.
             return f"rpc error: code = {_CODES[refused.status]} desc = {refused.text}"
         if end and end != TO_THE_END and key >= end:
             return "mvcc: watcher range is empty"
@@ -237,7 +237,7 @@ class _Watching:
         del self._by_watch[watched.watch]
         self._queue.forget(watched.watch)
 
-    # -- answers ----------------------------------------------------------------------------------
+    # -- responses --------------------------------------------------------------------------------
 
     async def write(self) -> None:
         queue = self._queue
@@ -246,7 +246,8 @@ class _Watching:
                 await self._send(self._said.popleft())
                 self._has_said.set()
             if queue or queue.behind:
-                # Some clients go on behind a header's revision. A round may have more up to there.
+                # Some clients resume after the header's revision, so it must not cover unsent
+                # events.
                 revision = queue.hub.delivered if queue.hub.has_handed_on(queue) else 0
                 for watch, versions in queue.take().items():
                     await self._send_events(watch, versions, revision or versions[-1].revision)
@@ -270,7 +271,7 @@ class _Watching:
                     queue.on_news = wake
 
     def _take_news(self) -> None:
-        """In place of `write`, while that waits."""
+        """Send small events inline while `write` is idle, or else wake it."""
         queue = self._queue
         if not self._said and not queue.behind and queue.queued_bytes <= _SMALL_BYTES:
             taken = queue.take()
@@ -280,7 +281,7 @@ class _Watching:
         queue.wake()
 
     def _tell_at_once(self, taken: dict[Watch, list[Version]]) -> bool:
-        """Send all of it, or nothing."""
+        """Send all of `taken` without blocking, or nothing. Returns which."""
         header = self._header(self._api.hub.delivered)
         messages = []
         for watch, versions in taken.items():
@@ -298,7 +299,7 @@ class _Watching:
         return not messages or self._stream.write_if_free(messages)
 
     async def _catch_up(self, watch: Watch) -> None:
-        """Some revisions of a watch that begins in the past, or was too slow."""
+        """Send some history to a watch that started in the past or fell behind."""
         watched = self._by_watch[watch]
         with self._response as response, self._api.hub.room_for_history() as bytes_max:
             while self._api.hub.has_history_of(watch):
@@ -360,7 +361,7 @@ class _Watching:
     # -- progress ---------------------------------------------------------------------------------
 
     def _progress(self) -> pb.ResponseHeader:
-        """Nothing is queued or behind, so everything up to this revision has left."""
+        """Nothing is queued or behind, so all events up to this revision have been sent."""
         return self._api.header(self._api.hub.delivered)
 
     def _is_hub_behind(self) -> bool:
@@ -384,7 +385,7 @@ class _Watching:
             self._queue.wake()
 
     async def _tell_quiet_ones(self) -> None:
-        header = self._progress()  # only now: events may be queued while these answers leave
+        header = self._progress()  # taken once, up front: events may be queued while sending
         for watched in [*self._watched.values()]:
             if watched.tells_progress and not watched.has_news and watched.start <= header.revision:
                 await self._send(pb.WatchResponse(header=header, watch_id=watched.number))
