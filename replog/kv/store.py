@@ -106,7 +106,7 @@ class KeyValueStore(BuiltInStateMachine):
         self.alarms: frozenset[tuple[int, int]] = frozenset()
         """Number of the member, and kind."""
         self.on_written: Callable[[], None] = _nobody
-        """Called when the revision has grown, and when a snapshot has replaced the state."""
+        """Called when the revision has grown, except by `restore`, which runs in another thread."""
         self.changing = Lock()
         """Held while a snapshot takes the place of the state, in another thread than the node's."""
         self._transactions = Transactions(self.versions, self.leases)
@@ -424,18 +424,24 @@ class KeyValueStore(BuiltInStateMachine):
         """The answer to a transaction that writes nothing. Errors as in `find`."""
         return finished(self.look_in_steps(transaction))
 
-    def look_in_steps(self, transaction: Transaction) -> Generator[None, None, Answer]:
-        """As `look`, at the revision of the first step. See `_in_steps`."""
+    def look_in_steps(self, transaction: Transaction, *, encodes: bool = False) -> Generator[None, None, Answer]:
+        """As `look`, at the current revision. See `_in_steps`.
+
+        `encodes`: as for `Transactions.run`.
+        """
         check_operation(transaction)
         newest, answers = self.revision, []
 
         def look() -> Iterator[None]:
-            result, revision = yield from self._transactions.run(transaction, newest)
+            result, revision = yield from self._transactions.run(transaction, newest, encodes=encodes)
             assert revision == newest
             answers.append(Answer(revision, result))
 
-        yield from self._in_steps(look(), self.versions.compacted, None)
-        return answers[0]
+        def answer(steps: Generator[None, None, None]) -> Generator[None, None, Answer]:
+            yield from steps
+            return answers[0]
+
+        return answer(self._in_steps(look(), self.versions.compacted, None))
 
     def _changes(self, wanted: Changes) -> Changed:
         """As many as fit into an answer. This node may not know the revision yet: nothing then."""
@@ -482,6 +488,8 @@ class KeyValueStore(BuiltInStateMachine):
             return self.query(request)
         if isinstance(wanted, Range) and (wanted.end or wanted.revision):
             return _answer_in_steps(self.revision, self.read(_one_page(wanted)))
+        if isinstance(wanted, Transaction):
+            return _encoded(self.look_in_steps(wanted, encodes=True))
         return encode_answer(self.find(wanted))
 
     def _query_batch(self, requests: Sequence[bytes], query: Callable[[bytes], _T]) -> list[bytes | Exception | _T]:
@@ -584,6 +592,10 @@ def _one_page(wanted: Range) -> Range:
 
 def _answer_in_steps(revision: int, steps: Iterator[Found]) -> Generator[None, None, bytes]:
     return encode_answer(Answer(revision, (yield from gathered(steps))))
+
+
+def _encoded(steps: Generator[None, None, Answer]) -> Generator[None, None, bytes]:
+    return encode_answer((yield from steps))
 
 
 def _nobody() -> None:

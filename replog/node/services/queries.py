@@ -15,12 +15,12 @@ from types import GeneratorType
 from typing import Final
 
 from replog.config import KIB, MIB
-from replog.errors import DeadlineExceeded
+from replog.errors import CallerError, DeadlineExceeded
 from replog.net.scheduling import TaskBudget
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
-from replog.replica.application import first_answers_of
+from replog.replica.application import Steps, first_answers_of
 from replog.rpc import client_pb2 as pb
 
 AT_ONCE_MAX: Final = 128
@@ -83,7 +83,7 @@ class Queries:
         while True:
             some = first_answers_of(self._node.state_machine, requests[len(answers) :])
             if some and isinstance(some[0], GeneratorType):  # a long query is always first and alone
-                done: list[bytes | Exception] = [await self._time.finish(some[0])]
+                done: list[bytes | Exception] = [await self._finished(some[0])]
             else:
                 done = some  # type: ignore[assignment]
             answers += done
@@ -95,6 +95,13 @@ class Queries:
                 or not self._time.is_left
             ):
                 return answers, size
+
+    async def _finished(self, steps: Steps) -> bytes | Exception:
+        """A refusal in a later step is this query's result. It must not fail the whole request."""
+        try:
+            return await self._time.finish(steps)
+        except CallerError as error:
+            return error
 
 
 def _bytes_of(answers: Sequence[bytes | Exception]) -> int:
