@@ -25,8 +25,9 @@ class Members:
         recovered: Iterable[Membership],
     ) -> None:
         """`recovered`: the memberships that are on the disk."""
-        was_member = any(node_id in held.nodes for held in recovered)
-        self.removed = was_member and _lacks(core.membership, node_id)
+        self._was_member = any(node_id in held.nodes for held in recovered)
+        """False for a node that waits to be added, such as one that was seeded from a snapshot."""
+        self.removed = self._was_member and _lacks(core.membership, node_id)
         """This node is no member any more. It serves nothing until it is added again."""
         self.rejection = ""
         """Why a member has refused this node as a stranger, if no leader was heard since.
@@ -48,6 +49,7 @@ class Members:
             if isinstance(event, MembershipChanged):
                 yield from self.announce()
                 self._incarnations.follow(event.membership)
+                self._was_member |= self._node_id in event.membership.nodes
                 self._is_removed_by_log = self._is_removed_by_log and _lacks(event.membership, self._node_id)
                 self.removed = self._is_removed_by_log
             elif isinstance(event, RemovedFromMembership) and _lacks(self._core.membership, self._node_id):
@@ -58,6 +60,8 @@ class Members:
 
     def on_rejected(self, node: NodeId, reason: str) -> None:
         """`node`, a member with its recorded data directory, refuses this one as a stranger."""
+        if not self._was_member and _lacks(self._core.membership, self._node_id):
+            return  # it is a stranger until it is added
         if self._core.leader is None or self._core.is_cut_off:
             self.rejection = f"{node} rejected it ({reason})"
 

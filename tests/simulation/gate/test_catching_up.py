@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -11,6 +12,8 @@ from replog.kv.client import KeyValueClient
 from replog.kv.commands import decode_found, encode_get, encode_put
 from replog.kv.store import KeyValueStore
 from replog.raft.rules.membership import AddLearner
+from replog.replica.replica import ReplicaConfig
+from replog.testing.disks.virtual import open_virtual_storage
 from replog.testing.shell import run
 from replog.testing.shell.cluster import VirtualCluster
 from tests.simulation.gate import states
@@ -89,6 +92,40 @@ def test_a_node_that_was_removed_in_its_absence_serves_when_it_is_added_again():
             await until(lambda: scene.node.status().removed)
             again = AddLearner(node=scene.victim, address=scene.cluster.addresses[scene.victim])
             await scene.cluster.nodes[scene.leader].change_membership([again])
+            await until(lambda: not scene.node.not_ready_reason())
+            assert await stale_value(scene.node) == b"v" * 200
+
+    run(main())
+
+
+def test_a_node_seeded_from_a_snapshot_is_not_removed_while_it_waits_to_be_added():
+    async def main():
+        async with Scene("store") as scene:
+            cluster, leader = scene.cluster, scene.cluster.nodes[scene.leader]
+            await scene.remove()
+            await scene.write()
+            await leader.take_snapshot()
+            await asyncio.sleep(1)
+            config = scene.node.config
+            cluster.kill(scene.victim)
+            disk, source = cluster.disks[scene.victim], cluster.disks[scene.leader]
+            disk.wipe()
+            cluster.config = replace(cluster.config, initial_members={})
+            (name,) = source.list("data/snapshots")
+            exported = source.open(f"data/snapshots/{name}")
+            disk.create("seed").pwrite(exported.pread(exported.size(), 0), 0)
+            storage = open_virtual_storage(disk, ReplicaConfig(cluster=cluster.config, node=config))
+            storage.import_snapshot("seed")
+            storage.close()
+
+            await cluster.start(scene.victim)
+            await asyncio.sleep(10)
+
+            assert not scene.node.status().removed
+            assert "removed" not in scene.node.not_ready_reason()
+            with pytest.raises(Unavailable):
+                await stale_value(scene.node)
+            await leader.change_membership([AddLearner(node=scene.victim, address=cluster.addresses[scene.victim])])
             await until(lambda: not scene.node.not_ready_reason())
             assert await stale_value(scene.node) == b"v" * 200
 
