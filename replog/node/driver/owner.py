@@ -113,6 +113,8 @@ class Owner:
         """
         self.after_turn: Callable[[], None] | None = None
         """Called after each turn and at the end, while the change feed has waiting readers."""
+        self.after_restore: Callable[[], None] = lambda: None
+        """Called when a snapshot has replaced the state."""
         self.gate = Gate(self)
         self._taken = Inputs()
         """The inputs of the current turn."""
@@ -332,6 +334,7 @@ class Owner:
         else:
             await self.snapshots.restore(effect.meta)
             self.restored.set()
+            self.after_restore()
 
     def stop(self) -> None:
         """Make `run` end after the current turn."""

@@ -6,9 +6,10 @@ from itertools import pairwise
 import pytest
 
 from replog.client import follow
+from replog.config import TEST_MIN
 from replog.errors import LeaseLost
 from replog.kv.client import KeyValueClient
-from replog.kv.commands import Delete, end_of
+from replog.kv.commands import Delete, encode_put, end_of
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.lock import KeyValueLock
 from replog.kv.store import KeyValueStore
@@ -74,6 +75,29 @@ async def test_a_large_deletion_reaches_a_waiting_watch_whole():
 
         async with asyncio.timeout(0.1):
             assert [(await first).key] + [(await anext(events)).key for _ in keys[1:]] == keys
+
+
+@virtual_time
+async def test_a_write_that_arrives_in_a_snapshot_wakes_a_waiting_watch():
+    small_log = {**TEST_MIN, "snapshot_entries": 10_000, "trailing_entries": 0, "segment_bytes_max": 4096}
+    async with VirtualCluster(KeyValueStore, node_options=small_log) as cluster:
+        leader = await cluster.leader()
+        behind, third = (name for name in cluster.names if name != leader)
+        async with KeyValueClient(cluster.client([cluster.addresses[behind]], follow_leader=False)) as reader:
+            watching = asyncio.ensure_future(anext(reader.watch(b"k")))
+            await cluster.advance(0.5)
+            cluster.network.part([behind], [leader, third])
+            for last_key in (b"other", b"k"):  # the log is kept for the older one of two snapshots
+                for _ in range(50):
+                    await cluster.nodes[leader].propose(encode_put(b"other", bytes(200)))
+                await cluster.nodes[leader].propose(encode_put(last_key, b"v"))
+                await cluster.nodes[leader].take_snapshot()
+            cluster.heal()
+
+            await cluster.nodes[behind].read_barrier()
+
+            assert cluster.nodes[behind].status().snapshot_index
+            assert (await asyncio.wait_for(watching, 0.5)).value == b"v"
 
 
 @pytest.mark.parametrize("reason", ["an older node", "too many watches"])
