@@ -26,6 +26,7 @@ from replog.kv.commands import (
     end_of,
 )
 from replog.kv.errors import RevisionCompacted
+from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.lease import RENEWALS, LeaseKeeper
 from replog.validation.arguments import check_number
 
@@ -52,6 +53,8 @@ class KeyValueLock:
 
     The same happens as soon as the holder learns that its key was deleted or its lease revoked. By
     then the next waiter may have the lock, so protect what matters with `token`.
+
+    Tasks that share one object wait for each other.
     """
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:
@@ -60,6 +63,8 @@ class KeyValueLock:
         self.ttl = ttl
         self._client = client
         self._contender = _Contender(client, self.name, ttl)
+        """The holder, or else the latest contender."""
+        self._blocks = Blocks[_Contender]()
 
     @property
     def key(self) -> bytes:
@@ -77,15 +82,19 @@ class KeyValueLock:
         return self._contender.is_lost
 
     async def __aenter__(self) -> Self:
-        contender = self._contender = _Contender(self._client, self.name, self.ttl)
+        contender = _Contender(self._client, self.name, self.ttl)
+        if self._contender.lease is None:
+            self._contender = contender
         await contender.acquire()
+        self._contender = contender
         contender.enter_block()
+        self._blocks.enter(asyncio.current_task(), contender)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._contender.leave_block(error)
+        await self._blocks.leave(asyncio.current_task()).leave_block(error)
 
 
 class _Contender(LeaseKeeper):
@@ -118,7 +127,9 @@ class _Contender(LeaseKeeper):
             self._was_lost = isinstance(error, LeaseLost)
             await self.release()
             raise
-        self._hold(self.token, sent)
+        if not self._hold(self.token, sent):  # the last renewal took too long
+            await self.release()
+            raise LeaseLost(self._description)
         self._tasks.append(loop.create_task(self._lose_with_key()))
 
     async def _wait(self, sent: float) -> float:

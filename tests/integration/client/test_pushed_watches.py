@@ -132,6 +132,44 @@ async def test_a_lock_is_handed_over_in_about_the_time_of_a_put():
 
 
 @virtual_time
+async def test_tasks_that_share_a_lock_object_take_turns_and_leave_no_key():
+    async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
+        lock, tokens = KeyValueLock(client, b"l"), []
+
+        async def use(delay):
+            await asyncio.sleep(delay)
+            async with lock:
+                tokens.append(lock.token)
+                await asyncio.sleep(1)
+                assert lock.token == tokens[-1]
+
+        async with asyncio.timeout(30):
+            await asyncio.gather(use(0), use(0), use(1.5))
+
+        assert tokens == sorted(set(tokens))
+        assert [item async for item in client.scan(b"l/")] == []
+
+
+@virtual_time
+async def test_a_block_is_not_entered_with_a_lease_that_has_expired():
+    class Paused(KeyValueClient):
+        async def range(self, wanted):
+            await asyncio.sleep(0.5)  # until a renewal is in flight
+            return await super().range(wanted)
+
+        async def renew(self, lease, *, timeout=None):
+            is_renewed = await super().renew(lease, timeout=timeout)
+            await asyncio.sleep(3)
+            return is_renewed
+
+    async with VirtualCluster(KeyValueStore) as cluster, Paused(cluster.client()) as client:
+        await client.put(b"there is a leader", b"")
+        with pytest.raises(LeaseLost):
+            async with KeyValueLock(client, b"l", ttl=1):
+                pytest.fail("another holder may have the lock")
+
+
+@virtual_time
 async def test_a_waiter_keeps_its_turn_for_longer_than_its_ttl_and_past_a_compaction():
     async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
         second = KeyValueLock(client, b"l", ttl=1)
