@@ -1,7 +1,7 @@
-"""A lock among programs: the first in a queue of keys has it.
+"""A distributed lock on the key-value store, compatible with etcd's.
 
-The keys lie below the lock's name, and end with the leases of those who wait. etcd's clients do it
-in the same way, so a program that uses them and one that uses this wait for each other.
+Each contender creates a key under the lock's name, attached to its lease, and the oldest key holds
+the lock. etcd's clients use the same protocol, so both kinds of client exclude each other.
 """
 
 from __future__ import annotations
@@ -35,26 +35,26 @@ if TYPE_CHECKING:
 
 
 def place_of(name: bytes, lease: int) -> bytes:
-    """The key with which the holder of `lease` waits."""
+    """The key under which the owner of `lease` queues for the lock."""
     return b"%b/%x" % (name, lease)
 
 
 def entering(place: bytes, value: bytes, lease: int) -> Transaction:
-    """Make the key, or read it where it is there."""
+    """A transaction that creates the key, or reads it if it exists."""
     is_absent = Compare(place, Relation.EQUAL, Field.CREATED, 0)
     return Transaction([is_absent], [Put(place, value, lease)], [Range(key=place)])
 
 
 class KeyValueLock:
-    """``async with KeyValueLock(client, b"name") as lock: ...``.
+    """A distributed lock, used as `async with KeyValueLock(client, b"name") as lock:`.
 
-    The block is cancelled and `LeaseLost` is raised if the lease cannot be renewed for `ttl`
-    seconds. A block that held the event loop for that long raises `LeaseLost` when it ends.
+    If the lease cannot be renewed for `ttl` seconds, the block is cancelled and `LeaseLost` is
+    raised. A block that stalled the event loop for that long raises `LeaseLost` when it ends.
 
-    The same happens as soon as the holder learns that its key was deleted or its lease revoked. By
-    then the next waiter may have the lock, so protect what matters with `token`.
+    The same happens as soon as the holder learns that its key was deleted or its lease revoked. The
+    next waiter may hold the lock by then, so fence the protected resource with `token`.
 
-    Tasks that share one object wait for each other.
+    Tasks may share one `KeyValueLock`; they exclude each other.
     """
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:
@@ -68,17 +68,17 @@ class KeyValueLock:
 
     @property
     def key(self) -> bytes:
-        """Of this holder. It is there as long as the lock is held."""
+        """The holder's key, which exists for as long as the lock is held."""
         return self._contender.key
 
     @property
     def token(self) -> int:
-        """A fencing token: larger than those of all earlier holders."""
+        """A fencing token, larger than that of every earlier holder."""
         return self._contender.token
 
     @property
     def is_lost(self) -> bool:
-        """Its key is gone, or may be in a tenth of `ttl`."""
+        """Whether the holder's key is gone, or may expire within a tenth of `ttl`."""
         return self._contender.is_lost
 
     async def __aenter__(self) -> Self:
@@ -98,7 +98,7 @@ class KeyValueLock:
 
 
 class _Contender(LeaseKeeper):
-    """One use of a lock: a lease, and a key that waits for the one in front of it."""
+    """One acquisition of a lock: a lease, and a key that waits for its predecessor."""
 
     def __init__(self, client: KeyValueClient, name: bytes, ttl: int) -> None:
         super().__init__(name.decode(errors="replace"), ttl, f"the lock {name[:64]!r}")
@@ -116,7 +116,7 @@ class _Contender(LeaseKeeper):
         return self._was_lost or (self.lease is not None and not self.lease)
 
     async def acquire(self) -> None:
-        """Raises `LeaseLost` if the key or the lease ends first."""
+        """Wait for the lock. Raises `LeaseLost` if the key or the lease is lost first."""
         loop = asyncio.get_running_loop()
         sent = loop.time()
         self._lease_id = await self._client.grant(int(self._ttl))
@@ -133,7 +133,7 @@ class _Contender(LeaseKeeper):
         self._tasks.append(loop.create_task(self._lose_with_key()))
 
     async def _wait(self, sent: float) -> float:
-        """Renew the lease until the key is first. `sent`, returned: when it was last renewed."""
+        """Renew the lease until the key is first. Takes and returns the last renewal time."""
         clock = asyncio.get_running_loop().time
         queueing = asyncio.create_task(self._until_first())
         try:
@@ -153,7 +153,7 @@ class _Contender(LeaseKeeper):
             await asyncio.gather(queueing, return_exceptions=True)
 
     async def _renew_waiting(self) -> bool:
-        """False: the lease is gone, or no leader was found for a whole `ttl`."""
+        """Returns False if the lease is gone, or if no leader was found for a whole `ttl`."""
         try:
             return await self._renew_once(self._ttl)
         except (TryLater, OutcomeUnknown) as error:

@@ -1,15 +1,15 @@
-"""The replicated key-value store: a state machine without I/O.
+"""The key-value state machine. It does no I/O, and its state is a function of the log.
 
-It keeps versions (`replog.kv.versions`), so that reads at an older revision, watches with history
-and consistent pages are possible. All of it is a function of the log.
+The store is multi-versioned (MVCC, `replog.kv.versions`), which provides reads at older revisions,
+watches with history and consistent pagination.
 
-The nodes compare a digest of their states now and then (`replog.replica.guards.state_digest`). It
-is a sum of marks, one for each write and each lease, and each put keeps it up to date. So it costs
-nothing to read.
+Nodes periodically compare state digests (`replog.replica.guards.state_digest`). The digest is a sum
+of checksums ("marks"), one per write and per lease. It is maintained incrementally, so reading it
+is free.
 
-The digest shows what was applied wrongly. It does not show memory that went bad later. Writing a
-snapshot does, as it compares each version with its mark. Then the snapshot is given up, and the
-digest is wrong from then on, so that the other nodes notice.
+The digest detects divergence in `apply`, but not later memory corruption. Writing a snapshot
+detects that, because it verifies each version against its mark. On a mismatch the snapshot is
+abandoned and the digest is poisoned, so that the other nodes notice.
 """
 
 from __future__ import annotations
@@ -74,20 +74,20 @@ _T = TypeVar("_T")
 _DIGEST_MODULUS: Final = 2**64
 _ABSENT: Final = bytes(8)
 _IDLE_WRITES: Final = 2048
-"""While nobody writes, `advance` frees as much memory as a batch of so many writes."""
+"""While the store is idle, `advance` frees as much memory as a batch of this many writes."""
 _AHEAD_MAX: Final = 256
-"""Commands that are tried as plain puts behind another one. To copy all would be quadratic."""
+"""Lookahead of the put fast path after another command. Copying the rest would be quadratic."""
 _pack_revision = Struct("<Q").pack
 _GET: Final = bytes((GET,))
 _KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
 _EXPIRED_MAX: Final = 512
 _EXPIRED_KEYS_MAX: Final = 2048
-"""Leases, and their keys, after which the rest expires later. Rules of cluster version 3."""
+"""Leases and keys expired per entry before the rest is deferred. Rules of cluster version 3."""
 ALARMS_MAX: Final = 1000
 
 
 class KeyValueStore(BuiltInStateMachine):
-    """`replog.kv.commands` has the commands and queries, and their bytes."""
+    """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 
     def __init__(self) -> None:
         self.cluster_version = VERSION_2
@@ -95,28 +95,28 @@ class KeyValueStore(BuiltInStateMachine):
         self.versions = Versions()
         self.leases = Leases()
         self.revision = 1
-        """Grows by one with each command that changes something."""
+        """The current revision. It increases by one with each command that changes a key."""
         self.applied_index: Index = 0
         """Index of the last command applied, 0 before the first."""
         self.time: Time = 0
-        """The cluster's, as far as it is known here."""
+        """The cluster time, as of the last command or `advance`."""
         self.history = History()
         self.auth = Auth()
         self.adoption = Adoption()
         self.alarms: frozenset[tuple[int, int]] = frozenset()
-        """Number of the member, and kind."""
+        """The raised alarms, as member ID and kind."""
         self.on_written: Callable[[], None] = _nobody
         """Called when the revision has grown, except by `restore`, which runs in another thread."""
         self.changing = Lock()
-        """Held while a snapshot takes the place of the state, in another thread than the node's."""
+        """Held while `restore` swaps the state, which happens outside the node's thread."""
         self._transactions = Transactions(self.versions, self.leases)
         self._damage = Damage()
         self._copied_bytes = 0
-        """Of the current batch; see `Transactions.copied_bytes`."""
+        """For the current batch; see `Transactions.copied_bytes`."""
         self._paused: tuple[Index, Generator[None, None, bytes]] | None = None
-        """A long command that has begun, and has changed nothing yet."""
+        """A long command that has started but has not changed anything yet."""
         self._expiring: Iterator[None] | None = None
-        """The steps that prepare the end of the next lease."""
+        """The steps that prepare the expiry of the next lease."""
         self._is_idle = True
         """No command was applied since the last `advance`."""
 
@@ -126,9 +126,9 @@ class KeyValueStore(BuiltInStateMachine):
     # -- commands ---------------------------------------------------------------------------------
 
     def apply(self, entry: Entry) -> bytes:
-        """The command's result.
+        """Apply one command and return its result.
 
-        Raises `InvalidCommand` or a `StoreRefusal`, and has changed nothing then.
+        Raises `InvalidCommand` or a `StoreRefusal`, leaving the state unchanged.
         """
         (result,), _ = self._apply_batch(entry.index, entry.time, [entry.payload], _never)
         if isinstance(result, Exception):
@@ -142,7 +142,7 @@ class KeyValueStore(BuiltInStateMachine):
         time: Time,
         payloads: Sequence[bytes],
     ) -> list[bytes | CommandError]:
-        """As `apply` one after another."""
+        """Apply the commands in order. A rejected command yields a `CommandError`."""
         return self._apply_some(first_index, term, time, payloads, _never)
 
     @property
@@ -152,7 +152,7 @@ class KeyValueStore(BuiltInStateMachine):
     def _apply_some(
         self,
         first_index: Index,
-        term: Term,  # noqa: ARG002 - commands do the same in every term
+        term: Term,  # noqa: ARG002 - commands do not depend on the term
         time: Time,
         payloads: Sequence[bytes],
         is_over: Callable[[], bool],
@@ -178,7 +178,7 @@ class KeyValueStore(BuiltInStateMachine):
         results: list[bytes | Exception] = []
         are_bytes = True
         rest: Sequence[bytes]
-        rest = () if versions.removals or steps else payloads  # `newest` does not tell all during a removal
+        rest = () if versions.removals or steps else payloads  # `newest` is unreliable during a removal
         while len(results) < len(payloads):
             if rest:
                 results += self._put_plainly(rest)
@@ -197,7 +197,7 @@ class KeyValueStore(BuiltInStateMachine):
                     break
                 steps, rest = None, () if versions.removals else payloads[len(results) : len(results) + _AHEAD_MAX]
         self.applied_index = first_index + len(results) - 1
-        if self.cluster_version >= VERSION_3:  # a command that stores nothing takes nothing of the history
+        if self.cluster_version >= VERSION_3:  # commands that store nothing do not count as history
             self.history.written_bytes += versions.size_bytes - size_bytes
         else:
             grown_bytes = sum(map(len, islice(payloads, len(results)))) + VERSION_BYTES * (len(log) - before)
@@ -207,7 +207,7 @@ class KeyValueStore(BuiltInStateMachine):
         return results, are_bytes
 
     def _put_plainly(self, payloads: Sequence[bytes]) -> Iterable[bytes]:
-        """Apply the puts in front of any other command. They are decoded in place: a hot path."""
+        """Apply the leading plain puts. This is the hot path, so they are decoded inline."""
         versions, revision = self.versions, self.revision
         newest, log = versions.newest, versions.log
         revisions: list[int] = []
@@ -224,7 +224,7 @@ class KeyValueStore(BuiltInStateMachine):
             if found is not None and found.version != 0:
                 if found.lease != 0:
                     self.leases.detach((found,))
-                key = found.key  # the dict knows this one without a comparison
+                key = found.key  # the same object, so the dict lookup needs no comparison
                 made = Version(key, payload, revision, found.created, found.version + 1, found)
             else:
                 versions.fresh.append(key)
@@ -270,7 +270,7 @@ class KeyValueStore(BuiltInStateMachine):
                 self.adoption = adopt(self.versions, self.leases, self.adoption, command, self.revision, self.time)
                 self.revision = command.revision
             case Alarm(member, kind, is_on):
-                # Of any kind: older versions take all, and every node must have the same state.
+                # Accept any kind: older releases do, and all nodes must reach the same state.
                 self.alarms = self.alarms - {(member, kind)} | ({(member, kind)} if is_on else set())
                 if len(self.alarms) > ALARMS_MAX:
                     self.alarms -= {max(self.alarms)}
@@ -301,13 +301,13 @@ class KeyValueStore(BuiltInStateMachine):
         return True
 
     def advance(self, time: Time) -> None:
-        """End the leases whose time is over, and forget old history.
+        """Expire leases and compact old history.
 
-        This is called at the same entries on every node, so all forget the same.
+        Every node calls this at the same entries, so all compact identically.
         """
         self.time = time
         revision = self.revision
-        if self.adoption.source and self.adoption.revision != revision:  # somebody has begun to use this store
+        if self.adoption.source and self.adoption.revision != revision:  # written to since the import
             if not self.adoption.is_finished:
                 self.leases.renew_all(time)
             self.adoption = Adoption()
@@ -318,22 +318,22 @@ class KeyValueStore(BuiltInStateMachine):
         versions.compacted, versions.kept = max(versions.compacted, forgotten), max(versions.kept, forgotten)
         if versions.kept < versions.compacted:
             versions.forget(time, at_once=bool(self.alarms))
-        if self._is_idle:  # else each batch frees its share, and no caller waits for more
+        if self._is_idle:  # otherwise each batch frees its share, which bounds latency
             versions.clean(_IDLE_WRITES)
         self._is_idle = True
         if self.revision != revision:
             self.on_written()
 
     def _expire_leases(self) -> None:
-        """From version 3 on, leases that end together are spread over consecutive entries."""
+        """From version 3 on, leases that expire together are spread over consecutive entries."""
         log, before = self.versions.log, len(self.versions.log)
         for count, lease in enumerate(self.leases.ended(self.time)):
             if self.cluster_version >= VERSION_3 and (count == _EXPIRED_MAX or len(log) - before > _EXPIRED_KEYS_MAX):
                 return
             self.revision = finished(self._transactions.revoke(lease, self.revision))
 
-    def begin_term(self, term: Term) -> None:  # noqa: ARG002 - which one does not matter
-        """Give all leases their full time again: nobody could be found to renew them."""
+    def begin_term(self, term: Term) -> None:  # noqa: ARG002 - the term's number is irrelevant
+        """Reset all leases to their full TTL: they could not be renewed without a leader."""
         self.leases.renew_all(self.time)
 
     def after_recovery(self, floor: int) -> None:
@@ -361,18 +361,18 @@ class KeyValueStore(BuiltInStateMachine):
         return min((time for time in (lease, memory) if time is not None), default=None)
 
     def state_digest(self) -> bytes:
-        """Eight bytes; see the top of this file."""
+        """Return the 8-byte digest of the state, in constant time."""
         total = self.versions.sum + self.leases.sum + self._damage.found + self.auth.revision * MARK_MASK
         return (total % _DIGEST_MODULUS).to_bytes(8, "little")
 
     # -- queries ----------------------------------------------------------------------------------
 
     def check_revision(self, revision: int) -> None:
-        """Raise `RevisionInFuture` or `RevisionCompacted` unless it can be read."""
+        """Raise `RevisionInFuture` or `RevisionCompacted` unless `revision` is readable."""
         self._transactions.check_revision(revision, self.revision)
 
     def query(self, request: bytes) -> bytes:
-        """The answer to a get or a range. Raises `InvalidCommand` or a `StoreRefusal`."""
+        """Answer an encoded query. Raises `InvalidCommand` or a `StoreRefusal`."""
         wanted = decode_query(request)
         if isinstance(wanted, bytes):
             found = self.versions.live(wanted)
@@ -380,7 +380,7 @@ class KeyValueStore(BuiltInStateMachine):
         return encode_answer(self.find(wanted))
 
     def find(self, wanted: Range | Changes | Transaction) -> Answer:
-        """Raises `InvalidCommand` or a `StoreRefusal`."""
+        """Answer a decoded query. Raises `InvalidCommand` or a `StoreRefusal`."""
         if isinstance(wanted, Transaction):
             return self.look(wanted)
         check_key(wanted.key)
@@ -390,17 +390,17 @@ class KeyValueStore(BuiltInStateMachine):
         return Answer(self.revision, find_range(self.versions, _one_page(wanted)))
 
     def read(self, wanted: Range) -> Generator[Found, None, None]:
-        """A range, in the parts of `read_range`. See `_in_steps`; errors as in `find`."""
+        """Read a range incrementally, at one revision. Raises like `find`; see `_in_steps`."""
         check_key(wanted.key)
         self.check_revision(wanted.revision)
         revision = wanted.revision or self.revision
         return self._in_steps(read_range(self.versions, wanted, revision), revision, Found([], 0))
 
     def _in_steps(self, steps: Iterator[_T], revision: int, nothing: _T) -> Generator[_T, None, None]:
-        """Keep `revision` readable for `steps`, even if the store is compacted between two of them.
+        """Keep `revision` readable for `steps`, even if the store is compacted between two steps.
 
-        The result raises `Unavailable` if a snapshot replaces the state. Close it if it is not
-        read to its end.
+        The returned generator raises `Unavailable` if a snapshot replaces the state. The caller
+        must exhaust or close it.
         """
 
         def guarded(versions: Versions) -> Generator[_T, None, None]:
@@ -421,7 +421,7 @@ class KeyValueStore(BuiltInStateMachine):
         return started
 
     def look(self, transaction: Transaction) -> Answer:
-        """The answer to a transaction that writes nothing. Errors as in `find`."""
+        """Answer a read-only transaction. Raises like `find`."""
         return finished(self.look_in_steps(transaction))
 
     def look_in_steps(self, transaction: Transaction, *, encodes: bool = False) -> Generator[None, None, Answer]:
@@ -444,7 +444,7 @@ class KeyValueStore(BuiltInStateMachine):
         return answer(self._in_steps(look(), self.versions.compacted, None))
 
     def _changes(self, wanted: Changes) -> Changed:
-        """As many as fit into an answer. This node may not know the revision yet: nothing then."""
+        """One page of changes. It is empty if this node has not reached the revision yet."""
         since, versions = max(1, wanted.since), self.versions
         if since < (versions.kept if wanted.goes_on else versions.compacted):
             raise RevisionCompacted(since, versions.compacted)
@@ -453,9 +453,9 @@ class KeyValueStore(BuiltInStateMachine):
         return Changed([version.item for version in found], *place)
 
     def pages(self, wanted: Range, page_bytes_max: int) -> Iterator[Found]:
-        """A whole range, however large, all of it at one revision. Errors as in `find`.
+        """Yield a range of any size in pages, all at one revision. Raises like `find`.
 
-        The store may be written to between two pages, but not compacted: `read` allows that too.
+        The store may be written between pages, but not compacted. `read` tolerates both.
         """
         check_key(wanted.key)
         self._transactions.check_revision(wanted.revision, self.revision)
@@ -472,11 +472,11 @@ class KeyValueStore(BuiltInStateMachine):
             yield page
 
     def query_batch(self, requests: Sequence[bytes]) -> list[bytes | Exception]:
-        """As `query` one after another."""
+        """Answer the queries in order. A rejected query yields its exception."""
         return self._query_batch(requests, self.query)
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[bytes | Exception | Generator[None, None, bytes]]:
-        """As `query_batch`, but a query that may be long is answered by a generator of steps."""
+        """Like `query_batch`, but a potentially long query yields a generator of steps."""
         kind = type(self)
         if (kind.query, kind.query_batch, kind.queries_at_once, kind.find) != _OWN_QUERIES:
             return self.query_batch(requests)
@@ -493,7 +493,7 @@ class KeyValueStore(BuiltInStateMachine):
         return encode_answer(self.find(wanted))
 
     def _query_batch(self, requests: Sequence[bytes], query: Callable[[bytes], _T]) -> list[bytes | Exception | _T]:
-        """Gets are decoded in place: this is a hot path."""
+        """This is a hot path, so gets are decoded inline."""
         find, longest = self.versions.quick_find, 256
         answers: list[bytes | Exception | _T] = []
         append = answers.append
@@ -503,7 +503,7 @@ class KeyValueStore(BuiltInStateMachine):
                 if found is None or not found.version:
                     append(_ABSENT)
                     continue
-                # The key is as long as in the put, and there it has a head of one byte more.
+                # The put holds the same key as the request, after a header one byte longer.
                 append(found.revision.to_bytes(8, "little") + found.put[len(request) + 1 :])
                 continue
             try:
@@ -513,7 +513,7 @@ class KeyValueStore(BuiltInStateMachine):
         return answers
 
     def queries_at_once(self, requests: Sequence[bytes]) -> int:
-        """Gets take no time. A range may look at all keys, so it comes alone."""
+        """Batch the leading gets. A range may scan all keys, so it runs alone."""
         for count, request in enumerate(requests):
             if request[:1] != _GET:
                 return count or 1
@@ -525,7 +525,7 @@ class KeyValueStore(BuiltInStateMachine):
     # -- snapshots --------------------------------------------------------------------------------
 
     def snapshot(self) -> StoreSnapshot:
-        """Takes no longer for a larger state, but for more leases."""
+        """Freeze the state. The cost depends on the number of leases, not of keys."""
         frozen = self.versions.freeze()
         head = Head(
             self.revision,
@@ -547,9 +547,9 @@ class KeyValueStore(BuiltInStateMachine):
         check_format(source)
 
     def restore(self, source: BinaryIO) -> None:
-        """Replace the state by a snapshot's.
+        """Replace the state with that of a snapshot.
 
-        Raises `SnapshotDamaged`, and keeps the old state, when `snapshot` did not write this body.
+        Raises `SnapshotDamaged` and keeps the old state if `source` is not a valid snapshot body.
         """
         head, versions, leases = read_state(source)
         former = self.versions
@@ -575,7 +575,7 @@ def _never() -> bool:
 
 
 def _until(steps: Generator[None, None, bytes], is_over: Callable[[], bool]) -> bytes | None:
-    """The result of `steps`. None: the time is over, after one step at least."""
+    """Run at least one step and return the result, or None if the time slice ends first."""
     try:
         while True:
             next(steps)
@@ -599,10 +599,10 @@ def _encoded(steps: Generator[None, None, Answer]) -> Generator[None, None, byte
 
 
 def _nobody() -> None:
-    """Nobody waits for what is written."""
+    """The default `on_written`."""
 
 
 def _refused(error: Exception) -> CommandError:
-    """What the store understands and cannot do is no failure of it."""
+    """A `StoreRefusal` is an expected outcome, so it is reported as `Declined`."""
     kind = Declined if isinstance(error, StoreRefusal) else CommandError
     return kind(type(error).__name__, str(error))
