@@ -1,4 +1,4 @@
-"""What people see of a demo and of a benchmark."""
+"""Terminal output of the demo and the benchmarks."""
 
 from __future__ import annotations
 

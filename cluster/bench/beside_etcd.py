@@ -1,7 +1,7 @@
-"""The key-value store beside etcd: both asked through etcd's API, in turn, by the same program.
+"""Interleaved comparison of replog and etcd over the etcd API.
 
-Three nodes of each run on this machine and sync every write. `h2load`, a client in C, sends the
-same bytes to whichever node leads. etcd's binary is given, or found on the path.
+Three nodes of each run on this machine and sync every write. `h2load` sends identical requests to
+each leader.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""How much later a lone command is done with TLS.
+"""The latency that TLS adds to a single command.
 
-The difference is smaller than that between one second and the next, and than that between two equal
-clusters. So a cluster with TLS and one without are asked in very short turns, and several such
-pairs one after another.
+The difference is smaller than the noise over time and between identical clusters. Requests
+therefore alternate rapidly between a TLS and a plaintext cluster, over several such pairs.
 """
 
 from __future__ import annotations

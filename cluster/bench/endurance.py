@@ -1,7 +1,4 @@
-"""What shows only over many entries, or when a process dies.
-
-That is memory, the time of a start, and the gap after a leader was killed.
-"""
+"""Memory growth, startup time and failover time."""
 
 from __future__ import annotations
 

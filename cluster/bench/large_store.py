@@ -1,7 +1,7 @@
-"""A store with a million keys: the memory it takes, and how long its large tasks hold others up.
+"""Memory use and worst-case latency of a store with a million keys.
 
-While nodes write snapshots, compact or delete, one caller puts and another one reads, one call
-after another. The longest of these calls is what counts.
+One sequential writer and one sequential reader run during snapshots, compaction and deletion. The
+slowest request is reported.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Keys and values as a replicated object: what the key-value store costs without a line of bytes.
+"""A key-value map as a replicated object.
 
-`bench --app objects` beside `bench --app kv` shows the price of the comfort.
+Compare `bench --app objects` with `bench --app kv` to see the overhead of the object layer.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""How soon 10,000 watches are told of 10,000 puts a second.
+"""Event latency with 10,000 watches and 10,000 puts per second.
 
-Each put has the time at which it was due. So what is measured is the whole way: to the leader, onto
-the disks of a majority, and back to who watches the key. A delay of the writer counts as well.
+Each put carries its scheduled time, so the latency is end to end: writer delay, commit on a
+majority, and delivery to the watcher.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Real processes under faults, and the proof that every promise held: ``docs/chaos.md``.
+"""Fault injection on real processes; see ``docs/chaos.md``.
 
-Begin with `run`, which is one run from its start to the verdict. `schedule` draws the faults,
-`faults` injects them into `nodes`, `clients` read and write, and `judge` checks what they got.
+Start with `run`. `schedule` generates faults, `faults` injects them into `nodes`, `users` generate
+load, and `judge` checks the results.
 """

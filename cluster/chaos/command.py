@@ -1,4 +1,4 @@
-"""`python -m cluster chaos`: where a run takes place, how it is stopped, and what is left of it."""
+"""`python -m cluster chaos`: setup, interruption and cleanup of a run."""
 
 from __future__ import annotations
 

@@ -1,10 +1,8 @@
-"""A program to put before a command: it ends the command's process when its starter is gone.
+"""A command prefix that kills the command when its parent dies.
 
-A node notices by itself that its launcher has died, but not while it is frozen. The checker and the
-wire do not notice it at all. So the kernel is asked to kill them (``PR_SET_PDEATHSIG``). Only Linux
-has this, and elsewhere nothing is done.
-
-It uses the standard library alone, so that it starts quickly.
+A paused node cannot notice that its launcher died, and the checker and `wire` never do, so this
+sets ``PR_SET_PDEATHSIG``. It does nothing outside Linux, and imports only the standard library to
+start quickly.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Which faults come, when and for how long. The seed alone decides it, before anything runs.
+"""The fault schedule, generated from the seed before the run starts.
 
-The same seed, length and kinds give the same schedule. Two runs of a seed are still not equal: who
-leads when a fault comes, and how soon clients are served again, is not in the schedule.
+The same seed, duration and kinds give the same schedule. Runs still differ, because leadership and
+timing are not controlled.
 """
 
 from __future__ import annotations

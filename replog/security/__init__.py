@@ -1,7 +1,7 @@
-"""Who somebody is, by their certificate, and how certificates are made.
+"""mTLS identities, the certificate authority, revocation and the audit log.
 
-Begin with `identity`. Nothing here opens a connection: `replog.net` does, and hands in what the
-other end has shown.
+Start with `identity`. This package opens no connections: `replog.net` does, and passes in the
+peer's certificate.
 
 Internal: not part of the public API.
 """

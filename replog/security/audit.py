@@ -1,4 +1,4 @@
-"""Who came in, who was refused, and what operators did: one line of JSON each.
+"""The audit log: one JSON line per session, rejected request or admin call.
 
 ::
 
@@ -9,8 +9,8 @@
 The lines go to the logger ``replog.audit``, level INFO. An application routes them like any other;
 `replog serve` writes them to a file (`replog.server.audit_file`).
 
-Sessions and refusals have a limit each. How many lines were left out is said in a line of its own.
-Admin calls have none, or harmless ones could hide the one that matters.
+Session and refusal records are rate-limited separately, and the number dropped is logged. Admin
+calls are never dropped, so that a flood of harmless ones cannot hide an important one.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ Kind = Literal["session", "refusal", "admin"]
 GIVEN_UP: Final = "given up; it may be done or not"
 """The result of a call that was cancelled."""
 _CHARACTERS_MAX: Final = 300
-"""Of a field."""
+"""Maximum length of a field."""
 
 
 class AuditLog:
-    """One for a node."""
+    """The audit log of one node."""
 
     def __init__(self, node_id: str = "", clock: Callable[[], float] = time.monotonic) -> None:
         self.refusals = 0
@@ -45,7 +45,7 @@ class AuditLog:
         self._quota = Quota(clock)
 
     def session(self, address: str, caller: Caller) -> None:
-        """Somebody with a certificate has connected."""
+        """Record an authenticated connection."""
         self._write("session", address, caller, "connect", "accepted")
 
     def refused(self, address: str, caller: Caller, action: str, reason: str) -> None:
@@ -53,11 +53,11 @@ class AuditLog:
         self._write("refusal", address, caller, action, reason)
 
     def called(self, address: str, caller: Caller, action: str, result: str) -> None:
-        """An operator's call is over."""
+        """Record a completed admin call."""
         self._write("admin", address, caller, action, result)
 
     def say_left_out(self) -> None:
-        """Call this now and then, as a flood may end at any time."""
+        """Log the counts of dropped records. Call it periodically: a flood may end at any time."""
         for kind, count in self._quota.left_out().items():
             self._log(kind, "", STRANGER, "", f"{count} more were left out")
 

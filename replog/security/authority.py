@@ -1,14 +1,14 @@
-"""The authority of a cluster: who has its key makes certificates that every node believes.
+"""The certificate authority (CA) of a cluster.
 
 ::
 
-    DIR/ca.key         signs: keep it where certificates are made, and on no node
-    DIR/ca.crt         its certificate, which everybody gets
-    DIR/revoked.txt    whom nobody believes any more: for everybody, too (`replog.security.trust`)
-    DIR/issued.txt     the serial number, key and holder of each certificate that it has signed
+    DIR/ca.key         signing key; never copy it to a node
+    DIR/ca.crt         CA certificate, distributed to all nodes and clients
+    DIR/revoked.txt    revocation list, also distributed (`replog.security.trust`)
+    DIR/issued.txt     serial number, key hash and subject of each issued certificate
 
-While one authority replaces another (`Authority.rotate`) the first two may hold two. The first key
-signs.
+During a rotation (`Authority.rotate`), ``ca.key`` and ``ca.crt`` may hold two entries. The first
+key signs.
 """
 
 from __future__ import annotations
@@ -40,20 +40,20 @@ AUTHORITY_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 825
 """The longest that Apple's systems accept."""
 RENEWED_BEFORE: Final = timedelta(days=60)
-"""`renew_if_due` renews a certificate that ends so soon, or has a third of its time left."""
+"""Renewal threshold: this much remaining validity, or a third of the lifetime if that is less."""
 KEY_FILE: Final = "ca.key"
 _NAME: Final = "replog authority"
 _LOCAL_HOSTS: Final = (CERTIFIED_NAME, "localhost", "127.0.0.1", "::1")
 _CLOCK_DIFFERENCE: Final = timedelta(hours=1)
-"""For machines whose clocks are behind, a certificate counts from so long ago."""
+"""Certificates are backdated by this much to tolerate clock skew."""
 _DAYS_MIN: Final = -0.04
-"""It may have ended already. That is good for trying out what happens then."""
+"""Slightly negative, so that an expired certificate can be issued for testing."""
 _DAYS_MAX: Final = 36_500
 _DNS_NAME: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 
 
 class Authority:
-    """Makes certificates. Get one by `create` or `open`."""
+    """Issues, renews and revokes certificates. Use `create` or `open` to get one."""
 
     def __init__(self, directory: str, keys: Sequence[Key], certificates: Sequence[x509.Certificate]) -> None:
         self.directory = directory
@@ -62,7 +62,7 @@ class Authority:
 
     @classmethod
     def create(cls, directory: str, *, days: float = AUTHORITY_DAYS) -> Authority:
-        """Make a new one in `directory`. Raises `ConfigError` when there is one already."""
+        """Create a CA in `directory`. Raises `ConfigError` if one exists."""
         key_path, certificate_path = Path(directory) / KEY_FILE, Path(directory) / AUTHORITY_FILE
         if certificate_path.exists():
             raise ConfigError(
@@ -79,7 +79,7 @@ class Authority:
 
     @classmethod
     def open(cls, directory: str) -> Authority:
-        """The one in `directory`. Raises `ConfigError`."""
+        """Load the CA in `directory`. Raises `ConfigError`."""
         key_path, certificate_path = str(Path(directory) / KEY_FILE), str(Path(directory) / AUTHORITY_FILE)
         if not Path(key_path).exists():
             raise ConfigError("authority", key_path, "a CA key; `replog cert ca` creates one")
@@ -93,10 +93,10 @@ class Authority:
     def certify_node(
         self, directory: str, node_id: str, hosts: Iterable[str] = (), *, days: float = CERTIFICATE_DAYS
     ) -> CertificateFiles:
-        """Make the key and the certificate of a node in `directory`.
+        """Issue a node's key and certificate in `directory`.
 
-        `hosts`: names and addresses under which others than replog's own clients reach it. Those of
-        its own machine are always in. Raises `ConfigError` when there is a certificate already.
+        `hosts` are the names and addresses that third-party clients connect to; loopback names are
+        always included. Raises `ConfigError` if a certificate exists.
         """
         names = [_host_name(host) for host in dict.fromkeys((*_LOCAL_HOSTS, *hosts))]
         purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -105,10 +105,10 @@ class Authority:
     def certify_client(
         self, directory: str, user: str, role: Role, *, hosts: Iterable[str] = (), days: float = CERTIFICATE_DAYS
     ) -> CertificateFiles:
-        """Make the key and the certificate of a client in `directory`.
+        """Issue a client's key and certificate in `directory`.
 
-        `hosts`: names and addresses under which it serves others, as a database does. It never
-        passes for a node. Raises `ConfigError` when there is a certificate already.
+        With `hosts` it is also a server certificate for those names, but never valid as a node's.
+        Raises `ConfigError` if a certificate exists.
         """
         names = [_host_name(host) for host in dict.fromkeys(hosts)]
         # TLS ignores case. And it takes the user for the host if there are only addresses.
@@ -119,7 +119,7 @@ class Authority:
         return self._certify_new(directory, user, [*names, _uri(client_uri(user, role))], purposes, days)
 
     def renew_if_due(self, directory: str) -> bool:
-        """Renew it if it ends soon, or the authority has changed since. Returns whether it did."""
+        """Renew a certificate if it expires soon or the CA has changed. Returns whether it did."""
         files = CertificateFiles.in_directory(directory)
         own, _ = self._renewable(files)
         left = own.not_valid_after_utc - datetime.now(UTC)
@@ -140,10 +140,9 @@ class Authority:
         return known == self._certificates and own.issuer == self._issuer.subject
 
     def renew(self, directory: str) -> CertificateFiles:
-        """Make a new certificate for the same key, names and time as in `directory`.
+        """Reissue the certificate in `directory` with the same key, names and lifetime.
 
-        It also gets the authorities that count now. A node that runs uses both without a restart.
-        Raises `ConfigError`.
+        Also updates its CA bundle. A running node reloads both. Raises `ConfigError`.
         """
         files = CertificateFiles.in_directory(directory)
         old, key = self._renewable(files)
@@ -156,7 +155,7 @@ class Authority:
         """A certificate that may be signed again, and its key. Raises `ConfigError`."""
         certificate, key = _own(files)
         advice = "delete it and its key, and make a new one"
-        # Former authorities do not count: they may have been replaced because they were stolen.
+        # Former CAs are not accepted: they may have been rotated out after a compromise.
         if signer_of([certificate], self._certificates) is None:
             raise ConfigError("certificate", files.certificate, f"one signed by this CA; {advice}")
         if marks_of(certificate) & read_revoked(self._revoked).keys():
@@ -169,7 +168,7 @@ class Authority:
 
     @property
     def _issuer(self) -> x509.Certificate:
-        """That of the key which signs."""
+        """The certificate of the signing key."""
         return next(each for each in self._certificates if fits(self._keys[0], each))
 
     def _certify_new(
@@ -220,12 +219,12 @@ class Authority:
         write_certificates(files.certificate, [certificate])
         return files
 
-    # -- whom nobody believes any more ------------------------------------------------------------
+    # -- revocation -------------------------------------------------------------------------------
 
     def revoke(self, mark: str, who: str) -> None:
-        """Have nobody believe the key or the serial number `mark` any more; `who` is for people.
+        """Revoke the key hash or serial number `mark`, with `who` as a comment.
 
-        Those who have a certificate learn of it by `hand_out_revoked`, and when theirs is renewed.
+        The list is distributed by `hand_out_revoked` and on renewal.
         """
         add_revoked(self._revoked, {mark: f"{mark}  {who}"})
 
@@ -248,7 +247,7 @@ class Authority:
         return Path(self.directory) / "issued.txt"
 
     def hand_out_revoked(self, directory: str) -> None:
-        """Tell who has the certificate in `directory` whom not to believe."""
+        """Merge the CA's revocation list into the one in `directory`."""
         add_revoked(CertificateFiles.in_directory(directory).revoked, read_revoked(self._revoked))
 
     @property
@@ -258,14 +257,11 @@ class Authority:
     # -- replacing the authority itself -----------------------------------------------------------
 
     def rotate(self, *, days: float = AUTHORITY_DAYS) -> str:
-        """Take the next of three steps that replace this authority. Returns what was done.
+        """Perform the next step of a CA rotation, and return its description.
 
-        After each step, renew all certificates and hand them out. Then nobody ever meets a
-        certificate that it does not know:
-
-        1. A new authority is there, and everybody learns to believe it. The old one signs.
-        2. The new one signs.
-        3. The old one counts no more.
+        Renew and distribute all certificates after each step, so that no peer ever sees an unknown
+        issuer. Step 1 adds a new CA to the trusted set while the old one still signs. Step 2 makes
+        the new CA the signer. Step 3 stops trusting the old one.
         """
         if not all(_NAME in each.subject.rfc4514_string() for each in self._certificates):
             raise ConfigError("authority", self.directory, "a CA created by `replog cert ca`")
@@ -292,7 +288,7 @@ class Authority:
 
 
 def _new_authority(key: Key, days: float) -> x509.Certificate:
-    """Each has a name of its own, so that nobody takes one for the other."""
+    """A self-signed CA certificate with a unique subject, so that two CAs are never confused."""
     name = _subject(f"{_NAME} {secrets.token_hex(4)}")
     usage = x509.KeyUsage(
         key_cert_sign=True,

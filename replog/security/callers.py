@@ -1,7 +1,7 @@
-"""Who is at the other end of a connection, as far as it has shown.
+"""The authenticated identity of a connection's peer.
 
-This is found out once for a connection, after its handshake. What the caller may do then is decided
-by `replog.node.services.roles`.
+It is determined once, after the TLS handshake. `replog.node.services.roles` authorizes requests
+against it.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ _STRANGERS: Final = ""
 @dataclass(frozen=True, slots=True)
 class Caller:
     identity: Identity | None = None
-    """None: no certificate, or one that names nobody."""
+    """None if there is no certificate, or it has no replog identity."""
     is_trusted: bool = False
-    """This node has no certificates. Whoever reaches it may do everything."""
+    """The node runs without TLS, so every caller has full access."""
     flaw: str = ""
-    """Why the certificate that it has shown does not count."""
+    """Why the presented certificate is invalid; empty if it is not."""
 
     def counted_as(self, address: str) -> str:
-        """For whom its connections and bytes are counted: all of one name, or of one machine.
+        """The quota key for connections and bytes: the identity, or the host without TLS.
 
-        Strangers count as one, whatever their addresses.
+        All unauthenticated callers share one key.
         """
         if self.identity is not None:
             return f"{self.identity.kind} {self.identity.name}"

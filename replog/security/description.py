@@ -1,4 +1,4 @@
-"""What there is to know of a certificate: for whom, until when, and whether its files fit."""
+"""Certificate inspection: subject, validity period and configuration problems."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from replog.security.pem import fits, read_certificates, read_keys
 from replog.security.trust import marks_of, read_revoked
 
 WARNING_DAYS: Final = 14
-"""A certificate that ends within so many days is warned of."""
+"""Warn about a certificate that expires within this many days."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,14 +25,14 @@ class Description:
     """The certificate of a node or a client."""
 
     identity: Identity | None
-    """None: nobody's in replog."""
+    """None if the certificate has no replog identity."""
     hosts: tuple[str, ...]
-    """Names and addresses under which it is believed."""
+    """The DNS names and IP addresses that it is valid for."""
     valid_from: datetime
     valid_until: datetime
-    """The end of the certificate, or that of the authority if it comes first."""
+    """Expiry of the certificate or its CA, whichever is earlier."""
     authority: str
-    """Who signed it."""
+    """Name of the issuer."""
     problems: tuple[str, ...]
     """Why it cannot be used as it is; empty: it can."""
 
@@ -77,9 +77,9 @@ def describe(files: CertificateFiles, now: datetime | None = None) -> Descriptio
 
 
 def valid_until(files: CertificateFiles) -> datetime:
-    """The end of the certificate, or that of the authority if it comes first.
+    """Expiry of the certificate or its CA, whichever is earlier.
 
-    Raises `ConfigError` when a file cannot be read.
+    Raises `ConfigError` if a file cannot be read.
     """
     own, authorities = read_certificates(files.certificate), read_certificates(files.authority)
     signer = signer_of(own, authorities)
@@ -87,15 +87,15 @@ def valid_until(files: CertificateFiles) -> datetime:
 
 
 def is_signed(files: CertificateFiles) -> bool:
-    """Whether one of the authorities that are believed has signed the certificate.
+    """Whether the certificate chains to a trusted CA.
 
-    Raises `ConfigError` when a file cannot be read.
+    Raises `ConfigError` if a file cannot be read.
     """
     return signer_of(read_certificates(files.certificate), read_certificates(files.authority)) is not None
 
 
 def shown(moment: datetime) -> str:
-    """For people, in UTC."""
+    """Format a UTC time for display."""
     return f"{moment:%Y-%m-%d %H:%M} UTC"
 
 

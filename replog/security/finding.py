@@ -1,12 +1,14 @@
-"""Which certificate a client uses that was not told one.
+"""Discovery of a client's certificate when none is given explicitly.
 
-1. That in the directory ``REPLOG_CERTIFICATES``; none if it is empty.
-2. That in ``REPLOG_DIR`` (default: ``data``). Where `replog up` has made it, it is for the nodes
-   of that cluster; where `replog cert ca` has, for all that run on other machines.
-3. None. It speaks plain text then.
+The order is:
 
-A node reads ``REPLOG_CERTIFICATES``, too. So commands on its machine, or in its container, ask with
-the node's own certificate.
+- The directory in ``REPLOG_CERTIFICATES``. An empty value means plaintext.
+- The client certificate in ``REPLOG_DIR`` (default: ``data``). One from `replog up` is used only
+  for that cluster's nodes; one from `replog cert ca` for any non-loopback address.
+- None: the client uses plaintext.
+
+Nodes read ``REPLOG_CERTIFICATES`` too, so commands run in a node's container authenticate with that
+node's certificate.
 """
 
 from __future__ import annotations
@@ -23,18 +25,18 @@ from replog.validation import parsing
 
 VARIABLE: Final = "REPLOG_CERTIFICATES"
 DIRECTORY_DEFAULT: Final = "data"
-"""Of the cluster that `replog up` starts."""
+"""Default directory of `replog up`."""
 CLUSTER_FILE: Final = "cluster.json"
-"""In that directory: who the nodes are."""
+"""The list of a local cluster's nodes."""
 
 Tls = CertificateFiles | str | PurePath | None
-"""What a client may be told: files, or their directory; empty: plain text; None: see above."""
+"""A client's TLS setting: files, their directory, "" for plaintext, or None for discovery."""
 
 
 def chosen(tls: Tls, addresses: Iterable[str]) -> CertificateFiles | None:
-    """The files for a client of the nodes at `addresses`; None: plain text.
+    """The certificate files for connecting to `addresses`, or None for plaintext.
 
-    Raises `ConfigError` when a directory was named that has none.
+    Raises `ConfigError` if a named directory has no certificate.
     """
     if isinstance(tls, CertificateFiles):
         return tls
@@ -55,7 +57,7 @@ def in_directory(directory: str) -> CertificateFiles:
 
 
 def of_local_cluster(directory: str, addresses: Iterable[str]) -> CertificateFiles | None:
-    """Those that `up` or `cert ca` has made in `directory`, if they are for one of `addresses`."""
+    """The client certificate in `directory`, if it is meant for one of `addresses`."""
     files = CertificateFiles.in_directory(f"{directory}/certificates/client")
     if not os.path.exists(files.certificate):
         return None

@@ -1,13 +1,12 @@
-"""Who a certificate is for: a node of the cluster, or a client with a user and a role.
+"""Certificate identities: a node, or a client with a user name and a role.
 
-It stands in the certificate as a URI, one of its subject alternative names::
+The identity is a URI in the subject alternative names::
 
     replog:node/<node id>
     replog:client/<user>/<role>
 
-The common name has the same node id or user, because etcd's programs look there. replog does not.
-Whoever asks must have checked first that the cluster's authority has signed the certificate; TLS
-does so in the handshake.
+The common name repeats the node ID or user for etcd tools; replog does not use it. Callers must
+first verify the certificate against the cluster's CA, as the TLS handshake does.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ CERTIFIED_NAME: Final = "replog"
 
 
 class Role(Enum):
-    """What a client may do. Each role may also do what the ones before it may."""
+    """A client's permissions. Each role includes the preceding ones."""
 
     READER = "reader"
     """Queries and watches."""
@@ -44,7 +43,7 @@ class Role(Enum):
     """Also membership, snapshots and the transfer of leadership."""
 
     def allows(self, needed: Role) -> bool:
-        """Whether who has this role may do what needs the role `needed`."""
+        """Whether this role includes the permissions of `needed`."""
         return _RANKS[self] >= _RANKS[needed]
 
 
@@ -53,7 +52,7 @@ _RANKS: Final = {role: rank for rank, role in enumerate(Role)}
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who is at the other end of a connection."""
+    """The node or client that a certificate identifies."""
 
     kind: Kind
     name: str
@@ -65,12 +64,12 @@ class Identity:
 
 
 def node_uri(node_id: str) -> str:
-    """What stands in a node's certificate. Raises `ConfigError`."""
+    """The identity URI of a node. Raises `ConfigError`."""
     return _uri(f"node/{node_id}", node_id)
 
 
 def client_uri(user: str, role: Role) -> str:
-    """What stands in a client's certificate. Raises `ConfigError`."""
+    """The identity URI of a client. Raises `ConfigError`."""
     return _uri(f"client/{user}/{role.value}", user)
 
 
@@ -82,7 +81,7 @@ def _uri(path: str, name: str) -> str:
 
 
 def identity_in(certificate: x509.Certificate) -> Identity | None:
-    """Whose certificate this is; None: nobody's in replog, or it names two."""
+    """The certificate's identity, or None unless it has exactly one valid replog URI."""
     from cryptography import x509  # a tenth of a second, which nodes without TLS do not need
 
     try:

@@ -1,4 +1,4 @@
-"""Keys and certificates in PEM files. Errors name the file; a key is for its user alone."""
+"""Reading and writing PEM files. Errors name the file; keys are written with mode 0600."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from replog.system.ownership import inherit
 from replog.validation.parsing import decode
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
-"""What TLS works with everywhere."""
+"""The key types that all TLS implementations support."""
 _KEYS: Final = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", re.DOTALL)
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)-----END \1-----", re.DOTALL)
 _FILE_BYTES_MAX: Final = 1 << 20
@@ -66,7 +66,7 @@ def write_certificates(path: str, certificates: Iterable[x509.Certificate]) -> N
 
 
 def write_keys(path: str, keys: Sequence[Key]) -> None:
-    """Write the file, or replace it as a whole. Whoever calls this knows what is lost."""
+    """Atomically write `keys`, overwriting any in the file."""
     write_file(
         path, b"".join(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) for key in keys), 0o600
     )

@@ -1,16 +1,15 @@
-"""Whether a certificate still counts that was believed in a handshake.
+"""Revalidation of certificates on open connections, and the revocation list.
 
-TLS judges a certificate once, and a connection may last for months. Meanwhile the certificate ends,
-or somebody steals its key, or its authority is replaced.
+TLS validates a certificate only during the handshake, but a connection may last for months.
+Meanwhile the certificate can expire or be revoked, and its CA can be rotated out.
 
-Keys that were stolen are named in a file beside the authorities (`CertificateFiles.revoked`), a
-line each::
+The revocation list (`CertificateFiles.revoked`) has one entry per line::
 
     9f86d081884c7d65...    client anna
 
-It begins with the SHA-256 of the public key, and so means every certificate that was ever made for
-that key. Or it begins with a certificate's serial number or fingerprint, as the audit log, openssl
-or Windows prints it. The rest is a comment.
+An entry is the SHA-256 of a public key, which revokes every certificate for that key, or a
+certificate's serial number or fingerprint as printed by the audit log, openssl or Windows. The rest
+of the line is a comment.
 """
 
 from __future__ import annotations
@@ -61,17 +60,17 @@ class Credential:
     key: str
     """See `key_mark`."""
     issuer: bytes
-    """The name of who signed it."""
+    """The issuer's name, in DER."""
     ends: float
-    """Seconds since 1970."""
+    """Expiry as a Unix time."""
     marks: frozenset[str] = frozenset()
     """See `marks_of`."""
 
 
 def read_shown(certificate: bytes) -> tuple[Identity | None, Credential]:
-    """Whose certificate (DER) this is, and what to keep of it.
+    """Parse a peer's DER certificate. Raises `ValueError` if it is malformed.
 
-    It takes about 40 us: ask once for a connection. Raises `ValueError` for what is none.
+    Takes about 40 us, so call it once per connection.
     """
     try:
         shown = x509.load_der_x509_certificate(certificate)
@@ -104,10 +103,10 @@ def marks_of(certificate: x509.Certificate) -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """Whom one believes, as the files say."""
+    """The trusted CAs and the revocation list, as loaded from files."""
 
     authorities: Mapping[bytes, float]
-    """By name: when each ends."""
+    """Expiry of each CA, by subject name."""
     revoked: frozenset[str]
     """Keys and serial numbers."""
 
@@ -121,12 +120,12 @@ class Trust:
         return cls(authorities, frozenset(read_revoked(files.revoked)))
 
     def flaw(self, credential: Credential, before: Trust, now: float) -> str:
-        """Why a certificate counts no more that did under `before`; empty: it does."""
+        """Why a certificate that was valid under `before` no longer is; empty if it still is."""
         if self.revokes(credential):
             return "the certificate was revoked"
         if self.ends(credential) <= now:
             return "the certificate has ended"
-        # Behind an authority in between, nobody knows which one of the others it hangs on.
+        # With an intermediate CA the root is unknown, so the removal of any CA invalidates it.
         if credential.issuer not in self.authorities and not before.authorities.keys() <= self.authorities.keys():
             return "the authority of the certificate counts no more"
         return ""
@@ -135,7 +134,7 @@ class Trust:
         return not self.revoked.isdisjoint((credential.serial, credential.key, *credential.marks))
 
     def ends(self, credential: Credential) -> float:
-        """When it does, or its authority if that comes first."""
+        """Expiry of the certificate or its CA, whichever is earlier."""
         return min(credential.ends, self.authorities.get(credential.issuer, credential.ends))
 
 

@@ -1,7 +1,7 @@
-"""The file that `replog serve` writes the audit log to: the lines of `replog.security.audit`.
+"""The audit log file of `replog serve`. `replog.security.audit` defines the records.
 
-A thread of its own writes, so that a slow disk holds up no heartbeat. The file is rotated: the
-newest line is in ``audit.log``, older ones are in ``audit.log.1`` to ``audit.log.4``.
+A dedicated thread writes it, so that a slow disk cannot delay heartbeats. ``audit.log`` is rotated
+to ``audit.log.1`` through ``audit.log.4``.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def audit_to(path: str) -> Iterator[None]:
 
 
 class _Waiting(QueueHandler):
-    """Lines that the thread has not written yet."""
+    """A bounded queue in front of the writer thread. Drops records when full."""
 
     def __init__(self, lines: SimpleQueue[Any]) -> None:
         super().__init__(lines)
@@ -63,7 +63,7 @@ class _Waiting(QueueHandler):
 
 
 class _File(RotatingFileHandler):
-    """Opened with the first line: before that the directory may not be there."""
+    """Opened lazily, because the data directory may not exist at startup."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path, maxBytes=FILE_BYTES_MAX, backupCount=OLD_FILES_MAX, encoding="utf-8", delay=True)

@@ -1,11 +1,11 @@
-"""Keeps the loop awake between calls that follow each other closely.
+"""Busy-polling of the event loop between closely spaced requests.
 
-To wake a process on a processor that sleeps takes 30 us and more in a virtual machine. A lone read
-needs its leader twice, for the request and for the follower's answer. So a leader that keeps
-looking at its sockets answers a quarter sooner.
+Waking a sleeping CPU takes 30 us or more in a virtual machine, and an unbatched read wakes the
+leader twice: for the request and for the follower's response. Polling cuts its latency by a
+quarter.
 
-That costs processor time. So it is done only where it would have paid the last time, and never
-for long: a slow caller, a long way and an idle node cost nothing.
+Polling costs CPU time, so it starts only if the last request arrived within the window, and stops
+when the window passes. Slow clients, distant clients and idle nodes never trigger it.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from collections.abc import Callable
 
 
 class BusyPoller:
-    """Of one event loop."""
+    """Keeps one event loop awake while requests arrive in quick succession."""
 
     def __init__(self, seconds: float, clock: Callable[[], float] = time.perf_counter) -> None:
-        """It stays awake for `seconds` behind a call. `clock`: uvloop's own is too coarse."""
+        """Poll for `seconds` after a request. Uses `clock`, since uvloop's is too coarse."""
         self._seconds = seconds
         self._clock = clock
         self._until = -math.inf
         self.is_polling = False
 
     def on_call(self) -> None:
-        """A call has come, for which somebody waits alone."""
+        """Record the arrival of an unbatched request."""
         now = self._clock()
         if now < self._until and not self.is_polling:
             self.is_polling = True
@@ -38,5 +38,5 @@ class BusyPoller:
     def _poll(self) -> None:
         self.is_polling = self._clock() < self._until
         if self.is_polling:
-            os.sched_yield()  # whoever has real work comes first
+            os.sched_yield()  # let runnable processes go first
             asyncio.get_running_loop().call_soon(self._poll)

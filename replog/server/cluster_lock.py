@@ -1,7 +1,7 @@
-"""Whether the cluster of a directory runs, and that it runs only once.
+"""The lock that prevents a local cluster from being started twice.
 
-``data/lock`` is held by `replog up`, from before the first node starts until the last one has
-ended. Each node holds the lock of its own data directory.
+`replog up` holds ``data/lock`` from before the first node starts until the last one exits. Each
+node also locks its own data directory.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ class ClusterRuns(DirectoryLocked):
 
 @contextlib.contextmanager
 def lock_cluster(directory: str, nodes: Iterable[LocalNode] = ()) -> Iterator[None]:
-    """Keep every other `up` out of `directory`, which is made if it is missing.
+    """Lock `directory` against other `replog up` processes, creating it if necessary.
 
-    `nodes`: those that are there already. Raises `ClusterRuns`, also when only one of them runs;
-    `DirectoryExposed` when another user could change what they are, or which code they run.
+    Raises `ClusterRuns` if it is locked or any of the existing `nodes` is running, and
+    `DirectoryExposed` if another user could modify their configuration.
     """
     known = list(nodes)
     OS_FILE_SYSTEM.make_dirs(directory)
@@ -84,7 +84,7 @@ def _holder_lives(directory: str) -> bool:
 
 
 def _refuses(address: str) -> bool:
-    """Whether nobody listens at `address`, which only this machine can say at once."""
+    """Whether `address` refuses connections. Only loopback addresses are probed."""
     if not is_loopback(address):
         return False
     host, _, port = address.rpartition(":")

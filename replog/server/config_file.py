@@ -59,29 +59,31 @@ _NOT_FIELDS = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USE
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessConfig:
-    """What belongs to the program around the node."""
+    """Settings of the `replog serve` process."""
 
     app: str = "kv"
     """State machine: kv (the key-value store), or module:Class of yours."""
     log_level: str = "info"
-    """Least level written to stderr: debug, info, warning or error."""
+    """Minimum level logged to stderr: debug, info, warning or error."""
     audit_file: str = ""
-    """Where the audit log goes: who came in, who was refused, what operators did.
+    """Path of the audit log, which records sessions, rejected requests and admin calls.
 
-    Empty: ``audit.log`` in the data directory. ``-``: standard error.
+    Empty means ``audit.log`` in the data directory; ``-`` means standard error.
     """
     poll_us: int = 1_000
-    """While lone reads of etcd's API follow each other within so many microseconds, the process
-    does not sleep between them. That makes them sooner, and may fill a processor. 0: never.
+    """Busy-poll window in microseconds; 0 disables it.
+
+    While unbatched etcd API reads arrive within this interval of each other, the process does not
+    sleep between them. This lowers latency, but can use a full CPU core.
     """
     ready_file: str = ""
     """Path of a JSON file written once the node serves: process id and addresses. Empty: none."""
     stop_with_stdin: bool = False
-    """Stop cleanly when standard input ends. So a launcher that dies leaves no nodes behind."""
+    """Shut down when standard input closes, so that a dead launcher leaves no orphans."""
     insecure: bool = False
-    """Speak plain text, where the node has no certificates. Then who reaches it may do everything.
+    """Allow a node without certificates to serve plaintext, with no authentication.
 
-    That is this machine alone, unless `insecure_anywhere` of the node is set as well.
+    It is limited to loopback addresses unless the node's `insecure_anywhere` is also set.
     """
 
     def __post_init__(self) -> None:
@@ -93,7 +95,7 @@ class ProcessConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Configuration:
-    """Everything that one node process needs to know."""
+    """The complete configuration of a node process."""
 
     cluster: ClusterConfig
     node: NodeConfig
@@ -101,7 +103,7 @@ class Configuration:
     etcd: EtcdOptions
 
     def check_plain_text(self) -> None:
-        """Raise `ConfigError` if it would speak plain text, and nobody has asked for that."""
+        """Raise `ConfigError` unless exactly one of certificates and `insecure` is set."""
         has_certificates = self.node.certificate_files is not None
         if has_certificates and self.process.insecure:
             raise ConfigError("insecure", True, "false, as this node has certificates; or leave them out")

@@ -1,6 +1,6 @@
-"""Is the node of this container ready? The exit code is 0 if its /readyz says so, else 1.
+"""Container health check: exits with 0 if the node's /readyz returns 200, else 1.
 
-It runs every few seconds. So containers run it as a file, and it imports next to nothing.
+It runs every few seconds, so containers execute it as a script and it keeps imports minimal.
 """
 
 from __future__ import annotations

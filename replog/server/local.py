@@ -1,7 +1,7 @@
-"""Local nodes as processes: started, killed, paused, restarted.
+"""Process management for a local cluster: start, stop, kill and pause nodes.
 
-A node is started with a fresh interpreter, never by forking this one, as gRPC has threads. Its
-standard input is a pipe. When the launcher goes, however it goes, the pipe ends and the node stops.
+Nodes run in fresh interpreters, because forking is unsafe with gRPC's threads. Each node's standard
+input is a pipe from the launcher, so it shuts down however the launcher exits.
 """
 
 from __future__ import annotations
@@ -36,16 +36,13 @@ _POLL_SECONDS = 0.02
 
 
 class NodeNotStarted(OperatorError):
-    """A node's process ended, or was silent, before it served.
-
-    Look at its log. Its last line is in the message.
-    """
+    """A node exited or timed out during startup. The message points to its log."""
 
 
 class LocalCluster:
-    """The nodes of one directory, and those of their processes that this object has started.
+    """A local cluster's nodes, and the processes that this object started for them.
 
-    As a context manager it kills them at the end.
+    As a context manager, it kills those processes on exit.
     """
 
     def __init__(self, directory: str, cluster_id: str, nodes: Iterable[LocalNode]) -> None:
@@ -60,9 +57,7 @@ class LocalCluster:
         `subprocess.PIPE`: whoever sets it reads from `process`.
         """
         self.command_prefixes: dict[NodeId, tuple[str, ...]] = {}
-        """What stands before a node's command, such as ``ip netns exec NAME``. It has to execute
-        the command in its own process at the end.
-        """
+        """Per-node command prefix, such as ``ip netns exec NAME``. It must exec the command."""
         self._processes: dict[NodeId, subprocess.Popen[bytes]] = {}
         self._unstarted: dict[NodeId, str] = {}
         """Why a process could not be made."""
@@ -224,11 +219,11 @@ class LocalCluster:
 
     @property
     def certificate_files(self) -> CertificateFiles | None:
-        """Those of who uses the cluster; None: it speaks plain text."""
+        """The client certificate, or None if the cluster uses plaintext."""
         return client_files(self.directory)
 
     def renew_certificates(self) -> None:
-        """Renew those that end soon. Nodes that run use them at once. Raises `ConfigError`."""
+        """Renew certificates that expire soon; running nodes reload them. Raises `ConfigError`."""
         if self.certificate_files is not None:
             renew(self.directory, self.nodes.values())
 

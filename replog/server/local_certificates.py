@@ -1,10 +1,10 @@
-"""The certificates of a local cluster, which nobody has to think about.
+"""Automatic certificate management for a local cluster.
 
 ::
 
-    data/certificates/authority/    whose key signs the others
-    data/certificates/client/       what commands and programs in this directory use, as an admin
-    data/n1/certificates/           those of node n1
+    data/certificates/authority/    the CA
+    data/certificates/client/       admin certificate, used by clients in this directory
+    data/n1/certificates/           certificate of node n1
 """
 
 from __future__ import annotations
@@ -22,16 +22,13 @@ USER: Final = "local"
 
 
 def client_files(root: str) -> CertificateFiles | None:
-    """Those of who uses the cluster in `root`; None: it speaks plain text."""
+    """The client certificate of the cluster in `root`, or None if it uses plaintext."""
     files = CertificateFiles.in_directory(f"{root}/certificates/client")
     return files if Path(files.certificate).exists() else None
 
 
 def certify(root: str, nodes: Iterable[LocalNode]) -> None:
-    """Make what is not there yet: the authority, and certificates for clients and `nodes`.
-
-    Raises `ConfigError`.
-    """
+    """Create the CA and the client and node certificates, if missing. Raises `ConfigError`."""
     where = f"{root}/certificates/authority"
     authority = (Authority.open if Path(where, AUTHORITY_FILE).exists() else Authority.create)(where)
     if client_files(root) is None:
@@ -42,10 +39,9 @@ def certify(root: str, nodes: Iterable[LocalNode]) -> None:
 
 
 def renew(root: str, nodes: Iterable[LocalNode]) -> None:
-    """Renew what ends soon, and make what `replog cert revoke` has taken away.
+    """Renew certificates that expire soon, and replace those deleted by `replog cert revoke`.
 
-    Nodes that run use it at once. Does nothing where the authority's key was taken away. Raises
-    `ConfigError`.
+    Does nothing if the CA key is absent. Raises `ConfigError`.
     """
     where = f"{root}/certificates/authority"
     if Path(where, KEY_FILE).exists():

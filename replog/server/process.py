@@ -1,12 +1,12 @@
-"""One node as a process: started from a `Configuration`, stopped by a signal.
+"""Runs one node as a process, from a `Configuration` until a signal.
 
 Exit codes::
 
-    0    stopped as asked
-    1    the node failed while it ran
-    2    it could not start, because of its configuration, address or directory
+    0    clean shutdown
+    1    the node failed at run time
+    2    startup failed because of the configuration, address or directory
 
-For 1 and 2 it writes one line to stderr, which begins with ``replog:``.
+For 1 and 2, one line that starts with ``replog:`` is written to stderr.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _ALONE: Final = (
     "not a member of a cluster yet: add it with `replog member add-learner`. To bootstrap a new cluster"
     " instead, stop it and list all nodes in REPLOG_INITIAL_MEMBERS, even if there is only this one"
 )
-"""Said by a node without members."""
+"""Logged by a node that starts without a membership."""
 
 logger = named_logger("replog.server")
 
@@ -136,10 +136,10 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
 
 
 def quieten_garbage_collection() -> None:
-    """Let the garbage collector run less often. Call it once, when everything is set up.
+    """Make garbage collection less frequent. Call it once, after startup.
 
-    What start-up made lives as long as the process, so no collection needs to look at it again.
-    Thousands of commands in flight are many objects, but no garbage that only a collector finds.
+    Objects created at startup live as long as the process, so they are frozen. Commands in flight
+    allocate many objects, but no cyclic garbage.
     """
     gc.collect()
     gc.freeze()
@@ -188,10 +188,7 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
 
 
 def _allow_descriptors() -> None:
-    """Take all that the system allows. By default that is a small part, for old programs' sake.
-
-    How many clients a node lets in follows from it (`replog.net.slots`).
-    """
+    """Raise the soft file descriptor limit, which bounds client slots (`replog.net.slots`)."""
     now, allowed = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _DESCRIPTORS_MAX if allowed == resource.RLIM_INFINITY else min(allowed, _DESCRIPTORS_MAX)
     if now != resource.RLIM_INFINITY and now < wanted:

@@ -1,4 +1,4 @@
-"""The statuses of nodes, over one kept connection to each."""
+"""Status polling over one persistent connection per node."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class StatusPoller:
             return None
 
     async def statuses(self, addresses: Iterable[str]) -> list[dict[str, Any] | None]:
-        """All at once, in the order of `addresses`."""
+        """Query all `addresses` concurrently, and return the statuses in order."""
         return list(await asyncio.gather(*map(self.status, addresses)))
 
     async def close(self) -> None:

@@ -1,1 +1,1 @@
-"""Those who use the cluster while it is under fire, and record what they are told."""
+"""Client workloads that record their history during fault injection."""

@@ -1,7 +1,7 @@
-"""The entries of a log for `dump` and `rewrite`, in batches, so that little memory is needed.
+"""Batched iteration over a log in bounded memory, for `dump` and `rewrite`.
 
-Damage raises nothing here. The walk ends where the readable entries end, and says whether that is
-the end of the log. `replog.wal.recovery.inspect` finds out what is wrong.
+Corruption raises no error: the walk stops at the last readable entry and reports whether it reached
+the end. `replog.wal.recovery.inspect` diagnoses the cause.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The measurements of `replog wal bench`: the log's work, and the bare system calls behind it.
+"""The benchmarks of `replog wal bench`, and their raw system call baselines.
 
-A figure of a shared machine means little by itself. Its ratio to a bare `os.write`, or to a bare
-write and data sync, means much if both were measured at the same time. So each round measures
-everything once, bare calls first. The results are medians over the rounds.
+Absolute figures from a shared machine are noisy, but ratios to a raw write or sync measured at the
+same time are stable. Each round therefore measures everything once, and results are medians over
+the rounds.
 """
 
 from __future__ import annotations

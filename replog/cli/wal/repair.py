@@ -1,15 +1,13 @@
-"""`replog wal repair`: a damaged log becomes an openable one, and nothing is destroyed.
+"""`replog wal repair`: make a corrupt log openable without destroying any data.
 
-What cannot be read in order is taken out of the log. The segment with the damage is cut there, and
-the segments after it are set aside, because entries after a hole would get wrong numbers. A copy of
-each file that is changed is kept as ``broken-<its number>``::
+The corrupt segment is truncated, and later segments are set aside, because entries after a gap
+would get wrong sequence numbers. Every changed file is preserved as ``broken-<number>``::
 
     before   00.wal [good]   40.wal [good|BAD|good]   80.wal [good]
     after    00.wal [good]   40.wal [good]            broken-40 (as it was)   broken-80
 
-First the copy is made durable. Then segments are set aside, from the newest to the oldest. The cut
-comes last. A crash between two steps leaves a log with the same damage or less, and every byte in
-some file. Then run repair again.
+The copy is synced first, then segments are set aside from newest to oldest, and the truncation
+comes last. A crash between steps loses no bytes and adds no corruption; run the repair again.
 """
 
 from __future__ import annotations
@@ -205,10 +203,10 @@ def repair(fs: FileSystem, plan: Plan, options: WalOptions) -> None:
 
 
 def _note_loss(fs: FileSystem, plan: Plan) -> None:
-    """Where the log is a node's, its hard state says from now on that the log once reached further.
+    """Record the loss in the hard state, if the log belongs to a node.
 
-    So the node does not start and vote as if nothing was missing. It is taken back as a learner, or
-    `replog recover` makes a cluster of what is left.
+    This stops the node from voting with entries missing. It must be readmitted as a learner, or
+    recovered with `replog recover`.
     """
     data_directory = str(PurePath(plan.directory).parent)
     if not plan.loses_entries or not hard_state.exists(fs, data_directory):
