@@ -52,7 +52,7 @@ def revoke(who: str, directory: str, out: str | None = None) -> Revocation:
 
     lists = directories_with(AUTHORITY_FILE, directory)  # a node whose certificate was deleted may still run
     lists += [directory] if Path(directory, AUTHORITY_FILE).exists() else []
-    lists += [out.removesuffix(REVOKED_FILE) or "."] if out else []
+    lists += [str(Path(out).parent) if Path(out).name == REVOKED_FILE else out] if out else []
     if not home.exists() and not lists:
         warnings.append(f"{directory} has no certificates, so this is a new list: append it to any that nodes have")
     path = str(Path(home if home.exists() or not lists else lists[-1], REVOKED_FILE))

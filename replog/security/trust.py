@@ -49,6 +49,8 @@ _NUMBER: Final = re.compile(
     (?= $ | [\s"'“”‘’,;)] )"""
 )
 _LONG_NUMBER: Final = re.compile(r"(?i)(?:[0-9a-f]{2}:?){8}")
+_NEXT_SHORT_NUMBER: Final = re.compile(r"(?i)(?:0x)?[0-9a-f]*[0-9][0-9a-f]*(?=$|[\s,;])")
+_NEXT_LIST_ITEM: Final = re.compile(r"(?i)[,;]\s*(?:0x)?(?:[0-9a-f]{2}:?){8}")
 _ANY_NUMBER: Final = re.compile(r"(?i)[0-9a-f]{2}(?:[: -]?[0-9a-f]){14,}")
 
 
@@ -186,9 +188,11 @@ def read_revoked(path: str) -> dict[str, str]:
     for number, line in enumerate(_lines(path), 1):
         entry, sign, comment = line.partition("#")
         marks, rest = marks_in(entry)
+        is_short = marks and len(marks[0]) < DISTINCTIVE_DIGITS
         # A short number in front of a long one could be a date, a name or the number of a row.
-        is_ambiguous = marks and len(marks[0]) < DISTINCTIVE_DIGITS and (marks[1:] or _LONG_NUMBER.search(rest))
-        if is_ambiguous or (not marks and rest) or "\0" in entry:
+        is_ambiguous = is_short and (marks[1:] or _LONG_NUMBER.search(rest))
+        is_list = (is_short and _NEXT_SHORT_NUMBER.match(rest)) or _NEXT_LIST_ITEM.search(rest)
+        if is_ambiguous or is_list or (not marks and rest) or "\0" in entry:
             unreadable[number] = line.strip()
         remark = f"{rest} {sign}{comment}".strip()
         found |= {mark: f"{mark}  {remark}".rstrip() for mark in marks}
