@@ -39,7 +39,7 @@ def main() -> int:
         return 1
     finally:
         connection.close()
-    print(f"{answer.status} {text}")
+    print(answer.status, text if text.isprintable() else ascii(text))
     return 0 if answer.status == 200 else 1
 
 

@@ -40,6 +40,7 @@ from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import Configuration, unknown_variables
 from replog.server.local_files import write_atomically
 from replog.server.state_machine import make_machine
+from replog.text.escaping import escape
 from replog.text.loggers import escaped, named_logger
 
 EXIT_FAILED = 1
@@ -82,7 +83,7 @@ def run(configuration: Configuration, make: MakeNode = make_node, *, control: Co
     for variable in unknown_variables(os.environ):
         logger.warning("ignoring unknown environment variable %s", variable)
     for notice in old_settings.notices(configuration.node, configuration.process.app):
-        print(f"warning: {notice}", file=sys.stderr, flush=True)  # at every log level
+        print(f"warning: {escape(notice)}", file=sys.stderr, flush=True)  # at every log level
     audit_file = configuration.process.audit_file or join(configuration.node.directory, "audit.log")
     with audit_to(audit_file), asyncio.Runner(loop_factory=loop_factory()) as runner:
         try:
