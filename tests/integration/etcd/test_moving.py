@@ -30,7 +30,7 @@ from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import etcd_nodes
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.hunt, pytest.mark.slow]
 
 
 @pytest.fixture(params=sweep(["replog", "etcd"], always=["replog"]))
@@ -66,7 +66,6 @@ async def test_a_copy_has_the_same_keys_revisions_versions_and_leases(source: St
     assert await target.put(b"next", b"") == copied.revision + 1
 
 
-@pytest.mark.hunt
 async def test_a_copy_follows_what_is_written_until_it_is_enough(source: Store, target: Store) -> None:
     await source.write_at_random(1, 100)
     enough = asyncio.Event()
@@ -80,7 +79,6 @@ async def test_a_copy_follows_what_is_written_until_it_is_enough(source: Store, 
     assert await target.content() == await source.content()
 
 
-@pytest.mark.hunt
 async def test_a_copy_that_was_interrupted_goes_on(source: Store, target: Store) -> None:
     await source.write_at_random(1, 200)
     async with adopting(source, target) as copying:
@@ -96,7 +94,6 @@ async def test_a_copy_that_was_interrupted_goes_on(source: Store, target: Store)
     assert await target.content() == await source.content()
 
 
-@pytest.mark.hunt
 async def test_the_way_back_keeps_keys_and_leases(source: Store, target: Store) -> None:
     """Here the target is the one that may be an etcd."""
     await target.write_at_random(1, 300)

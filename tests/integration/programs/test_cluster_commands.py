@@ -20,7 +20,7 @@ from replog.cli.main import run
 from replog.server.local import LocalCluster
 from tests import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("up")]
+pytestmark = [pytest.mark.hunt, pytest.mark.slow, pytest.mark.xdist_group("up")]
 
 REPLOG = (sys.executable, "-m", "replog_program")
 
@@ -209,7 +209,6 @@ def test_every_node_serves_liveness_and_readiness_and_metrics_to_who_has_a_certi
         assert re.search(rb"^process_resident_memory_bytes [1-9]", measured, re.MULTILINE)
 
 
-@pytest.mark.hunt
 def test_ctrl_c_stops_all_nodes_cleanly_and_the_next_up_has_what_was_written(tmp_path: Path) -> None:
     first = Up(tmp_path / "data")
     first.wait_ready()
@@ -227,7 +226,6 @@ def test_ctrl_c_stops_all_nodes_cleanly_and_the_next_up_has_what_was_written(tmp
     assert again.stop(signal.SIGTERM)[0] == 0
 
 
-@pytest.mark.hunt
 def test_up_starts_the_healthy_nodes_and_says_which_one_is_not_and_what_to_do(tmp_path: Path) -> None:
     first = Up(tmp_path / "data")
     first.wait_ready()
@@ -247,7 +245,6 @@ def test_up_starts_the_healthy_nodes_and_says_which_one_is_not_and_what_to_do(tm
     assert again.stop()[0] == 0
 
 
-@pytest.mark.hunt
 def test_no_node_outlives_a_launcher_that_is_killed(tmp_path: Path) -> None:
     started = Up(tmp_path / "data")
     started.wait_ready()
@@ -281,7 +278,6 @@ def bench(*arguments: str) -> str:
     return done.stdout
 
 
-@pytest.mark.hunt
 @pytest.mark.parametrize(
     ("via", "extra"),
     [
