@@ -71,14 +71,22 @@ def _operations(puts: Texts, deletes: Texts, gets: Texts, put_option: str) -> li
 
 @app.command(short_help="Run a conditional transaction.")
 def txn(
-    expect: Annotated[Texts, typer.Option("--if", help="KEY=VALUE: require that the key has this value.")] = _NOTHING,
-    absent: Annotated[Texts, typer.Option("--if-absent", help="KEY: require that the key does not exist.")] = _NOTHING,
-    puts: Annotated[Texts, typer.Option("--put", help="KEY=VALUE to set on success.")] = _NOTHING,
-    deletes: Annotated[Texts, typer.Option("--delete", help="KEY to delete on success.")] = _NOTHING,
-    gets: Annotated[Texts, typer.Option("--get", help="KEY to read on success.")] = _NOTHING,
-    else_puts: Annotated[Texts, typer.Option("--else-put", help="KEY=VALUE to set on failure.")] = _NOTHING,
-    else_deletes: Annotated[Texts, typer.Option("--else-delete", help="KEY to delete on failure.")] = _NOTHING,
-    else_gets: Annotated[Texts, typer.Option("--else-get", help="KEY to read on failure.")] = _NOTHING,
+    expect: Annotated[
+        Texts, typer.Option("--if", metavar="KEY=VALUE", help="Require that the key has this value.")
+    ] = _NOTHING,
+    absent: Annotated[
+        Texts, typer.Option("--if-absent", metavar="KEY", help="Require that the key does not exist.")
+    ] = _NOTHING,
+    puts: Annotated[Texts, typer.Option("--put", metavar="KEY=VALUE", help="Pair to set on success.")] = _NOTHING,
+    deletes: Annotated[Texts, typer.Option("--delete", metavar="KEY", help="Key to delete on success.")] = _NOTHING,
+    gets: Annotated[Texts, typer.Option("--get", metavar="KEY", help="Key to read on success.")] = _NOTHING,
+    else_puts: Annotated[
+        Texts, typer.Option("--else-put", metavar="KEY=VALUE", help="Pair to set on failure.")
+    ] = _NOTHING,
+    else_deletes: Annotated[
+        Texts, typer.Option("--else-delete", metavar="KEY", help="Key to delete on failure.")
+    ] = _NOTHING,
+    else_gets: Annotated[Texts, typer.Option("--else-get", metavar="KEY", help="Key to read on failure.")] = _NOTHING,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
