@@ -217,6 +217,13 @@ class MemoryFileSystem:
             self.make_dirs(directory_of(normal(path)))
             self.inodes[normal(path)] = self._new_inode(content)
 
+    def __getstate__(self) -> dict[str, object]:
+        """A deep copy serves as a backup of the disk. It gets a mutex of its own."""
+        return {name: value for name, value in vars(self).items() if name != "_mutex"}
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        vars(self).update(state, _mutex=RLock())
+
     def files(self) -> dict[str, bytes]:
         """A copy of every file's content, by sorted path."""
         with self._mutex:
