@@ -132,6 +132,14 @@ class VirtualDisk(MemoryFileSystem):
         self._pending_names: list[tuple[str, NameOperation, Inode]] = []
         """Each with the directory whose sync makes it durable."""
 
+    def __getstate__(self) -> dict[str, object]:
+        """A deep copy of a weak dictionary would keep the original's inodes as its keys."""
+        return {**super().__getstate__(), "_durable": dict(self._durable)}
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        super().__setstate__(state)
+        self._durable = WeakKeyDictionary(self._durable)
+
     def open(self, path: str, *, writable: bool = False) -> File:
         if self.fail_opens > 0:
             self.fail_opens -= 1
