@@ -25,6 +25,8 @@ from replog.testing.shell import VirtualCluster, run
 from tests import ROOT
 from tests.test_documentation import PAGES
 
+pytestmark = pytest.mark.hunt
+
 SAMPLE_MODULES = {"flags", "tickets"}
 """Modules that a page tells the reader to create."""
 
@@ -134,7 +136,6 @@ def test_the_embedded_state_machine_prints_what_its_comments_say(tmp_path):
     assert run_program(program, tmp_path).splitlines() == re.findall(r"print\(.*\)  # (.*)", program)
 
 
-@pytest.mark.hunt
 @pytest.mark.parametrize("name", ["test_tickets", "test_flags"])
 def test_the_state_machine_checks_pass(name, tmp_path):
     (tmp_path / "tickets.py").write_text(sample("docs/state-machines.md", "class Tickets"))

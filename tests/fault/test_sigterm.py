@@ -13,7 +13,7 @@ from replog import NodeConfig
 from replog.node.node import Node
 from tests.integration.cluster_of_nodes import NodeCluster, until
 
-pytestmark = [pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
 
 _PROGRAM = """
 import asyncio, logging, sys

@@ -19,6 +19,8 @@ from replog.wal.format.header import Header, encode_header
 from tests import hunting
 from tests.log_workloads import read_all
 
+pytestmark = pytest.mark.hunt
+
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 LIMIT = 1 << 20
 PEAK_BYTES_MAX = 8 << 20
@@ -172,7 +174,6 @@ def test_a_reader_of_any_directory_ends_or_is_refused_by_name(files: dict[str, b
     read_anything(files, start)
 
 
-@pytest.mark.hunt
 @pytest.mark.timeout(0)
 @settings(ANYTHING, max_examples=int(100 * hunting.SECONDS))  # some 100 a second
 @given(directories(), STARTS)

@@ -16,6 +16,8 @@ from tests.hunting import fresh_seeds, sweep
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.storm import storm
 
+pytestmark = pytest.mark.hunt
+
 SEEDS = range(6)
 
 
@@ -30,7 +32,6 @@ def test_what_callers_were_told_holds_after_a_storm() -> None:
     assert met["crashes"]
 
 
-@pytest.mark.hunt
 @pytest.mark.timeout(0)
 def test_hunt_for_a_storm_that_breaks_a_promise() -> None:
     for seed in fresh_seeds():

@@ -15,6 +15,8 @@ from tests.hunting import fresh_seeds, sweep
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.store_storm import store_storm
 
+pytestmark = pytest.mark.hunt
+
 SEEDS = range(3)
 
 
@@ -30,7 +32,6 @@ def test_what_users_of_the_store_saw_holds_after_a_storm() -> None:
     assert met["compact ok"]
 
 
-@pytest.mark.hunt
 @pytest.mark.timeout(0)
 def test_hunt_for_a_storm_that_breaks_a_promise_of_the_store() -> None:
     for seed in fresh_seeds():

@@ -22,7 +22,7 @@ from tests.hunting import sweep
 from tests.integration.etcd.etcd_caller import EtcdCaller
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.hunt, pytest.mark.slow]
 
 ETCDCTL = shutil.which("etcdctl")
 READER = shutil.which("etcdutl") or ETCDCTL

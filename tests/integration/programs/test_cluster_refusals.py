@@ -17,7 +17,7 @@ from replog.server.config_file import render
 from replog.server.local import LocalCluster, free_ports
 from tests import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.hunt, pytest.mark.slow]
 
 QUICK = {"tick_ms": 10, "heartbeat_ticks": 2, "election_timeout_ticks_min": 10, "election_timeout_ticks_max": 20}
 """A node alone has nobody to wait for: it leads after 0.1 to 0.2 s."""
@@ -129,7 +129,6 @@ def test_a_directory_that_is_in_use_is_refused_with_the_process_that_has_it(
     assert f"locked by process {one_node.process('n1').pid}" in line
 
 
-@pytest.mark.hunt
 def test_a_directory_of_another_node_is_refused_with_both_names_and_left_as_it_is(
     one_node: LocalCluster, tmp_path: Path
 ) -> None:
@@ -155,7 +154,6 @@ def test_a_directory_of_another_node_is_refused_with_both_names_and_left_as_it_i
     assert {path: path.read_bytes() for path in before} == before
 
 
-@pytest.mark.hunt
 def test_a_directory_of_another_cluster_is_refused_with_both_names(one_node: LocalCluster, tmp_path: Path) -> None:
     one_node.stop("n1")
 
@@ -165,7 +163,6 @@ def test_a_directory_of_another_cluster_is_refused_with_both_names(one_node: Loc
     assert "'one'" in line
 
 
-@pytest.mark.hunt
 def test_a_log_with_a_flipped_byte_is_refused_with_file_and_offset_and_left_as_it_is(one_node: LocalCluster) -> None:
     for number in range(3):
         assert replog("kv", "put", f"k{number}", "v" * 100, "--dir", one_node.directory).returncode == 0
@@ -191,7 +188,6 @@ def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
     assert (tmp_path / "file").read_text() == "in the way"
 
 
-@pytest.mark.hunt
 def test_an_oversized_value_is_refused_with_both_sizes_and_the_node_goes_on(one_node: LocalCluster) -> None:
     too_large = b"x" * (9 * 1024 * 1024)
 

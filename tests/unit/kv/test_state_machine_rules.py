@@ -21,7 +21,7 @@ from replog.kv.commands import (
 from replog.kv.store import KeyValueStore
 from replog.testing import check_state_machine
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.hunt, pytest.mark.slow]
 
 COMMANDS = [
     commands.encode_put(b"a", b"1"),
@@ -59,7 +59,6 @@ def test_the_key_value_store_keeps_the_rules() -> None:
     assert report.coverage.counts["states restored"] > 5
 
 
-@pytest.mark.hunt
 def test_the_counter_keeps_the_rules() -> None:
     report = check_state_machine(CommandCounter, [b"", b"x", b"y"], queries=[b""], seeds=2)
 

@@ -11,6 +11,8 @@ import pytest
 
 from tests import ROOT
 
+pytestmark = pytest.mark.hunt
+
 AS_MACOS = Path(__file__).with_name("as_macos.py")
 
 
@@ -22,7 +24,6 @@ def run(refused: str, program: Path, *arguments: object) -> tuple[subprocess.Com
 
 @pytest.mark.slow
 @pytest.mark.parametrize("program", ["tests/unit/macos/import_all_and_log.py", "examples/counter.py"])
-@pytest.mark.hunt
 def test_a_log_and_a_node_work_and_sync_to_the_platter(program: str, tmp_path: Path) -> None:
     done, calls = run("", ROOT / program, tmp_path / "data")
 
@@ -32,7 +33,6 @@ def test_a_log_and_a_node_work_and_sync_to_the_platter(program: str, tmp_path: P
     assert calls["fsync"] == calls["full sync"], "nothing is left to a sync that stops at the disk's own memory"
 
 
-@pytest.mark.hunt
 @pytest.mark.slow
 def test_a_file_system_that_refuses_the_calls_of_macos_gets_the_next_best(tmp_path: Path) -> None:
     done, calls = run("sync,preallocate", ROOT / "examples" / "hello_log.py", tmp_path)

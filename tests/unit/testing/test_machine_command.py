@@ -14,10 +14,11 @@ from replog.testing.command import main
 from tests import ROOT
 from tests.unit.testing.machines import COMMANDS, QUERIES
 
+pytestmark = pytest.mark.hunt
+
 HERE = "tests.unit.testing.machines"
 
 
-@pytest.mark.hunt
 @pytest.mark.slow
 def test_the_command_line_puts_a_state_machine_through_everything(tmp_path: Path) -> None:
     (tmp_path / "commands").write_bytes(b"\n".join(COMMANDS) + b"\n\n")
@@ -52,7 +53,6 @@ def test_the_command_line_names_the_rule_that_is_broken(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "code"), [("Teams", 0), ("Hashes", 1)])
-@pytest.mark.hunt
 def test_the_command_line_compares_processes_alone_with_drawn_commands(name: str, code: int) -> None:
     out = StringIO()
 
@@ -118,7 +118,6 @@ def test_a_file_without_commands_is_refused_for_programs_too(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
 def test_a_program_may_check_a_class_of_its_own(tmp_path: Path) -> None:
     program = tmp_path / "mine.py"
     program.write_text(

@@ -30,6 +30,8 @@ from tests import ROOT
 from tests.unit.objects.samples import Flags
 from tests.unit.replica.harness import Register
 
+pytestmark = pytest.mark.hunt
+
 FLAGS = Flags()
 
 
@@ -259,7 +261,6 @@ def test_a_test_fails_whose_nodes_have_different_states_in_the_end() -> None:
         raise ZeroDivisionError
 
 
-@pytest.mark.hunt
 def test_a_replicated_class_that_depends_on_the_order_of_a_set_is_found_and_the_call_is_named() -> None:
     names = [encode_call(Draws().enter, name) for name in ("ann", "bob", "carl", "dora")]
 
@@ -267,7 +268,6 @@ def test_a_replicated_class_that_depends_on_the_order_of_a_set_is_found_and_the_
         check_state_machine(Draws, [*names, encode_call(Draws().draw)], seeds=0)
 
 
-@pytest.mark.hunt
 def test_the_tests_of_the_page_pass_as_they_stand_there(tmp_path: Path) -> None:
     docs = ROOT / "docs"
     for page, names in (("embedding.md", ["flags.py"]), ("testing.md", ["test_flags.py", "test_lock.py"])):
