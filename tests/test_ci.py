@@ -20,7 +20,7 @@ def test_platform(): pytest.skip("another filesystem")
 """
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.parametrize(("setting", "summary"), [("", "3 skipped"), ("1", "1 skipped, 2 errors")])
 def test_a_skipped_test_or_module_fails_in_ci(tmp_path, setting, summary):
     shutil.copy(ROOT / "tests" / "conftest.py", tmp_path)

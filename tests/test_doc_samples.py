@@ -25,7 +25,7 @@ from replog.testing.shell import VirtualCluster, run
 from tests import ROOT
 from tests.test_documentation import PAGES
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 SAMPLE_MODULES = {"flags", "tickets"}
 """Modules that a page tells the reader to create."""

@@ -21,7 +21,7 @@ import pytest
 from tests import ROOT
 from tests.integration.cluster_of_nodes import free_ports
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault]
+pytestmark = [pytest.mark.long, pytest.mark.fault]
 
 
 class Servers:

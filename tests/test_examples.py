@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from tests import ROOT
-from tests.hunting import sweep
+from tests.sweeps import sweep
 
 EXAMPLES = ROOT / "examples"
 

@@ -125,12 +125,12 @@ def test_every_crash_of_a_migration_is_resumed():
     assert crash_everywhere(SMALL).opened > 100
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 def test_every_crash_of_a_migration_with_several_segments_and_snapshots_is_resumed():
     assert crash_everywhere(with_tail(N1, old_frames(LAST + 1, 1)[:-9]), random_per_prefix=10).opened > 500
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 def test_every_crash_of_a_resumed_migration_is_resumed():
     counting = FaultyFileSystem(MemoryFileSystem(SMALL))
     open_storage(counting).close()
@@ -155,7 +155,7 @@ def test_every_crash_of_a_resumed_migration_is_resumed():
         ("remove_originals", "fs.sync_dir(parent)", "pass"),
     ],
 )
-@pytest.mark.hunt
+@pytest.mark.long
 def test_the_crashes_find_a_missing_step(function, old, new):
     edit = Edit("replog.compat.migration", function, old, new)
 

@@ -93,7 +93,7 @@ def running(node, *arguments):
             errors.append(process.communicate()[1])
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 def test_the_key_value_commands_print_what_they_did(tmp_path, old_node):
     def printed(*arguments, code=0):
         done = cluster(*arguments, "--dir", str(tmp_path))
@@ -113,7 +113,7 @@ def test_the_key_value_commands_print_what_they_did(tmp_path, old_node):
     assert "had no certificates" in errors[0]
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 def test_node_needs_a_choice_of_security_and_then_runs_an_old_config_file(tmp_path, old_node):
     config = str(tmp_path / "n1/node.toml")
     refused = cluster("node", "--config", config)

@@ -11,7 +11,7 @@ from replog.server.local import LocalCluster
 from tests import ROOT, test_example_servers
 from tests.compat.releases import RELEASES, extract, python_blocks
 
-pytestmark = [pytest.mark.hunt, pytest.mark.timeout(600), pytest.mark.xdist_group("old_programs")]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.xdist_group("old_programs")]
 
 PRINTS = {
     "check_your_machine.py": "CarelessTickets breaks a rule",

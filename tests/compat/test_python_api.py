@@ -8,7 +8,7 @@ from tests import ROOT
 from tests.compat.python_api import breakages, load
 from tests.compat.releases import RELEASES, extract
 
-pytestmark = [pytest.mark.hunt, pytest.mark.timeout(600), pytest.mark.xdist_group("python_api")]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.xdist_group("python_api")]
 
 ACCEPTED = {
     **dict.fromkeys(imports.REMOVED, "they can be imported, and raise with advice when used"),

@@ -16,9 +16,9 @@ import pytest
 
 from cluster.chaos import network
 from tests import ROOT
-from tests.hunting import fresh_seeds
+from tests.sweeps import fresh_seeds
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow, pytest.mark.xdist_group("namespaces")]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow, pytest.mark.xdist_group("namespaces")]
 """One at a time: each chaos run removes the namespaces that killed runs have left."""
 
 
@@ -199,10 +199,10 @@ def test_what_a_killed_run_leaves_behind_is_removed_by_the_next_and_a_living_run
     assert living.returncode == 130
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(7200)
 def test_a_long_run_of_all_faults_holds(tmp_path: Path) -> None:
-    seconds = float(os.environ.get("REPLOG_HUNT_SECONDS", "90"))
+    seconds = float(os.environ.get("REPLOG_SWEEP_SECONDS", "90"))
     seed = str(next(fresh_seeds()) % 1_000_000)
 
     with start_chaos("--minutes", str(seconds / 60), "--seed", seed, temporary=tmp_path) as process:

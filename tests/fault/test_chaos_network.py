@@ -15,7 +15,7 @@ from cluster.chaos import network
 from tests import ROOT
 
 pytestmark = [
-    pytest.mark.hunt,
+    pytest.mark.long,
     pytest.mark.fault,
     pytest.mark.slow,
     pytest.mark.xdist_group("namespaces"),

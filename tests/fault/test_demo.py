@@ -10,7 +10,7 @@ import pytest
 
 from tests import ROOT
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 
 def run_demo(fault: str = "") -> tuple[int, dict[str, Any]]:
@@ -43,7 +43,7 @@ def test_the_demo_holds_within_a_minute() -> None:
     assert report["seconds"] < 60
 
 
-@pytest.mark.hunt  # every day, `test_chaos` plants them
+@pytest.mark.long  # every day, `test_chaos` plants them
 @pytest.mark.parametrize("fault", ["ack-before-sync", "drop-entry@n2"])
 def test_the_demo_notices_a_planted_fault(fault: str) -> None:
     code, report = run_demo(fault)

@@ -33,7 +33,7 @@ async def until_healed(cluster: LocalCluster, node_id: NodeId) -> None:
             await asyncio.sleep(0.02)
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 async def test_a_process_that_dropped_a_command_is_found_out_and_heals_itself_under_load(
     make_cluster: MakeCluster,
 ) -> None:

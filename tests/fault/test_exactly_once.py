@@ -11,7 +11,7 @@ import pytest
 from tests.fault.conftest import MakeCluster
 from tests.fault.journal import Journal, Writer
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault]
+pytestmark = [pytest.mark.long, pytest.mark.fault]
 _SOME_BYTES = 2_000
 """Of lines that were acknowledged: some hundred."""
 

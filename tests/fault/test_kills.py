@@ -52,7 +52,7 @@ async def assert_nothing_is_lost(cluster: LocalCluster, record: Record) -> None:
     assert all(held == first for held in states.values())
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 async def test_any_node_may_be_killed_under_load_and_comes_back(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     async with running(cluster):
@@ -84,7 +84,7 @@ async def test_all_nodes_killed_at_once_under_load_come_back_with_everything(mak
         await assert_nothing_is_lost(cluster, writers.record)
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 async def test_all_nodes_stopped_cleanly_and_started_again_go_on(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     async with running(cluster):
@@ -125,7 +125,7 @@ async def write_many(cluster: LocalCluster, count: int, batch: int = 1000) -> No
             await client.put_many(items, timeout=30)
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.parametrize("by", ["the log", "a snapshot"])
 async def test_a_follower_that_was_away_for_many_entries_catches_up(make_cluster: MakeCluster, by: str) -> None:
     entries = 100_000

@@ -57,7 +57,7 @@ def context(files: CertificateFiles) -> ssl.SSLContext:
     return made
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 async def test_a_thousand_clients_with_tls_come_back_at_once_and_nobody_is_elected(
     cluster: LocalCluster, files: CertificateFiles, context: ssl.SSLContext
 ) -> None:
@@ -98,7 +98,7 @@ def refused_as_busy(address: str, context: ssl.SSLContext) -> int:
     return sum(map(int, found))
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 async def test_a_thousand_ordinary_clients_are_never_told_that_a_node_is_busy(
     cluster: LocalCluster, files: CertificateFiles, context: ssl.SSLContext
 ) -> None:

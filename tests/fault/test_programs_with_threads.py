@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 _START = """
 import gc, os, sys

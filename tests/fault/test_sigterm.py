@@ -13,7 +13,7 @@ from replog import NodeConfig
 from replog.node.node import Node
 from tests.integration.cluster_of_nodes import NodeCluster, until
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 _PROGRAM = """
 import asyncio, logging, sys
@@ -44,7 +44,7 @@ match sys.argv[2]:
 
 
 @pytest.mark.parametrize(
-    "loop", ["asyncio", *(pytest.param(loop, marks=pytest.mark.hunt) for loop in ("uvloop", "blocking", "in a thread"))]
+    "loop", ["asyncio", *(pytest.param(loop, marks=pytest.mark.long) for loop in ("uvloop", "blocking", "in a thread"))]
 )
 @pytest.mark.usefixtures("stall_free_clock")
 async def test_a_leader_that_gets_sigterm_hands_over_before_its_process_ends_by_it(tmp_path: Path, loop: str) -> None:

@@ -17,7 +17,7 @@ from tests import ROOT
 
 SECONDS_MAX = 40.0
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow, pytest.mark.fault]
+pytestmark = [pytest.mark.long, pytest.mark.slow, pytest.mark.fault]
 
 
 def family(marker: str) -> set[int]:

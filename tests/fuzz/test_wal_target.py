@@ -35,7 +35,7 @@ def test_the_target_holds_for_good_frames_and_for_rubbish() -> None:
         target(bytes(data))
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(importlib.util.find_spec("atheris") is None, reason="atheris is not installed")
 def test_atheris_finds_nothing(tmp_path: Path) -> None:

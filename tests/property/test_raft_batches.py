@@ -17,8 +17,8 @@ from replog.raft import AddLearner, AddVoter, CoreConfig, RemoveNode
 from replog.raft.messages import InstallSnapshot
 from replog.testing.cores.cluster import CoreCluster, CoreNode, members
 from replog.types import Membership, NodeId
-from tests.hunting import fresh_seeds
 from tests.property.schedule import SMALL
+from tests.sweeps import fresh_seeds
 
 VOTERS, JOINING = ("1", "2", "3"), ("4", "5")
 
@@ -126,7 +126,7 @@ def run_batches(seed: int) -> Counter[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
+@pytest.mark.long
 def test_batches_meet_what_they_are_for() -> None:
     counts: Counter[str] = Counter()
     for seed in range(200, 212):
@@ -137,8 +137,8 @@ def test_batches_meet_what_they_are_for() -> None:
     ), counts
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(0)
-def test_hunt_for_a_batch_that_takes_back_what_has_left() -> None:
+def test_sweep_for_a_batch_that_takes_back_what_has_left() -> None:
     for seed in fresh_seeds():
         run_batches(seed)

@@ -18,7 +18,7 @@ from replog.raft import CoreConfig
 from replog.raft.messages import AppendEntries, CoreMessage, HeartbeatReply
 from replog.testing.cores.cluster import CoreCluster, CoreNode, members
 from replog.types import Index, NodeId
-from tests.hunting import fresh_seeds
+from tests.sweeps import fresh_seeds
 
 NAMES = ("1", "2", "3")
 
@@ -185,15 +185,15 @@ def run_leases(seed: int) -> None:
     assert leases.counts["lease"], f"seed {seed} had no lease"
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.slow
 def test_no_lease_outlives_its_leadership_for_many_seeds() -> None:
     for seed in range(100, 120):
         run_leases(seed)
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(0)
-def test_hunt_for_a_lease_that_outlives_its_leadership() -> None:
+def test_sweep_for_a_lease_that_outlives_its_leadership() -> None:
     for seed in fresh_seeds():
         run_leases(seed)

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.hunting import fresh_seeds
 from tests.property.schedule import Schedule
+from tests.sweeps import fresh_seeds
 
 KINDS: dict[str, dict[str, Any]] = {
     "three nodes": {"nodes": 3},
@@ -41,7 +41,7 @@ def test_no_schedule_breaks_a_rule_and_every_one_ends_in_progress(kind: str, see
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.hunt
+@pytest.mark.long
 def test_the_schedules_of_a_kind_meet_what_they_are_for(kind: str) -> None:
     wanted = {"RoleChanged", "restart", "compaction", "read"}
     if KINDS[kind]["nodes"] > 1:
@@ -72,9 +72,9 @@ def run_schedule(kind: str, seed: int) -> Counter[str]:
     return Counter(schedule.counts)
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(0)
-def test_hunt_for_a_schedule_that_breaks_a_rule() -> None:
+def test_sweep_for_a_schedule_that_breaks_a_rule() -> None:
     for kind, seed in zip(cycle(KINDS), fresh_seeds(), strict=False):
         run_schedule(kind, seed)
 

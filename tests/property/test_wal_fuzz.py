@@ -16,10 +16,10 @@ from replog.errors import WalDamaged, WalError
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions, codec_of
 from replog.wal.format.header import Header, encode_header
-from tests import hunting
+from tests import sweeps
 from tests.log_workloads import read_all
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 LIMIT = 1 << 20
@@ -175,9 +175,9 @@ def test_a_reader_of_any_directory_ends_or_is_refused_by_name(files: dict[str, b
 
 
 @pytest.mark.timeout(0)
-@settings(ANYTHING, max_examples=int(100 * hunting.SECONDS))  # some 100 a second
+@settings(ANYTHING, max_examples=int(100 * sweeps.SECONDS))  # some 100 a second
 @given(directories(), STARTS)
-def test_hunt_for_a_directory_that_is_neither_read_nor_refused(files: dict[str, bytes], start: int | None) -> None:
+def test_sweep_for_a_directory_that_is_neither_read_nor_refused(files: dict[str, bytes], start: int | None) -> None:
     open_anything(files)
     read_anything(files, start)
 

@@ -13,7 +13,7 @@ from replog.testing.simulator.simulator import Plan, Simulator
 from replog.testing.simulator.storm import Storm
 from replog.testing.simulator.world.clock import MILLISECOND, SECOND
 from replog.types import Index, NodeId
-from tests.hunting import sweep
+from tests.sweeps import sweep
 
 STORM_SECONDS = 4
 

@@ -1,4 +1,4 @@
-"""Whole clusters in virtual time: some seeds of every profile, and more in a hunt.
+"""Whole clusters in virtual time: some seeds of every profile, and more in the long set.
 
 ``REPLOG_SIM_SEEDS`` is the least number of seeds a profile.
 """
@@ -17,7 +17,7 @@ from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
 from replog.testing.simulator.world.coverage import Coverage
 from replog.testing.simulator.world.faults import ALL_PROFILES
-from tests.hunting import fresh_seeds, sweep
+from tests.sweeps import fresh_seeds, sweep
 
 SEEDS = int(os.environ.get("REPLOG_SIM_SEEDS", "2"))
 SEEDS_MAX = max(SEEDS, 30)
@@ -103,15 +103,15 @@ def missing(coverage: Coverage, profile: str) -> list[str]:
     return [name for name in MET[profile] if not coverage.counts[name]]
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(0)
-def test_hunt_for_a_seed_that_breaks_a_property() -> None:
+def test_sweep_for_a_seed_that_breaks_a_property() -> None:
     for profile, seed in zip(cycle(ALL_PROFILES), fresh_seeds(), strict=False):
         hold(profile, seed)
 
 
 @pytest.mark.slow
-@pytest.mark.hunt
+@pytest.mark.long
 def test_a_seed_is_the_same_run_under_any_hash_seed() -> None:
     digests: set[str] = set()
     for hash_seed in ("1", "2"):

@@ -16,7 +16,7 @@ from replog.node.node import Node
 from replog.statemachine import BytesSnapshot, StateMachine
 from replog.testing.shell import Connection, VirtualCluster, network, run
 from replog.types import NO_NUMBERS, CommandError, Entry, SnapshotWriter
-from tests.hunting import sweep
+from tests.sweeps import sweep
 
 PUT = commands.encode_put(b"key", b"value")
 Strike = Callable[[VirtualCluster, str], None]

@@ -12,11 +12,11 @@ from replog.client.sessions import NumberedBatch
 from replog.net.frames import Frames
 from replog.node.driver.read_batches import Queries, QueryBatch
 from replog.replica.sessions.ranges import Ranges
-from tests.hunting import fresh_seeds, sweep
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.storm import storm
+from tests.sweeps import fresh_seeds, sweep
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 SEEDS = range(6)
 
@@ -33,7 +33,7 @@ def test_what_callers_were_told_holds_after_a_storm() -> None:
 
 
 @pytest.mark.timeout(0)
-def test_hunt_for_a_storm_that_breaks_a_promise() -> None:
+def test_sweep_for_a_storm_that_breaks_a_promise() -> None:
     for seed in fresh_seeds():
         hold(seed)
 

@@ -11,11 +11,11 @@ from replog.kv.leases import Leases
 from replog.kv.versions import Version
 from replog.kv.watch import Watch, WatchQueue
 from replog.testing.shell.cluster import VirtualNode
-from tests.hunting import fresh_seeds, sweep
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.store_storm import store_storm
+from tests.sweeps import fresh_seeds, sweep
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 SEEDS = range(3)
 
@@ -33,7 +33,7 @@ def test_what_users_of_the_store_saw_holds_after_a_storm() -> None:
 
 
 @pytest.mark.timeout(0)
-def test_hunt_for_a_storm_that_breaks_a_promise_of_the_store() -> None:
+def test_sweep_for_a_storm_that_breaks_a_promise_of_the_store() -> None:
     for seed in fresh_seeds():
         hold(seed)
 

@@ -9,11 +9,11 @@ from collections import Counter
 import pytest
 
 from replog.objects.versions import Versions
-from tests.hunting import fresh_seeds
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.upgrade_storm import upgrade_storm
+from tests.sweeps import fresh_seeds
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 SEEDS = range(6)
 
@@ -42,7 +42,7 @@ def test_what_callers_of_both_versions_were_told_holds_after_a_storm() -> None:
 
 
 @pytest.mark.timeout(0)
-def test_hunt_for_a_storm_in_which_an_upgrade_breaks_a_promise() -> None:
+def test_sweep_for_a_storm_in_which_an_upgrade_breaks_a_promise() -> None:
     for seed in fresh_seeds():
         hold(seed)
 

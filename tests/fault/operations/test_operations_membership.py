@@ -29,7 +29,7 @@ from tests.fault.operations.operating import (
 )
 from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied_everywhere
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 
 def others_than(cluster: LocalCluster, node_id: str) -> list[str]:

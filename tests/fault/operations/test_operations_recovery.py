@@ -24,7 +24,7 @@ from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied
 
 ELECTION_SECONDS_MAX = FAST["election_timeout_ticks_max"] * FAST["tick_ms"] / 1000
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 
 async def test_one_survivor_becomes_the_cluster_and_the_old_members_are_shut_out_until_they_are_wiped(

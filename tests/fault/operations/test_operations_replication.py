@@ -18,7 +18,7 @@ from tests.fault.conftest import FAST, STEADY, MakeCluster
 from tests.fault.operations.operating import log_of, memory_bytes, until_status
 from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied_everywhere
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 MIB = 1024 * 1024
 VALUE_BYTES = 64 * 1024

@@ -26,7 +26,7 @@ from tests.fault.operations.operating import (
 )
 from tests.fault.test_kills import assert_nothing_is_lost, running
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 MIB = 1024 * 1024
 COMPACT = {"segment_bytes_max": 4096, "trailing_entries": 0, "snapshot_entries": 0, "snapshot_bytes": 0}
@@ -105,7 +105,7 @@ async def test_a_large_snapshot_reaches_a_new_node_and_costs_its_sender_no_memor
     await send_to_a_new_node(make_cluster, 80 * MIB, seconds=120)
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(600)
 async def test_a_snapshot_of_1_gb_reaches_a_new_node_and_the_leader_grows_by_less_than_100_mb(
     make_cluster: MakeCluster,

@@ -23,7 +23,7 @@ from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied
 
 ELECTION_SECONDS_MAX = FAST["election_timeout_ticks_max"] * FAST["tick_ms"] / 1000
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 
 def back_up(cluster: LocalCluster, node_id: NodeId) -> Path:

@@ -46,7 +46,7 @@ cli = import_module("replog.cli.main")
 sys.exit(cli.main() if hasattr(cli, "main") else cli.run(sys.argv[1:]))
 """
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 
 def old_program(commit: str, tmp_path: Path, program: str = CLI) -> tuple[str, ...]:

@@ -18,7 +18,7 @@ DESCRIPTORS: Final = 256
 SILENT: Final = 300
 """At each address."""
 
-pytestmark = [pytest.mark.hunt, pytest.mark.fault, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
 
 async def probe(host: str, port: str) -> bytes:

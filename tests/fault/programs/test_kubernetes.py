@@ -24,7 +24,7 @@ from tests.integration.cluster_of_nodes import free_ports
 MakeCluster = Callable[..., LocalCluster]
 SERVER = shutil.which("kube-apiserver")
 pytestmark = [
-    pytest.mark.hunt,
+    pytest.mark.long,
     pytest.mark.fault,
     pytest.mark.slow,
     pytest.mark.skipif(SERVER is None, reason="kube-apiserver is not installed"),

@@ -16,7 +16,7 @@ from tests.fault.programs.postgres import Inserting, Server
 
 MakeCluster = Callable[..., LocalCluster]
 pytestmark = [
-    pytest.mark.hunt,
+    pytest.mark.long,
     pytest.mark.fault,
     pytest.mark.slow,
     pytest.mark.timeout(400),

@@ -18,7 +18,7 @@ from tests.integration.door import Door
 
 pytestmark = [
     pytest.mark.fault,
-    pytest.mark.hunt,
+    pytest.mark.long,
     pytest.mark.skipif(not browser.is_installed(), reason=f"needs {browser.PROGRAM}"),
 ]
 

@@ -25,12 +25,12 @@ from replog.kv.mirror.reading import changes, read_leases
 from replog.kv.mirror.targets import Adopting, Putting
 from replog.kv.mirror.users import copy_users
 from replog.rpc.etcd import api_pb2 as pb
-from tests.hunting import sweep
 from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import etcd_nodes
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
+from tests.sweeps import sweep
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 
 @pytest.fixture(params=sweep(["replog", "etcd"], always=["replog"]))

@@ -18,11 +18,11 @@ from replog.kv.commands import TO_THE_END
 from replog.kv.etcd.services import maintenance
 from replog.kv.mirror.reading import HistoryLost, read_all
 from replog.rpc.etcd import api_pb2 as pb
-from tests.hunting import sweep
 from tests.integration.etcd.etcd_caller import EtcdCaller
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
+from tests.sweeps import sweep
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 ETCDCTL = shutil.which("etcdctl")
 READER = shutil.which("etcdutl") or ETCDCTL

@@ -7,7 +7,7 @@ import pytest
 from cluster.bench.stalls import stalls
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 async def test_every_request_of_the_benchmark_is_answered(tmp_path):
     lines = [line async for line in stalls(str(tmp_path), keys=2_000)]
 

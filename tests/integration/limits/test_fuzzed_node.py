@@ -18,8 +18,8 @@ from replog.net.frames import CONTROL_MIN, LENGTH
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL
 from replog.testing.shell import VirtualCluster, VirtualLoop, run
 from replog.testing.shell.cluster import PORT
-from tests.hunting import fresh_seeds
 from tests.integration.limits.test_limits_are_counted import answer_to, upgrade
+from tests.sweeps import fresh_seeds
 
 METHODS: Final = (b"GET", b"GET", b"POST", b"POST", b"HEAD", b"CONNECT", b"OPTIONS", b"PRI")
 TARGETS: Final = (
@@ -92,9 +92,9 @@ def test_the_node_commits_keeps_nothing_and_makes_no_mistake(caplog: pytest.LogC
     fuzz(0, caplog)
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(0)
-def test_hunt_for_bytes_that_harm_a_node(caplog: pytest.LogCaptureFixture) -> None:
+def test_sweep_for_bytes_that_harm_a_node(caplog: pytest.LogCaptureFixture) -> None:
     for seed in fresh_seeds():
         fuzz(seed, caplog)
 

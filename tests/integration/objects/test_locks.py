@@ -14,7 +14,7 @@ from replog.errors import LeaseLost
 from replog.objects import Queue
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.running import virtual_loop
-from tests.hunting import fresh_seeds, sweep
+from tests.sweeps import fresh_seeds, sweep
 from tests.unit.objects.samples import Flags
 
 TTL = 3.0
@@ -371,7 +371,7 @@ def test_no_two_hold_a_lock_at_once_whatever_fails(seed: int) -> None:
     assert run(storm(seed, faults=15), seed=seed, may_leave=True) > 5
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_no_two_hold_a_lock_at_once_in_many_storms() -> None:
     for seed in fresh_seeds():

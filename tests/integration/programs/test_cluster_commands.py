@@ -20,7 +20,7 @@ from replog.cli.main import run
 from replog.server.local import LocalCluster
 from tests import ROOT
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow, pytest.mark.xdist_group("up")]
+pytestmark = [pytest.mark.long, pytest.mark.slow, pytest.mark.xdist_group("up")]
 
 REPLOG = (sys.executable, "-m", "replog_program")
 
@@ -299,7 +299,7 @@ def test_bench_prints_lines_with_the_keys_of_the_comparison(via: str, extra: tup
         assert 0 < row["p50_ms"] <= row["p99_ms"]
 
 
-@pytest.mark.hunt  # its parts: tests/unit/cluster/test_bench_scale.py
+@pytest.mark.long  # its parts: tests/unit/cluster/test_bench_scale.py
 def test_bench_measures_how_cost_grows_and_prints_tables() -> None:
     said = bench("--scale", "startup", "--scale", "memory", "--entries", "2000")
 
@@ -307,7 +307,7 @@ def test_bench_measures_how_cost_grows_and_prints_tables() -> None:
     assert re.search(r"\n\| at rest \| \d\d+ \| \d\d+ \|", said)
 
 
-@pytest.mark.hunt  # its parts: tests/unit/cluster/test_bench_scale.py
+@pytest.mark.long  # its parts: tests/unit/cluster/test_bench_scale.py
 def test_bench_kills_leaders_and_measures_the_gap() -> None:
     said = bench("--scale", "failover", "--times", "1")
 

@@ -17,7 +17,7 @@ from replog.server.config_file import render
 from replog.server.local import LocalCluster, free_ports
 from tests import ROOT
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 QUICK = {"tick_ms": 10, "heartbeat_ticks": 2, "election_timeout_ticks_min": 10, "election_timeout_ticks_max": 20}
 """A node alone has nobody to wait for: it leads after 0.1 to 0.2 s."""

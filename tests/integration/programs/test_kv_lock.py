@@ -15,7 +15,7 @@ from replog.kv.commands import Revoke
 from replog.kv.etcd.api import EtcdApi
 from tests.integration.etcd.etcd_caller import etcd_nodes
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ from replog import ReplogClient
 from replog.server.local import free_ports
 from tests import ROOT
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 TALLY = """
 from replog import BytesSnapshot, StateMachine

@@ -74,7 +74,7 @@ def allowed(state, entry):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["store", pytest.param("objects", marks=pytest.mark.hunt)])
+@pytest.mark.parametrize("kind", ["store", pytest.param("objects", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     "state", [*states.SERVING, *states.WITHOUT_QUORUM, *states.BEHIND, *states.GONE], ids=lambda state: state.__name__
 )

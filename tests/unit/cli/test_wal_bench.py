@@ -11,7 +11,7 @@ from replog.cli.wal.bench import ROWS, Figure, Row, print_figures
 from tests.unit.cli.conftest import Replog
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.slow
 def test_every_row_is_measured_and_nothing_is_left_behind(replog: Replog, tmp_path: Path) -> None:
     told = replog("wal", "bench", "--directory", tmp_path, "--rounds", 1, "--open-mib", 4, "--json")

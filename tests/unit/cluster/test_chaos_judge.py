@@ -11,7 +11,7 @@ from cluster.chaos.users.clients import Kept, Workload
 from replog.kv.commands import Item
 from replog.testing.histories.history import Operation, dump
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture

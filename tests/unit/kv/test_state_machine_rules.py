@@ -21,7 +21,7 @@ from replog.kv.commands import (
 from replog.kv.store import KeyValueStore
 from replog.testing import check_state_machine
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 COMMANDS = [
     commands.encode_put(b"a", b"1"),

@@ -11,7 +11,7 @@ import pytest
 
 from tests import ROOT
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 AS_MACOS = Path(__file__).with_name("as_macos.py")
 

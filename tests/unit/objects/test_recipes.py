@@ -13,7 +13,7 @@ from replog.objects import Counter, Dict, Queue, Set, named
 from replog.objects.recipes.barriers import Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.testing import check_state_machine
-from tests.hunting import fresh_seeds
+from tests.sweeps import fresh_seeds
 from tests.unit.objects.samples import Accounts, Payment, alone, apply, encoded
 
 
@@ -276,7 +276,7 @@ def test_the_rules_of_state_machines_hold_for_replicated_objects() -> None:
     check(seeds=0, processes=False)
 
 
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_the_rules_hold_in_processes_and_simulated_clusters_too() -> None:
     for seed in fresh_seeds():

@@ -17,7 +17,7 @@ from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import frames_of, payload_of, read_all
 from replog.testing.disks.storage_script import INCARNATION, SCRIPTS, observe, open_storage, states
 from replog.types import HardState
-from tests.hunting import sweep
+from tests.sweeps import sweep
 
 
 def check(image: Image, marks: Sequence[object]) -> bool:

@@ -31,7 +31,7 @@ from replog.testing.disks.storage_samples import (
 )
 from replog.testing.disks.storage_script import SCRIPTS, observe, open_storage, states
 from replog.types import HardState, SnapshotMeta
-from tests.hunting import sweep
+from tests.sweeps import sweep
 from tests.unit.storage.support import nothing
 
 

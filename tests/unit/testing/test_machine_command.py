@@ -14,7 +14,7 @@ from replog.testing.command import main
 from tests import ROOT
 from tests.unit.testing.machines import COMMANDS, QUERIES
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 HERE = "tests.unit.testing.machines"
 

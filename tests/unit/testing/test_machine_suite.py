@@ -17,11 +17,11 @@ from replog.testing.machines.determinism import NotAStateMachine, compare_proces
 from replog.testing.machines.workload import CommandsWorkload, FaultOfReplog
 from replog.testing.mutants import ALL, planted
 from replog.testing.simulator.world.kv_workload import KvMachine
-from tests.hunting import sweep
+from tests.sweeps import sweep
 from tests.unit.testing import machines
 from tests.unit.testing.machines import COMMANDS, QUERIES, Reminds, Teams
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 HERE = "tests.unit.testing.machines"
 

@@ -13,7 +13,7 @@ from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
 from replog.testing.simulator.world.faults import Weather
 
-pytestmark = [pytest.mark.hunt, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 BY_NAME = {mutant.name: mutant for mutant in ALL}
 STORMY = Weather(

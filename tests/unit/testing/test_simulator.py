@@ -18,7 +18,7 @@ from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.simulator.world.coverage import EXPECTED, STRIKES, Coverage
 from replog.testing.simulator.world.faults import ALL_PROFILES, DIRECTED, PROFILES, Weather, draw_weather
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 # --- Replay
 
@@ -46,7 +46,7 @@ _REPLAYED = {"everything"}
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "profile", [pytest.param(name, marks=() if name in _REPLAYED else pytest.mark.hunt) for name in ALL_PROFILES]
+    "profile", [pytest.param(name, marks=() if name in _REPLAYED else pytest.mark.long) for name in ALL_PROFILES]
 )
 def test_a_plan_is_the_same_run_every_time(profile: str) -> None:
     plan = Plan(seed=5, profile=profile, storm_seconds=1.5)

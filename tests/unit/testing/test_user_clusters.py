@@ -30,7 +30,7 @@ from tests import ROOT
 from tests.unit.objects.samples import Flags
 from tests.unit.replica.harness import Register
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 FLAGS = Flags()
 

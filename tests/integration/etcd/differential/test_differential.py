@@ -11,10 +11,10 @@ from unittest.mock import patch
 import pytest
 
 from replog.kv.etcd.services import keys
-from tests.hunting import SECONDS
 from tests.integration.etcd.differential.differences import INTENDED
 from tests.integration.etcd.differential.session import session
 from tests.integration.etcd.stores import ETCD
+from tests.sweeps import SECONDS
 
 needs_etcd = pytest.mark.skipif(shutil.which(ETCD) is None, reason="etcd is not installed")
 
@@ -31,11 +31,11 @@ async def test_one_seed_gives_the_same_responses(tmp_path):
 
 
 @needs_etcd
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(SECONDS + 300)
 async def test_many_seeds_give_the_same_responses(tmp_path):
     """The seeds are fixed: a new one may find a quirk of etcd, which must not fail a build."""
-    seed = first = int(os.environ.get("REPLOG_HUNT_SEED", "2"))
+    seed = first = int(os.environ.get("REPLOG_SWEEP_SEED", "2"))
     deadline = time.monotonic() + SECONDS
     while seed < first + 3 or time.monotonic() < deadline:
         async with session(tmp_path / "etcd", seed) as both:
@@ -45,7 +45,7 @@ async def test_many_seeds_give_the_same_responses(tmp_path):
 
 
 @needs_etcd
-@pytest.mark.hunt
+@pytest.mark.long
 @pytest.mark.timeout(300)
 async def test_a_planted_difference_is_found(tmp_path):
     async with session(tmp_path, seed=1) as both:

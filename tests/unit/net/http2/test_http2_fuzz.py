@@ -25,7 +25,7 @@ from tests.unit.net.http2 import frames_of_http2 as f
 from tests.unit.net.wire import RawClient, Site
 
 SEEDS = 60
-HUNT_SECONDS = float(os.environ.get("REPLOG_HUNT_SECONDS", "60"))
+SWEEP_SECONDS = float(os.environ.get("REPLOG_SWEEP_SECONDS", "60"))
 ANSWERED = ("Echo", "Talk")
 
 
@@ -221,12 +221,12 @@ async def test_random_clients(kind: Callable[[int], Awaitable[None]], caplog: py
         await hold(kind, seed, caplog)
 
 
-@pytest.mark.hunt
-@pytest.mark.timeout(HUNT_SECONDS + 60)
+@pytest.mark.long
+@pytest.mark.timeout(SWEEP_SECONDS + 60)
 @pytest.mark.parametrize("kind", [honest, lying])
 @pytest.mark.usefixtures("own_clock")
 async def test_many_random_clients(kind: Callable[[int], Awaitable[None]], caplog: pytest.LogCaptureFixture) -> None:
-    until, first = time.monotonic() + HUNT_SECONDS, random.SystemRandom().randrange(2**40)
+    until, first = time.monotonic() + SWEEP_SECONDS, random.SystemRandom().randrange(2**40)
     seed = first
     while time.monotonic() < until:
         seed += 1

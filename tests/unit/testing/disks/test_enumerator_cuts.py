@@ -16,10 +16,10 @@ from replog import wal
 from replog.errors import WalDamaged, WalEntryDamaged, WalFormatUnknown, WalHeaderDamaged, WalLengthDamaged
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
-from tests.hunting import sweep
 from tests.log_workloads import payload, read_all, small_options
+from tests.sweeps import sweep
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 PAIRS = list(zip(LengthEncoding, cycle(ChecksumType), strict=False))

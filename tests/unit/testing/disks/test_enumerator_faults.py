@@ -17,10 +17,10 @@ from replog import wal
 from replog.errors import DiskFull, StorageError, WalError
 from replog.testing.disks.enumerator import Image, Mark, Marked, RecordingFileSystem, check_record, record_run
 from replog.wal import ChecksumType, LengthEncoding
-from tests.hunting import sweep
 from tests.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
+from tests.sweeps import sweep
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 OPTIONS = small_options(LengthEncoding.UINT32, ChecksumType.CRC32)
 CHANGES = tuple(kind for kind in CALL_KINDS if kind != "make_dirs")

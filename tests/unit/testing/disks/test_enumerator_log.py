@@ -17,7 +17,6 @@ from replog.filesystem import FileSystem
 from replog.testing.disks.enumerator import Coverage, Image, Mark, Marked, crash_images, enumerate_crashes, record_run
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding
-from tests.hunting import sweep
 from tests.log_workloads import (
     DIRECTORY,
     WORKS,
@@ -26,8 +25,9 @@ from tests.log_workloads import (
     append_over_two_rollovers,
     small_options,
 )
+from tests.sweeps import sweep
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 PAIRS = list(zip(LengthEncoding, cycle(ChecksumType), strict=False))
@@ -178,9 +178,9 @@ def test_the_oracle_finds_an_acknowledged_entry_that_is_missing() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(0)
-def test_hunt_for_a_crash_that_breaks_a_promise() -> None:
-    deadline = monotonic() + float(os.environ.get("REPLOG_HUNT_SECONDS", "5"))
-    seed, total = int(os.environ.get("REPLOG_HUNT_SEED", "1")), Coverage()
+def test_sweep_for_a_crash_that_breaks_a_promise() -> None:
+    deadline = monotonic() + float(os.environ.get("REPLOG_SWEEP_SECONDS", "5"))
+    seed, total = int(os.environ.get("REPLOG_SWEEP_SEED", "1")), Coverage()
     while monotonic() < deadline:
         chance = Random(seed)
         encoding, checksum = chance.choice(SETTINGS)
@@ -197,6 +197,6 @@ def test_hunt_for_a_crash_that_breaks_a_promise() -> None:
             total.add(enumerate_crashes(case.run, case.check, random_per_prefix=4, seed=seed, images_max=600))
             total.add(crash_twice(case, chance, 5, 40))
         except AssertionError as error:
-            raise AssertionError(f"REPLOG_HUNT_SEED={seed}, {case}: {error}") from error
+            raise AssertionError(f"REPLOG_SWEEP_SEED={seed}, {case}: {error}") from error
         seed += 1
     assert_met(total, "Created", "Written", "Renamed", "DirectorySynced", "Synced")

@@ -20,7 +20,7 @@ from replog.testing.histories.models import RegisterModel
 from replog.testing.histories.verdict import Verdict
 from tests.unit.testing.histories.histories import concurrent_history, hard_history
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 
 def op(

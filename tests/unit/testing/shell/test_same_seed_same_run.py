@@ -13,7 +13,7 @@ import pytest
 
 from replog.testing.shell import VirtualLoop, network, run
 
-pytestmark = pytest.mark.hunt
+pytestmark = pytest.mark.long
 
 NAMES = ("n1", "n2", "n3", "n4")
 

@@ -16,7 +16,7 @@ from replog.cli.wal.repair import plan_repair, repair
 from replog.errors import WalDamaged
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
-from tests.hunting import sweep
+from tests.sweeps import sweep
 from tests.unit.wal.support import SMALL, WatchedFileSystem, all_of, codec, flipped, path, segment
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))

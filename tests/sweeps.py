@@ -1,4 +1,4 @@
-"""Seeds and parameters of the long tests (`-m hunt`)."""
+"""Seeds and parameters of the long tests (`-m long`)."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Final
 
 import pytest
 
-SECONDS: Final = float(os.environ.get("REPLOG_HUNT_SECONDS", "60"))
+SECONDS: Final = float(os.environ.get("REPLOG_SWEEP_SECONDS", "60"))
 """The time budget of each seed sweep."""
-FIRST_SEED: Final = os.environ.get("REPLOG_HUNT_SEED")
+FIRST_SEED: Final = os.environ.get("REPLOG_SWEEP_SEED")
 """Where each sweep begins. CI sets it, so that its result does not depend on luck."""
 
 
@@ -35,6 +35,6 @@ def sweep(values: Iterable[object], *, always: Iterable[object] | None = None) -
     return [
         value
         if value in always
-        else pytest.param(*(value if type(value) is tuple else [value]), marks=pytest.mark.hunt)
+        else pytest.param(*(value if type(value) is tuple else [value]), marks=pytest.mark.long)
         for value in values
     ]
