@@ -15,7 +15,9 @@ VERSION_2: Final = 2
 """In force until a log records another one: earlier releases did not record a version."""
 VERSION_3: Final = 3
 """Request limits are checked before a command is proposed, and not in `apply`."""
-NEWEST_VERSION: Final = VERSION_3
+VERSION_4: Final = 4
+"""Members repair each other, and replicated objects record their schema."""
+NEWEST_VERSION: Final = VERSION_4
 """The newest one that this release supports."""
 
 
