@@ -72,7 +72,7 @@ class QueryWaiters(Protocol):
     """Called when a query starts waiting, and `left` when it stops. The node sets both."""
     left: Callable[[], None]
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Check for changes that no command has announced, as after a snapshot was restored."""
 
     async def hold_back(self, request: bytes, seconds: float) -> bytes:

@@ -13,7 +13,7 @@ from replog.blocking.node import close_forgotten, state_of
 from replog.client.client import ReplogClient as AsyncClient
 from replog.client.requests import Consistency, Result
 from replog.errors import ClientClosed
-from replog.security.finding import Tls
+from replog.security.discovery import Tls
 from replog.types import Index
 
 
@@ -52,7 +52,7 @@ class ReplogClient(BlockingAccess):
         - `follow_leader`: False stays with the given node, so that stale reads show its state.
         - `through_others`: forward commands through another node if the leader is unreachable.
         - `tls`: the directory or files of the client certificate; empty for plaintext. None uses
-          the lookup of `replog.security.finding`.
+          the lookup of `replog.security.discovery`.
         """
         self._client = self._access = AsyncClient(
             addresses,

@@ -26,7 +26,7 @@ from replog.config import AUTHORITY_FILE, CertificateFiles
 from replog.errors import ConfigError
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, shown
-from replog.security.finding import DIRECTORY_DEFAULT, directories_with
+from replog.security.discovery import DIRECTORY_DEFAULT, directories_with
 from replog.security.identity import Role
 from replog.security.revocation import revoke as revoke_certificates
 from replog.server.local_certificates import certify

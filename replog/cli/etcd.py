@@ -27,7 +27,7 @@ from replog.kv.mirror.targets import Adopting, Putting
 from replog.kv.mirror.users import Users, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.rpc.channel import channel_options, open_channel
-from replog.security.finding import DIRECTORY_DEFAULT
+from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.validation import parsing
 
 app = typer.Typer(

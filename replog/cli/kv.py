@@ -24,7 +24,7 @@ from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout
 from replog.cli.output import JSON_OPTION, Form, emit_one, say, write_data
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
-from replog.security.finding import DIRECTORY_DEFAULT
+from replog.security.discovery import DIRECTORY_DEFAULT
 
 app = typer.Typer(
     name="kv",

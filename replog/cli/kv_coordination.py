@@ -32,7 +32,7 @@ from replog.kv.commands import (
     end_of,
 )
 from replog.kv.lock import KeyValueLock
-from replog.security.finding import DIRECTORY_DEFAULT
+from replog.security.discovery import DIRECTORY_DEFAULT
 
 app = typer.Typer(rich_markup_mode=None)
 lease_app = typer.Typer(

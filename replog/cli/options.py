@@ -14,7 +14,7 @@ from replog.cli.output import say
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.description import WARNING_DAYS, remaining, valid_until
-from replog.security.finding import DIRECTORY_DEFAULT, chosen, of_local_cluster
+from replog.security.discovery import DIRECTORY_DEFAULT, chosen, of_local_cluster
 from replog.server.cluster_lock import is_stopped
 from replog.server.local import LocalCluster
 from replog.text.escaping import quote

@@ -24,7 +24,7 @@ from replog.cli.rendering import styled
 from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.security.finding import DIRECTORY_DEFAULT
+from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.server.cluster_lock import lock_cluster
 from replog.server.config_file import known_variables
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted

@@ -29,7 +29,7 @@ from replog.net.streams import INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICA
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import error_of
-from replog.security.finding import Tls, chosen
+from replog.security.discovery import Tls, chosen
 from replog.security.trust import Trust
 from replog.types import NodeId
 from replog.validation.arguments import check_seconds, check_sequence, check_type

@@ -171,9 +171,9 @@ class Deadlines:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_ends = deadline
-        self._timer = asyncio.get_running_loop().call_at(deadline, self._look)
+        self._timer = asyncio.get_running_loop().call_at(deadline, self._expire)
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         self._timer, self._timer_ends = None, math.inf
         now = asyncio.get_running_loop().time() + _CLOCK_SECONDS
         try:

@@ -35,7 +35,7 @@ from replog.config import check_address, check_choice
 from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
 from replog.net.certificates import Certificates
 from replog.objects.access import ObjectAccess, query_of
-from replog.security.finding import Tls, chosen
+from replog.security.discovery import Tls, chosen
 from replog.types import INDEX_MAX, Index, Numbers, Page
 from replog.validation.arguments import (
     check_bytes,

@@ -18,7 +18,7 @@ from replog.cli.kv_common import TIMEOUT_SECONDS, ask, key_of
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, say
 from replog.kv.commands import Delete, Deleted
-from replog.security.finding import CLUSTER_FILE, DIRECTORY_DEFAULT
+from replog.security.discovery import CLUSTER_FILE, DIRECTORY_DEFAULT
 from replog.server.cluster_lock import lock_cluster
 from replog.server.local import LocalCluster
 from replog.system.ownership import keeping_owner

@@ -18,6 +18,7 @@ MODULES: Final = {
     "replog.metrics": "replog.node.metrics.collector",
     "replog.metrics.collector": "replog.node.metrics.collector",
     "replog.raft.membership": "replog.raft.rules.membership",
+    "replog.security.finding": "replog.security.discovery",
     "replog.snapshot": "replog.storage.snapshots.store",
     "replog.snapshot.store": "replog.storage.snapshots.store",
     "replog.storage.disk": "replog.storage.data_directory",

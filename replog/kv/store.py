@@ -64,7 +64,7 @@ from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, read_state
 from replog.kv.steps import finished
 from replog.kv.transactions import Transactions, check_operation, check_rules
-from replog.kv.versions import MARK_MASK, VERSION_BYTES, History, Place, Version, Versions, written_to
+from replog.kv.versions import MARK_MASK, VERSION_BYTES, Cursor, History, Version, Versions, written_to
 from replog.kv.watch import WatchHub
 from replog.statemachine import BuiltInStateMachine, CommandError, beyond_loss
 from replog.types import Declined, Entry, Index, Term, Time
@@ -382,7 +382,7 @@ class KeyValueStore(BuiltInStateMachine):
     def find(self, wanted: Range | Changes | Transaction) -> Answer:
         """Answer a decoded query. Raises `InvalidCommand` or a `StoreRefusal`."""
         if isinstance(wanted, Transaction):
-            return self.look(wanted)
+            return self.evaluate(wanted)
         check_key(wanted.key)
         if isinstance(wanted, Changes):
             return Answer(self.revision, self._changes(wanted))
@@ -420,19 +420,19 @@ class KeyValueStore(BuiltInStateMachine):
         next(started)
         return started
 
-    def look(self, transaction: Transaction) -> Answer:
+    def evaluate(self, transaction: Transaction) -> Answer:
         """Answer a read-only transaction. Raises like `find`."""
-        return finished(self.look_in_steps(transaction))
+        return finished(self.evaluate_in_steps(transaction))
 
-    def look_in_steps(self, transaction: Transaction, *, encodes: bool = False) -> Generator[None, None, Answer]:
-        """As `look`, at the current revision. See `_in_steps`.
+    def evaluate_in_steps(self, transaction: Transaction, *, encodes: bool = False) -> Generator[None, None, Answer]:
+        """As `evaluate`, at the current revision. See `_in_steps`.
 
         `encodes`: as for `Transactions.run`.
         """
         check_operation(transaction)
         newest, answers = self.revision, []
 
-        def look() -> Iterator[None]:
+        def steps() -> Iterator[None]:
             result, revision = yield from self._transactions.run(transaction, newest, encodes=encodes)
             assert revision == newest
             answers.append(Answer(revision, result))
@@ -441,16 +441,16 @@ class KeyValueStore(BuiltInStateMachine):
             yield from steps
             return answers[0]
 
-        return answer(self._in_steps(look(), self.versions.compacted, None))
+        return answer(self._in_steps(steps(), self.versions.compacted, None))
 
     def _changes(self, wanted: Changes) -> Changed:
         """One page of changes. It is empty if this node has not reached the revision yet."""
         since, versions = max(1, wanted.since), self.versions
         if since < (versions.kept if wanted.goes_on else versions.compacted):
             raise RevisionCompacted(since, versions.compacted)
-        place = Place(since, max(0, wanted.skipped))
-        found, place = written_to(versions, wanted.key, wanted.end, place, self.revision, PAGE_BYTES_MAX)
-        return Changed([version.item for version in found], *place)
+        cursor = Cursor(since, max(0, wanted.skipped))
+        found, cursor = written_to(versions, wanted.key, wanted.end, cursor, self.revision, PAGE_BYTES_MAX)
+        return Changed([version.item for version in found], *cursor)
 
     def pages(self, wanted: Range, page_bytes_max: int) -> Iterator[Found]:
         """Yield a range of any size in pages, all at one revision. Raises like `find`.
@@ -489,7 +489,7 @@ class KeyValueStore(BuiltInStateMachine):
         if isinstance(wanted, Range) and (wanted.end or wanted.revision):
             return _answer_in_steps(self.revision, self.read(_one_page(wanted)))
         if isinstance(wanted, Transaction):
-            return _encoded(self.look_in_steps(wanted, encodes=True))
+            return _encoded(self.evaluate_in_steps(wanted, encodes=True))
         return encode_answer(self.find(wanted))
 
     def _query_batch(self, requests: Sequence[bytes], query: Callable[[bytes], _T]) -> list[bytes | Exception | _T]:

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from replog.config import CALLER_BYTES_DEFAULT
 from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
-from replog.kv.versions import Place, Removal, Version, Versions, written_to
+from replog.kv.versions import Cursor, Removal, Version, Versions, written_to
 from replog.kv.watchers import ByKey, Watchers
 from replog.net.quotas import RequestQuota, bytes_for
 
@@ -113,9 +113,9 @@ class WatchHub:
         self._parts_bytes = 0
         self._parts_bytes_max = bytes_for("history for watches", caller_bytes_max)
         self._is_due = False
-        store.on_written = self.look
+        store.on_written = self.poll
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Schedule the delivery of any new writes for the next loop iteration."""
         if not self.watches:
             # No watches. An extra loop iteration would make a single write 10% more expensive.
@@ -137,7 +137,7 @@ class WatchHub:
             for queue in woken:
                 queue.on_news()
         if self._round is None:
-            self.look()
+            self.poll()
         else:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._deliver)
@@ -240,7 +240,7 @@ class WatchHub:
             return request
         if not isinstance(wanted, Changes) or wanted.skipped or not wanted.key:
             return request
-        self.look()
+        self.poll()
         queue = WatchQueue(self, None)  # the session has counted the request
         watch = queue.watch(wanted.key, wanted.end, max(1, wanted.since))
         watch.goes_on |= wanted.goes_on
@@ -249,7 +249,7 @@ class WatchHub:
                 with self.store.changing:
                     if not self.has_history_of(watch) or queue.catch_up(watch, 0) or queue.behind:
                         return request
-            self.look()
+            self.poll()
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     while not queue and not queue.behind:
@@ -401,9 +401,9 @@ class WatchQueue:
         A watch that has caught up rejoins the hub. Check `WatchHub.has_history_of` first.
         """
         watch.goes_on = True
-        hub, place = self.hub, Place(watch.next, watch.skipped)
+        hub, cursor = self.hub, Cursor(watch.next, watch.skipped)
         found, (watch.next, watch.skipped) = written_to(
-            hub.store.versions, watch.key, watch.end, place, hub.delivered, bytes_max
+            hub.store.versions, watch.key, watch.end, cursor, hub.delivered, bytes_max
         )
         self.behind.pop(watch, None)
         if watch.next > hub.delivered:

@@ -80,12 +80,12 @@ class Certificates:
 
     def for_server(self) -> ssl.SSLContext:
         """The server context. It requests a client certificate, but does not require one."""
-        self.look()
+        self.poll()
         assert self._server is not None, "these certificates are for a client only"
         return self._server
 
     def for_client(self) -> ssl.SSLContext:
-        self.look()
+        self.poll()
         return self._client
 
     @property
@@ -93,7 +93,7 @@ class Certificates:
         """Seconds until the certificate expires; negative if it has."""
         return (self.valid_until - datetime.now(UTC)).total_seconds()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Reload changed files, and warn of an approaching expiry.
 
         This is rate-limited, so it is cheap to call often.

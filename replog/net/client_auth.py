@@ -65,7 +65,7 @@ class ClientAuthenticator:
         self._next_end = min(self._next_end, trust.ends(credential))
         self._audit.session(slot.peer, slot.caller)
 
-    def look(self, removed: Collection[NodeId] = ()) -> None:
+    def poll(self, removed: Collection[NodeId] = ()) -> None:
         """Close connections whose certificate is no longer valid. This is cheap to call often.
 
         Nodes that were `removed` also lose their client connections.

@@ -46,7 +46,7 @@ _LIFE_SECONDS: Final = 0.1
 """While a large frame is arriving, an unsolicited pong is sent at this interval."""
 _CLOSE_SECONDS_MAX: Final = 5.0
 """Time without progress allowed for flushing on close."""
-_LOOKS: Final = 4
+_CHECKS: Final = 4
 """Keepalive checks per timeout period."""
 
 
@@ -104,7 +104,7 @@ class Frames(asyncio.Protocol):
         """Written data is waiting for the other end to read."""
         self._error: Exception | None = None
         self._is_paused = False
-        self._is_going_on_later = False
+        self._is_resume_scheduled = False
         """Complete frames in `_partial` are deferred to the next iteration."""
         self._is_heard = True
         """Data has arrived since the last keepalive check."""
@@ -139,7 +139,7 @@ class Frames(asyncio.Protocol):
             transport.writelines([LENGTH.pack(sum(map(len, pieces))), *pieces])
         self._is_owed = True
         if self._watch is None:
-            self._look_later()
+            self._schedule_check()
         return not self.is_blocked
 
     def close(self, status: int = 0, text: str = "") -> None:
@@ -177,7 +177,7 @@ class Frames(asyncio.Protocol):
         if self._is_paused:
             self._is_paused = False
             self._piled_up_max += int(2 * (asyncio.get_running_loop().time() - self._paused_at) / _LIFE_SECONDS)
-        if self._transport is not None and not self._transport.is_closing() and not self._is_going_on_later:
+        if self._transport is not None and not self._transport.is_closing() and not self._is_resume_scheduled:
             self._transport.resume_reading()
 
     @property
@@ -192,7 +192,7 @@ class Frames(asyncio.Protocol):
         # until the end of the iteration, after the owner's sync.
         self._transport.set_write_buffer_limits(high=0)
         if self._is_waiting():
-            self._look_later()
+            self._schedule_check()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
@@ -262,17 +262,17 @@ class Frames(asyncio.Protocol):
             self._transport.abort()
 
     def _go_on_later(self) -> None:
-        if not self._is_going_on_later and self._transport is not None:
-            self._is_going_on_later = True
+        if not self._is_resume_scheduled and self._transport is not None:
+            self._is_resume_scheduled = True
             self._transport.pause_reading()
-            asyncio.get_running_loop().call_soon(self._go_on)
+            asyncio.get_running_loop().call_soon(self._resume)
 
-    def _go_on(self) -> None:
-        self._is_going_on_later = False
+    def _resume(self) -> None:
+        self._is_resume_scheduled = False
         if self._transport is None or self._transport.is_closing():
             return
         self.data_received(b"")
-        if not self._is_going_on_later and not self._is_paused:
+        if not self._is_resume_scheduled and not self._is_paused:
             self.resume_reading()
 
     def _count(self) -> None:
@@ -353,10 +353,10 @@ class Frames(asyncio.Protocol):
 
     # -- keepalive --------------------------------------------------------------------------------
 
-    def _look_later(self) -> None:
-        self._watch = asyncio.get_running_loop().call_later(self.silence_seconds_max / _LOOKS, self._look)
+    def _schedule_check(self) -> None:
+        self._watch = asyncio.get_running_loop().call_later(self.silence_seconds_max / _CHECKS, self._check_activity)
 
-    def _look(self) -> None:
+    def _check_activity(self) -> None:
         """Check for activity: received data, or progress on unsent data. Ping if any is due.
 
         Silence is not counted while reading is paused. It is counted in checks, not seconds, so
@@ -374,7 +374,7 @@ class Frames(asyncio.Protocol):
                 return  # idle; the next write restarts the timer
         else:
             self._silent_looks += 1
-            if self._silent_looks >= _LOOKS - 1 and self._gives_up():
+            if self._silent_looks >= _CHECKS - 1 and self._gives_up():
                 unread = f"; {waiting} bytes unsent" if waiting else ""
                 if self._slot is not None:
                     self._slot.count_timeout()
@@ -384,4 +384,4 @@ class Frames(asyncio.Protocol):
             transport.write(_PING)
             self._is_owed = False
         self._is_heard = False
-        self._look_later()
+        self._schedule_check()

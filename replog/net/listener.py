@@ -112,13 +112,13 @@ class Listener:
             with taken.dup() as same:
                 same.listen(_BACKLOG)
 
-    def look(self, removed: Collection[NodeId] = ()) -> None:
+    def poll(self, removed: Collection[NodeId] = ()) -> None:
         """Close connections whose certificate is no longer valid. Call this periodically.
 
         `removed` are the nodes that have left the cluster since the last call.
         """
         if self._authenticator is not None:
-            self._authenticator.look(removed)
+            self._authenticator.poll(removed)
 
     async def stop(self, grace_seconds: float = 0.5) -> None:
         """Stop accepting, and let open connections finish their requests.

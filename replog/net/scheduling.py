@@ -87,10 +87,10 @@ class DecodeBudget:
             self._begin()
         return connection in self._bursts
 
-    def enqueue(self, client: str, connection: object, waiting_bytes: int, go_on: Callable[[], None]) -> None:
-        """Call `go_on` when it is the turn of `connection`. The budget must be exhausted."""
+    def enqueue(self, client: str, connection: object, waiting_bytes: int, resume: Callable[[], None]) -> None:
+        """Call `resume` when it is the turn of `connection`. The budget must be exhausted."""
         assert not self.is_left
-        self._lines.setdefault((client, waiting_bytes <= SHORT_BYTES_MAX), {})[connection] = go_on
+        self._lines.setdefault((client, waiting_bytes <= SHORT_BYTES_MAX), {})[connection] = resume
 
     def leave(self, client: str, connection: object) -> None:
         """Drop all references to a closed connection."""
@@ -218,20 +218,20 @@ class CancellationQueue:
     def add(self, task: asyncio.Task[None]) -> None:
         """Cancel `task`: now, or in a later iteration."""
         if not self._count:
-            task.get_loop().call_soon(self._go_on)
+            task.get_loop().call_soon(self._resume)
         if self._count < self._AT_ONCE:
             self._count += 1
             task.cancel()
         else:
             self._line.append(task)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         line = self._line
         self._count = min(len(line), max(self._AT_ONCE, len(line) // self._PART))
         for _ in range(self._count):
             line.popleft().cancel()
         if self._count:
-            asyncio.get_running_loop().call_soon(self._go_on)
+            asyncio.get_running_loop().call_soon(self._resume)
 
 
 _BACKGROUND_RUN_SECONDS: Final = 0.002

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 from typing import Final
 
-from replog.security.finding import nearby
+from replog.security.discovery import nearby
 from replog.text.escaping import quote
 
 _THEIRS: Final = {

@@ -19,7 +19,7 @@ from replog.raft.events import (
     TransferEnded,
 )
 from replog.replica.effects import Observe
-from replog.replica.events import MessageRejected, ShutOut, StateDiverged, StateRepaired
+from replog.replica.events import Fenced, MessageRejected, StateDiverged, StateRepaired
 from replog.storage.interface import Storage
 from replog.storage.repairs import Repair
 from replog.text.loggers import named_logger
@@ -144,7 +144,7 @@ def log_events(node: NodeId) -> Callable[[Observe], None]:
                     )
                 case MessageRejected(source=source, reason=reason):
                     logger.warning("%s: dropped an invalid message from %s: %s", node, source, reason)
-                case ShutOut(reason=reason):
+                case Fenced(reason=reason):
                     logger.error("%s: %s", node, reason)
                 case _:
                     pass

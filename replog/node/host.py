@@ -292,20 +292,20 @@ class Host:
             self._audit.say_left_out()
             say_left_out()
             if self._certificates is not None:
-                self._certificates.look()
+                self._certificates.poll()
                 removed = self._roles.removed()
                 for listener in self._listeners:
-                    listener.look(removed)
-            self._look_at_health()
+                    listener.poll(removed)
+            self._update_health()
             self.identity.epoch = self._replica.core.membership.epoch
             await asyncio.sleep(_HEALTH_SECONDS)
 
-    def _look_at_health(self) -> None:
+    def _update_health(self) -> None:
         self._health_service.set_serving(serving=not self._node.not_ready_reason())
 
     def _check_health(self, call: UnaryCall, data: bytes) -> None:
         """Answer with the current health, not that of the last housekeeping round."""
-        self._look_at_health()
+        self._update_health()
         self._health_service.check(call, data)
 
     def _not_alive_reason(self) -> str:

@@ -178,7 +178,7 @@ class Node(ObjectAccess):
         owner = self._group.connect(replica, host, self._observers)
         if (waiters := self._query_waiters) is not None:
             waiters.joined, waiters.left = owner.commit_waiters.join, owner.commit_waiters.leave
-            owner.after_restore = waiters.look
+            owner.after_restore = waiters.poll
         await host.start(owner)
         self._group.start()
         if self._objects is not None:

@@ -24,7 +24,7 @@ from replog.replica.effects import Observe
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.types import NodeId
 
-_LOOK_SECONDS: Final = 1.0
+_POLL_SECONDS: Final = 1.0
 """All waiters are re-evaluated at this interval, since a snapshot notifies none of them."""
 _LOOKS_SECONDS_MAX: Final = 0.002
 """The longest time that re-evaluation may block the loop."""
@@ -57,17 +57,17 @@ class NodeObjects:
         """Waiters still to be evaluated in this round, the next one last."""
         self._has_changed = False
         """The state has changed since this round began."""
-        self._looks_at = 0.0
+        self._polls_at = 0.0
         """The earliest loop time for the next evaluation."""
-        self._will_look: asyncio.TimerHandle | None = None
-        self._looks_anyway: asyncio.TimerHandle | None = None
+        self._next_poll: asyncio.TimerHandle | None = None
+        self._poll_timer: asyncio.TimerHandle | None = None
         """Runs while there are waiters."""
         self._group: Group | None = None
         self._task: asyncio.Task[None] | None = None
         for each in machine.hosted.values():
             assert each.instance._replog is not None
             each.instance._replog.on_notify = self._notify
-        machine.changed = self._look
+        machine.changed = self._poll
         machine.announced = self._news.set
 
     def start(self, group: Group) -> None:
@@ -116,17 +116,17 @@ class NodeObjects:
             with owner.commit_waiters:
                 if not _may_look(owner.gate):
                     self._notify(key)
-                    self._look()
+                    self._poll()
                 elif is_worker:
                     self._offer_jobs()
                 else:
-                    self._look_for(future)
+                    self._poll_for(future)
                 if not future.done() and seconds:
-                    if self._looks_anyway is None:
-                        self._look_anyway()
+                    if self._poll_timer is None:
+                        self._poll_anyway()
                     await asyncio.wait([future], timeout=seconds)
                     if not future.done() and _may_look(owner.gate):
-                        self._look_for(future)
+                        self._poll_for(future)
                 return future.result() if future.done() else None
         finally:
             del self._waiting[future]
@@ -147,31 +147,31 @@ class NodeObjects:
 
     def _offer_again(self) -> None:
         self._offers_again = None
-        self._look()
+        self._poll()
 
-    def _look_anyway(self) -> None:
-        self._looks_anyway = None
+    def _poll_anyway(self) -> None:
+        self._poll_timer = None
         if self._waiting:
-            self._looks_anyway = asyncio.get_running_loop().call_later(_LOOK_SECONDS, self._look_anyway)
+            self._poll_timer = asyncio.get_running_loop().call_later(_POLL_SECONDS, self._poll_anyway)
             self._notified = dict.fromkeys(self._by_key)
-            self._look()
+            self._poll()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """The state has changed: re-evaluate the waiters, within their time budget."""
         if not self._waiting:
             return
         self._has_changed = True
-        if self._will_look is None:
-            if asyncio.get_running_loop().time() < self._looks_at:
-                self._look_later()
+        if self._next_poll is None:
+            if asyncio.get_running_loop().time() < self._polls_at:
+                self._poll_later()
             else:
-                self._look_now()
+                self._poll_now()
 
-    def _look_later(self) -> None:
-        self._will_look = asyncio.get_running_loop().call_at(self._looks_at, self._look_now)
+    def _poll_later(self) -> None:
+        self._next_poll = asyncio.get_running_loop().call_at(self._polls_at, self._poll_now)
 
-    def _look_now(self) -> None:
-        self._will_look = None
+    def _poll_now(self) -> None:
+        self._next_poll = None
         assert self._group is not None
         try:
             may_look = _may_look(self._group.started().gate)
@@ -184,8 +184,8 @@ class NodeObjects:
             self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies no waiter
             if not self._waiting:
                 return
-            self._looks_at = began + self._group.cluster.tick_ms / 1000
-            self._look_later()
+            self._polls_at = began + self._group.cluster.tick_ms / 1000
+            self._poll_later()
             return
         if not self._left:
             self._notified[None] = None
@@ -196,18 +196,18 @@ class NodeObjects:
             if self._notified:  # the newest first, so that a handover does not wait behind a sweep
                 self._left.update(dict.fromkeys(reversed(self._by_key.get(self._notified.popitem()[0], {}))))
             if self._left:
-                self._look_for(self._left.popitem()[0])
+                self._poll_for(self._left.popitem()[0])
             ended = clock()
-        self._looks_at = ended + _PAUSE_SHARE * (ended - began)
+        self._polls_at = ended + _PAUSE_SHARE * (ended - began)
         if self._notified or self._left or self._has_changed:
-            self._look_later()
+            self._poll_later()
 
     def _end_waiting(self, error: NodeStopped) -> None:
         for future in self._waiting:
             if not future.done():
                 future.set_exception(error)
 
-    def _look_for(self, future: asyncio.Future[object]) -> None:
+    def _poll_for(self, future: asyncio.Future[object]) -> None:
         query = self._waiting.get(future)
         if query is None or future.done():
             return

@@ -177,7 +177,7 @@ class Hosted:
 
     def query(self, method: Method, arguments: tuple[Any, ...]) -> Any:
         """Run a query. Raises `WrongClass` if it changed the state."""
-        return self._look(method.name, "is a query", method.run, *arguments)
+        return self._run_read_only(method.name, "is a query", method.run, *arguments)
 
     def wakes_at(self) -> int | None:
         """Call the object's `wakes_at`.
@@ -186,7 +186,7 @@ class Hosted:
         objects still wake up.
         """
         try:
-            time: int | None = self._look(f"{self.name}.wakes_at", "only looks", _asked)
+            time: int | None = self._run_read_only(f"{self.name}.wakes_at", "only looks", _asked)
         except BaseException as error:
             pass_on_ctrl_c(error)
             if self._is_blamed:
@@ -196,7 +196,7 @@ class Hosted:
         self._is_blamed = False
         return time
 
-    def _look(self, name: str, what: str, function: Callable[..., Any], *arguments: Any) -> Any:
+    def _run_read_only(self, name: str, what: str, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call the read-only `function`, and roll back any change that it is seen to make.
 
         Such a change would exist on this node only.

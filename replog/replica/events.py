@@ -9,7 +9,7 @@ from replog.types import Index, NodeId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ShutOut:
+class Fenced:
     """This node is fenced: the cluster was recovered without it, in a higher epoch."""
 
     reason: str
@@ -43,5 +43,5 @@ class StateRepaired:
     index: Index
 
 
-Event = CoreEvent | MessageRejected | ShutOut | StateDiverged | StateRepaired
+Event = CoreEvent | MessageRejected | Fenced | StateDiverged | StateRepaired
 """What an `Observe` carries."""

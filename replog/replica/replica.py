@@ -37,7 +37,7 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.clock import Clock, grace_ms
 from replog.replica.effects import Effect, Fail, Observe, Persist, Send
-from replog.replica.events import ShutOut
+from replog.replica.events import Fenced
 from replog.replica.guards.bootstrap import Bootstrap
 from replog.replica.guards.epoch import EpochGuard
 from replog.replica.guards.incarnations import Incarnations
@@ -322,7 +322,7 @@ class Replica:
         while self.core.has_ready():
             yield from self._carry_out(self.core.ready())
         yield from self._pending_reads.fail(NodeStopped(self.epoch_guard.reason()))
-        yield Observe((ShutOut(reason=self.epoch_guard.reason()),), self.applied_index)
+        yield Observe((Fenced(reason=self.epoch_guard.reason()),), self.applied_index)
 
     def _take_in(self, inputs: Inputs) -> Iterator[Effect]:
         """Feed the inputs to the core: messages first, then ticks, then proposals."""

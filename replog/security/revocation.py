@@ -12,7 +12,7 @@ from cryptography import x509
 from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles
 from replog.errors import ConfigError
 from replog.security.authority import KEY_FILE, Authority
-from replog.security.finding import directories_with
+from replog.security.discovery import directories_with
 from replog.security.identity import identity_in
 from replog.security.pem import read_certificates
 from replog.security.trust import (

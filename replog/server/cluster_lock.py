@@ -16,7 +16,7 @@ from typing import Final
 from replog.config import is_loopback
 from replog.errors import DirectoryExposed, DirectoryLocked
 from replog.filesystem import LOCK_NAME, OS_FILE_SYSTEM, Lock, LockHeld, join
-from replog.security.finding import CLUSTER_FILE
+from replog.security.discovery import CLUSTER_FILE
 from replog.server.local_files import LocalNode
 from replog.system.permissions import writers
 

@@ -22,7 +22,7 @@ from replog.client.client import ReplogClient
 from replog.config import CertificateFiles
 from replog.errors import OperatorError, UnknownNode
 from replog.filesystem import private
-from replog.security.finding import CLUSTER_FILE
+from replog.security.discovery import CLUSTER_FILE
 from replog.server.local_certificates import certify, client_files, renew
 from replog.server.local_files import LocalNode, free_ports, plan_nodes, read_cluster, write_cluster, write_node
 from replog.server.status_poller import StatusPoller

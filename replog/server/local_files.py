@@ -27,7 +27,7 @@ from typing import Final
 from replog.config import CertificateFiles, is_loopback
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM, private
-from replog.security.finding import CLUSTER_FILE
+from replog.security.discovery import CLUSTER_FILE
 from replog.server.config_file import load, render
 from replog.system.ownership import inherit
 from replog.types import NodeId

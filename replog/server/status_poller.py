@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from replog.client.admin import AdminClient
 from replog.errors import ReplogError
-from replog.security.finding import Tls
+from replog.security.discovery import Tls
 
 ANSWER_SECONDS_MAX = 1.0
 

@@ -38,7 +38,7 @@ from replog.cluster_version import VERSION_2, check_supported
 from replog.errors import FormatUnknown, HardStateDamaged
 from replog.filesystem import FileSystem, file_number, join, write_all
 from replog.storage.interface import Write
-from replog.storage.process_runs import NO_RUN, Met, Run
+from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.snapshots.files import storage_error
 from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, NodeId, Term
 
@@ -82,7 +82,7 @@ class StoredHardState:
     copied_from: int = 0
     """For a copied directory, the incarnation of the original; otherwise 0."""
     run: Run = NO_RUN
-    met: tuple[Met, ...] = ()
+    met: tuple[PeerRun, ...] = ()
     """The latest known run of each peer."""
     cluster_version: int = VERSION_2
     """No entry or snapshot in the directory has a higher one. Raised before either is written."""
@@ -181,7 +181,7 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
         met = []
         for _ in range(fields.byte()):
             node, (its_incarnation, its_run, its_key) = fields.text(), fields.numbers(_MET)
-            met.append(Met(node, its_incarnation, Run(its_run, (its_key,))))
+            met.append(PeerRun(node, its_incarnation, Run(its_run, (its_key,))))
     except (IndexError, struct.error):
         raise HardStateDamaged(f"{path}: a field extends past the end of the file") from None
     if (
@@ -256,7 +256,7 @@ def next_run(state: StoredHardState, key: int) -> StoredHardState:
     return replace(state, run=Run(state.run.number + 1, (key, *state.run.keys)[:KEYS_MAX]))
 
 
-def remember(state: StoredHardState, met: Iterable[Met]) -> StoredHardState:
+def remember(state: StoredHardState, met: Iterable[PeerRun]) -> StoredHardState:
     """Record the peers' latest runs, keeping the `MET_MAX` most recently seen peers."""
     newest = {one.node: one for one in state.met}
     for one in met:
@@ -296,7 +296,7 @@ class HardStateFile:
         """The file's current contents."""
         self.epoch = epoch
         """The highest cluster epoch seen. It is persisted with the next write."""
-        self._met_later: dict[NodeId, Met] = {}
+        self._met_later: dict[NodeId, PeerRun] = {}
 
     def write(self, state: StoredHardState, last_index: Index) -> None:
         """Store `state` if it has changed. `last_index` is the end of the log.
@@ -322,6 +322,6 @@ class HardStateFile:
         """Call it before an entry that raises the cluster version is written."""
         self.write(replace(self.state, cluster_version=max(self.state.cluster_version, version)), last_index)
 
-    def remember_later(self, met: Iterable[Met]) -> None:
+    def remember_later(self, met: Iterable[PeerRun]) -> None:
         """Defer these runs to the next write, because the disk is full."""
         self._met_later.update((one.node, one) for one in met)

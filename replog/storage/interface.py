@@ -13,7 +13,7 @@ from typing import BinaryIO, NamedTuple, Protocol
 from msgspec import Struct
 
 from replog.cluster_version import VERSION_2
-from replog.storage.process_runs import NO_RUN, Met, Run
+from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.repairs import Repair
 from replog.types import (
     NO_NUMBERS,
@@ -69,7 +69,7 @@ class Recovered:
     """
     run: Run = NO_RUN
     """This run of the process."""
-    met: tuple[Met, ...] = ()
+    met: tuple[PeerRun, ...] = ()
     """The latest known run of each peer."""
     cluster_version: int = VERSION_2
     """The highest one that an entry or snapshot here has had. It rises while this is open."""
@@ -93,7 +93,7 @@ class Write(Struct, frozen=True, kw_only=True):
     """A hint that a lagging follower or reader will soon read these entries from the log."""
     epoch: int = 0
     """A cluster epoch to record, if it is the highest seen."""
-    met: tuple[Met, ...] = ()
+    met: tuple[PeerRun, ...] = ()
     """Newer runs of peers to record."""
     record_durable_index: bool = False
     """Record the log's current end in the hard state, so that a later loss is detected."""

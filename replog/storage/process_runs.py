@@ -30,7 +30,7 @@ class Run(NamedTuple):
 NO_RUN: Final = Run()
 
 
-class Met(NamedTuple):
+class PeerRun(NamedTuple):
     """The latest run that a peer has presented."""
 
     node: NodeId
@@ -39,7 +39,7 @@ class Met(NamedTuple):
     """Holds only the run's own key."""
 
 
-class Promises(NamedTuple):
+class DurableHistory(NamedTuple):
     """A node's durable history, which it presents in every handshake."""
 
     run: Run = Run()

@@ -6,7 +6,7 @@ id. It is also refused if it may have forgotten what it promised:
 
 - Incarnation: a number other than the one in the membership means a new data directory, which
   has lost the node's votes and log.
-- Promises: it reports less than it has reported (its runs) or acknowledged before, so its
+- History: it reports less than it has reported (its runs) or acknowledged before, so its
   directory was restored from an older copy.
 - Epoch: the cluster was recovered from quorum loss under a higher epoch, which fences nodes of
   the older one. A node without a log (`joining`) belongs to no epoch.
@@ -29,7 +29,7 @@ from replog.config import check_address, first_difference
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION, describe_versions, is_understood
-from replog.storage.process_runs import Promises, Run
+from replog.storage.process_runs import DurableHistory, Run
 from replog.transport.fields import check_peer_name
 from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
 from replog.types import INDEX_MAX, TERM_MAX, Index, NodeId, Term
@@ -51,11 +51,11 @@ def _has_log() -> bool:
     return False
 
 
-def _promised_nothing() -> Promises:
-    return Promises()
+def _promised_nothing() -> DurableHistory:
+    return DurableHistory()
 
 
-def _believe(_node: NodeId, _incarnation: int, _promises: Promises) -> None:
+def _believe(_node: NodeId, _incarnation: int, _promises: DurableHistory) -> None:
     return
 
 
@@ -109,9 +109,9 @@ class Identity:
     """Called when a node of this cluster turns out to have a log."""
     on_epoch_seen: Callable[[NodeId, int], None] = _forget
     """Called with a higher epoch, unless its node contradicts its recorded incarnation."""
-    promises: Callable[[], Promises] = _promised_nothing
+    promises: Callable[[], DurableHistory] = _promised_nothing
     """What this node's data directory records of its past runs and its log."""
-    broken_promise: Callable[[NodeId, int, Promises], tuple[str, str, str] | None] = _believe
+    broken_promise: Callable[[NodeId, int, DurableHistory], tuple[str, str, str] | None] = _believe
     """Checks a node's promises. Returns (field, found, expected) for one that it has forgotten;
     otherwise records its run.
     """
@@ -285,13 +285,13 @@ class Identity:
         )
 
 
-def _encoded(promises: Promises) -> pb.Promises:
+def _encoded(promises: DurableHistory) -> pb.Promises:
     run, term, last_index = promises
     return pb.Promises(run=run.number, run_keys=run.keys, term=term, last_index=last_index)
 
 
-def _decoded(shown: pb.Promises) -> Promises:
-    return Promises(Run(shown.run, tuple(shown.run_keys[:_KEYS_READ_MAX])), shown.term, shown.last_index)
+def _decoded(shown: pb.Promises) -> DurableHistory:
+    return DurableHistory(Run(shown.run, tuple(shown.run_keys[:_KEYS_READ_MAX])), shown.term, shown.last_index)
 
 
 def describe(refused: pb.Refused) -> str:

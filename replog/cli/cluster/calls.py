@@ -13,7 +13,7 @@ from typing import Final, Self, TypeVar
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.cluster_report import Status, members
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, PeerRefused, ReplogError, Unavailable
-from replog.security.finding import Tls
+from replog.security.discovery import Tls
 
 _T = TypeVar("_T")
 STATUS_SECONDS_MAX: Final = 2.0

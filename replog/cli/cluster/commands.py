@@ -19,7 +19,7 @@ from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout
 from replog.cli.output import JSON_OPTION, Form, emit_one, say
 from replog.client.admin import AdminClient
 from replog.errors import ReplogError
-from replog.security.finding import DIRECTORY_DEFAULT
+from replog.security.discovery import DIRECTORY_DEFAULT
 
 snapshot = typer.Typer(
     name="snapshot",

@@ -14,7 +14,7 @@ from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout
 from replog.cli.output import JSON_OPTION
 from replog.client.admin import add_learner, add_voter, demote, promote, remove, update_address
 from replog.rpc import admin_pb2 as pb
-from replog.security.finding import DIRECTORY_DEFAULT
+from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.validation import parsing
 
 member = typer.Typer(

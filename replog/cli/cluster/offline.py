@@ -81,15 +81,15 @@ def _stopped(directory: str) -> Iterator[str]:
 
 def list_snapshots(directory: Directory, as_json: bool = JSON_OPTION) -> None:
     """List the snapshots in a data directory. Reads only headers."""
-    _look(directory, as_json, whole=False)
+    _report(directory, as_json, whole=False)
 
 
 def verify(directory: Directory, as_json: bool = JSON_OPTION) -> None:
     """Verify the checksums of all snapshots. Exits with 1 if one is corrupt."""
-    _look(directory, as_json, whole=True)
+    _report(directory, as_json, whole=True)
 
 
-def _look(directory: str, as_json: bool, *, whole: bool) -> None:
+def _report(directory: str, as_json: bool, *, whole: bool) -> None:
     rows: list[Json] = []
     with _stopped(directory) as snapshots:
         names = sorted(_FS.list(snapshots)) if _FS.exists(snapshots) else []

@@ -128,7 +128,7 @@ class EtcdApi:
 
     def start(self, audit: AuditLog) -> None:
         self._audit = audit
-        self.spawn(self._look())
+        self.spawn(self._poll())
 
     async def stop(self) -> None:
         """Cancel the calls in flight and fail the open streams."""
@@ -148,12 +148,12 @@ class EtcdApi:
     def refused_for_room(self) -> int:
         return self.answers.requests_refused + sum(room.refused for room in (self.hub.room, *self.rooms.values()))
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         """Poll for what raises no event: a restored snapshot, timeouts and an exceeded quota."""
         while True:
-            self.hub.look()
-            self._clock.look(has_leader=self.has_leader)
-            self._batcher.look()
+            self.hub.poll()
+            self._clock.poll(has_leader=self.has_leader)
+            self._batcher.poll()
             if not self.has_room(0):
                 self._raise_alarm()
             await asyncio.sleep(_LOOK_SECONDS)

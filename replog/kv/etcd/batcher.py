@@ -59,7 +59,7 @@ class RequestBatcher:
         self._last_count = 0
         """The size of the last batch; 0 if that was a single call started in this iteration."""
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Time out overdue batches. Call periodically."""
         now = self._loop.time()
         for batch in [batch for batch, until in self._under_way.items() if until <= now]:

@@ -18,9 +18,9 @@ class Clock:
         self._time_known = (-1, -1)
         """The cluster time and the term at their last change."""
         self._seconds_known = self._seconds_looked = 0.0
-        """The loop time of that change, and of the last `look`."""
+        """The loop time of that change, and of the last `poll`."""
 
-    def look(self, *, has_leader: bool) -> None:
+    def poll(self, *, has_leader: bool) -> None:
         """Call periodically. The cluster clock stops while there is no leader."""
         seconds = asyncio.get_running_loop().time()
         known = self._store.time, self._node.term

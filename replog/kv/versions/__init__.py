@@ -25,7 +25,7 @@ Large deletions (`removal`), history reads (`past`) and range scans (`scans`) ar
 
 from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.history import History
-from replog.kv.versions.past import Place, all_at, written_to
+from replog.kv.versions.past import Cursor, all_at, written_to
 from replog.kv.versions.removal import LARGE_MIN, Removal
 from replog.kv.versions.scans import count_at, count_past, scan
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
@@ -36,9 +36,9 @@ __all__ = [
     "LARGE_MIN",
     "MARK_MASK",
     "VERSION_BYTES",
+    "Cursor",
     "Frozen",
     "History",
-    "Place",
     "Removal",
     "Version",
     "Versions",

@@ -1,7 +1,7 @@
 """Reading the write history of a range, in parts of bounded cost.
 
 Most parts hold whole revisions. A revision with very many keys spans several parts, so a cursor
-(`Place`) includes an offset into it. The order within a revision is the same on every node, and
+(`Cursor`) includes an offset into it. The order within a revision is the same on every node, and
 stable until the revision is compacted.
 """
 
@@ -20,7 +20,7 @@ _AT_ONCE: Final = 2048
 _VERSION_BYTES: Final = 200
 
 
-class Place(NamedTuple):
+class Cursor(NamedTuple):
     """A cursor into the write history."""
 
     revision: int
@@ -34,31 +34,31 @@ def all_at(versions: Versions, revision: int) -> Iterator[list[Version]]:
 
 
 def written_to(
-    versions: Versions, key: bytes, end: bytes, place: Place, newest: int, bytes_max: int
-) -> tuple[list[Version], Place]:
+    versions: Versions, key: bytes, end: bytes, cursor: Cursor, newest: int, bytes_max: int
+) -> tuple[list[Version], Cursor]:
     """Return the next part and the cursor after it: whole revisions, or a slice of one.
 
     `newest` is the last revision to include. `bytes_max` limits keys and values, including previous
     values; the version that exceeds it is the last of its part.
     """
-    looked_at = versions.since(place.revision, _AT_ONCE + 1, place.skipped)
+    looked_at = versions.since(cursor.revision, _AT_ONCE + 1, cursor.skipped)
     found: list[Version] = []
     size_bytes = whole = found_whole = 0
     """`whole` counts the scanned versions that belong to completed revisions."""
     for position, version in enumerate(looked_at):
         revision = version.revision
         if revision > newest:
-            return found, Place(revision)
+            return found, Cursor(revision)
         if position and revision != looked_at[position - 1].revision:
             whole, found_whole = position, len(found)
-            if place.skipped or size_bytes > bytes_max:
-                return found, Place(revision)
+            if cursor.skipped or size_bytes > bytes_max:
+                return found, Cursor(revision)
         if position == _AT_ONCE or size_bytes > bytes_max:
             if whole:
-                return found[:found_whole], Place(looked_at[whole].revision)
-            return found, Place(revision, position + (place.skipped if revision == place.revision else 0))
+                return found[:found_whole], Cursor(looked_at[whole].revision)
+            return found, Cursor(revision, position + (cursor.skipped if revision == cursor.revision else 0))
         if is_within(version.key, key, end):
             found.append(version)
             before = version.previous
             size_bytes += _VERSION_BYTES + version.size_bytes + (before.size_bytes if before is not None else 0)
-    return found, Place(looked_at[-1].revision + 1) if looked_at else max(place, Place(newest + 1))
+    return found, Cursor(looked_at[-1].revision + 1) if looked_at else max(cursor, Cursor(newest + 1))

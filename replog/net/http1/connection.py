@@ -103,7 +103,7 @@ class Http1(asyncio.Protocol):
             # Keep reading, or a quiet stream would never notice that its client is gone.
             self._received.clear()
             self._is_draining = True
-        self._go_on()
+        self._process_input()
 
     def eof_received(self) -> bool:
         self._has_ended = True
@@ -111,7 +111,7 @@ class Http1(asyncio.Protocol):
             # The client is most likely gone. A quiet stream would only notice at its next write.
             self._transport.abort()
             return False
-        self._go_on()
+        self._process_input()
         return self._transport is not None  # a client that half-closed may still want the response
 
     def pause_writing(self) -> None:
@@ -123,11 +123,11 @@ class Http1(asyncio.Protocol):
         if self._unblocked is not None and not self._unblocked.done():
             self._unblocked.set_result(None)
         self._read_or_not()
-        self._go_on()
+        self._process_input()
 
     # -- a request --------------------------------------------------------------------------------
 
-    def _go_on(self) -> None:
+    def _process_input(self) -> None:
         """Parse buffered input, and respond once a request is complete.
 
         A client that does not read its responses gets no further ones.
@@ -153,7 +153,7 @@ class Http1(asyncio.Protocol):
     def _take_turn(self) -> None:
         self._is_in_line = False
         self._read_or_not()
-        self._go_on()
+        self._process_input()
 
     def _take_event(self) -> bool:
         """Handle one `h11` event. Returns False if more input is needed."""
@@ -252,7 +252,7 @@ class Http1(asyncio.Protocol):
                 self._end_answer(b"")
             else:
                 self._answer(response)
-            self._go_on()
+            self._process_input()
 
     async def _stream(self, response: Response) -> None:
         """Send the headers and all parts of a streamed response, but not its end."""

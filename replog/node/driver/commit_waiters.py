@@ -38,9 +38,9 @@ class CommitWaiters:
     def leave(self) -> None:
         self._waiting -= 1
         if not self._waiting and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_STAYS_SECONDS, self._look)
+            self._timer = asyncio.get_running_loop().call_later(_STAYS_SECONDS, self._refresh)
 
-    def _look(self) -> None:
+    def _refresh(self) -> None:
         self._timer = None
         self.is_there = self._waiting > 0
 

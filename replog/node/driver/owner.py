@@ -233,7 +233,7 @@ class Owner:
                 slow = self._begin_turn() if self._slow is None else self._slow
                 while slow is not None:
                     await self._carry_out_slowly(slow)
-                    slow = self._go_on()
+                    slow = self._run_effects()
                 self._slow = None
         except Exception as error:  # noqa: BLE001 - fail-stop: the node's promises are in doubt
             self.failure = error
@@ -286,7 +286,7 @@ class Owner:
             self._is_idle = True
 
     def _begin_turn(self) -> Persist | RestoreState | None:
-        """Drain the inbox into a new turn, and proceed as in `_go_on`."""
+        """Drain the inbox into a new turn, and proceed as in `_run_effects`."""
         inputs = self.inbox.drain()
         inputs.now_ticks, inputs.now_ms = self.ticker.now()
         inputs.windows = self.windows.take_changed()
@@ -296,9 +296,9 @@ class Owner:
             self._lone_commands.count(len(inputs.payloads) + len(inputs.groups), self.replica.pending_proposals)
         self._taken = inputs
         self._effects = self.replica.turn(inputs)
-        return self._go_on()
+        return self._run_effects()
 
-    def _go_on(self) -> Persist | RestoreState | None:
+    def _run_effects(self) -> Persist | RestoreState | None:
         """Carry out effects up to the next slow one, and return it; None at the end of the turn."""
         for effect in self._effects:
             self._effect = effect

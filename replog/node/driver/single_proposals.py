@@ -38,8 +38,8 @@ class SingleProposalDetector:
             self._in_a_row = 0  # there are concurrent commands after all
             return False
         self._was_taken = True
-        self._call_soon(self._go_on)
+        self._call_soon(self._resume)
         return True
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         self._was_taken = False

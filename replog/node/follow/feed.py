@@ -124,7 +124,7 @@ class Feed:
         if self._news is None:
             self._news = asyncio.Event()
             self._seen = owner.replica.applied_index
-            owner.after_turn = self._look
+            owner.after_turn = self._poll
         self._waiting += 1
         try:
             with owner.commit_waiters:
@@ -132,7 +132,7 @@ class Feed:
         finally:
             self._waiting -= 1
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Called after each turn of the owner, and when the node ends."""
         owner = self._group.started()
         ended = owner.gate.refusal() is not None

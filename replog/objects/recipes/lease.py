@@ -17,7 +17,7 @@ from uuid import uuid4
 from replog.errors import LeaseLost, NodeStopped, ReplogError
 from replog.objects.binding import named
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
-from replog.objects.recipes.retry import ANSWER_SECONDS, PAUSE_SECONDS, go_on, is_passing, to_its_end
+from replog.objects.recipes.retry import ANSWER_SECONDS, PAUSE_SECONDS, in_background, is_passing, to_its_end
 
 if TYPE_CHECKING:
     from replog.objects.access import ObjectAccess
@@ -194,7 +194,7 @@ class Holder(LeaseKeeper):
         try:
             return await self._wait(clock, gives_up)
         except BaseException as error:
-            leaving = go_on(self._release())
+            leaving = in_background(self._release())
             if error.__cause__ is None:  # otherwise the cluster is unreachable: do not wait any longer
                 await asyncio.shield(leaving)
             raise

@@ -17,7 +17,7 @@ from replog.errors import LeaseLost, ReplogError, UnknownCall
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import ANSWER_SECONDS, call_until_answered, go_on, to_its_end
+from replog.objects.recipes.retry import ANSWER_SECONDS, call_until_answered, in_background, to_its_end
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
@@ -274,16 +274,16 @@ class Working(Generic[_T]):
 
     async def _get(self, gives_up: float) -> Job[_T] | None:
         """If a response is lost, its job is redelivered after `ttl`."""
-        getting = go_on(call_until_answered(self._access, self._queue.get, self._ttl_ms))
+        getting = in_background(call_until_answered(self._access, self._queue.get, self._ttl_ms))
         least = _ELECTION_SECONDS if self._timeout == 0 else ANSWER_SECONDS
         patience = max(gives_up - asyncio.get_running_loop().time(), least)
         try:
             answered, _ = await asyncio.wait([getting], timeout=min(patience, SECONDS_MAX))
         except asyncio.CancelledError:
-            go_on(self._refuse(getting))
+            in_background(self._refuse(getting))
             raise
         if not answered:
-            go_on(self._refuse(getting))
+            in_background(self._refuse(getting))
             raise TimeoutError("no leader has answered in time, so there was no job")
         return getting.result()
 

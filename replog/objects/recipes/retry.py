@@ -17,21 +17,21 @@ PAUSE_SECONDS: Final = 0.5
 """The delay between attempts while no leader responds."""
 ANSWER_SECONDS: Final = 0.5
 """Minimum wait for the cluster's first response, even if the caller's timeout is shorter."""
-_going_on: Final = set[asyncio.Task[Any]]()
+_background_tasks: Final = set[asyncio.Task[Any]]()
 """Strong references to background tasks."""
 
 
-def go_on(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
+def in_background(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
     """Run `work` as a background task."""
     task = asyncio.get_running_loop().create_task(work)
-    _going_on.add(task)
-    task.add_done_callback(_going_on.discard)
+    _background_tasks.add(task)
+    task.add_done_callback(_background_tasks.discard)
     return task
 
 
 async def to_its_end(work: Coroutine[Any, Any, _R]) -> _R:
     """Await `work`, shielded from the caller's cancellation."""
-    return await asyncio.shield(go_on(work))
+    return await asyncio.shield(in_background(work))
 
 
 def is_passing(error: ReplogError) -> bool:

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from replog.raft.core import RaftCore
 from replog.storage.interface import Recovered, Write
-from replog.storage.process_runs import Met, Promises, Run
+from replog.storage.process_runs import DurableHistory, PeerRun, Run
 from replog.types import Index, NodeId
 
 _NOTE_END_MS: Final = 10_000
@@ -45,7 +45,7 @@ class ProcessRuns:
         self._run = found.run
         self._maybe_promised = found.maybe_promised
         self._met = {one.node: one for one in found.met}
-        self._unsaved: dict[NodeId, Met] = {}
+        self._unsaved: dict[NodeId, PeerRun] = {}
         """Peers' runs that are not yet persisted."""
         self._noted_end: Index = found.last_index
         """The end of the log as recorded in the hard state."""
@@ -58,11 +58,11 @@ class ProcessRuns:
         self.on_renumbered: Callable[[int], None] = _ignore
         """Called with the new incarnation, before this node sends anything else."""
 
-    def own(self) -> Promises:
+    def own(self) -> DurableHistory:
         """The history that this node presents in handshakes."""
-        return Promises(self._run, self._core.term, max(self._core.last_index, self._maybe_promised))
+        return DurableHistory(self._run, self._core.term, max(self._core.last_index, self._maybe_promised))
 
-    def broken_promise(self, node: NodeId, incarnation: int, shown: Promises) -> tuple[str, str, str] | None:
+    def broken_promise(self, node: NodeId, incarnation: int, shown: DurableHistory) -> tuple[str, str, str] | None:
         """Evidence that `node` was rolled back, as (field, found, expected).
 
         Returns None, and records its run, if there is none.
@@ -76,10 +76,10 @@ class ProcessRuns:
                 return None  # it has not restarted, so it has lost nothing
         forgotten = self._forgotten(node, shown)
         if forgotten is None and run.keys:
-            self._met[node] = self._unsaved[node] = Met(node, incarnation, Run(run.number, run.keys[:1]))
+            self._met[node] = self._unsaved[node] = PeerRun(node, incarnation, Run(run.number, run.keys[:1]))
         return forgotten
 
-    def _forgotten(self, node: NodeId, shown: Promises) -> tuple[str, str, str] | None:
+    def _forgotten(self, node: NodeId, shown: DurableHistory) -> tuple[str, str, str] | None:
         """Like `broken_promise`, for the entries that `node` has acknowledged to this leader.
 
         A follower with a higher term is exempt, since it may have truncated them legitimately.

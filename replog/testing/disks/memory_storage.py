@@ -24,7 +24,7 @@ from replog.errors import (
 from replog.storage.batches import join
 from replog.storage.hard_state import KEYS_MAX
 from replog.storage.interface import AppliedMark, Recovered, Write
-from replog.storage.process_runs import NO_RUN, Met, Run
+from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
 from replog.types import (
@@ -59,7 +59,7 @@ class MemoryDisk:
     body: bytearray = field(default_factory=bytearray)
     is_open: bool = False
     run: Run = NO_RUN
-    met: dict[NodeId, Met] = field(default_factory=dict)
+    met: dict[NodeId, PeerRun] = field(default_factory=dict)
     applied: AppliedMark | None = None
 
     @property

@@ -122,7 +122,7 @@ class Steps:
 def _clean_up(loop: VirtualLoop) -> LeftBehind:
     """End what still runs; returns what that was."""
     loop.time_max = float("inf")
-    _go_on(loop, SETTLE_SECONDS)
+    _run_for(loop, SETTLE_SECONDS)
     tasks = loop.tasks_left()
     connections = [repr(end) for each in loop.network.connections() for end in (each.client, each.server)]
     servers = [repr(server) for server in loop.network.servers()]
@@ -135,7 +135,7 @@ def _clean_up(loop: VirtualLoop) -> LeftBehind:
         with suppress(Livelock):
             loop.run_until_complete(asyncio.wait(ending, timeout=_CANCEL_SECONDS))
     loop.network.close()
-    _go_on(loop, _CLOSE_SECONDS)
+    _run_for(loop, _CLOSE_SECONDS)
     with suppress(Deadlock, Livelock):
         loop.run_until_complete(loop.shutdown_asyncgens())
     return LeftBehind(names, connections, servers, errors)
@@ -145,6 +145,6 @@ def _ignore(_: asyncio.AbstractEventLoop, __: dict[str, Any]) -> None:
     pass
 
 
-def _go_on(loop: VirtualLoop, seconds: float) -> None:
+def _run_for(loop: VirtualLoop, seconds: float) -> None:
     with suppress(Livelock):
         loop.run_until_complete(asyncio.sleep(seconds))

@@ -117,7 +117,7 @@ class Scheduler(_Loop):
             self._step += 1
             self._now = self._step / _STEPS_A_SECOND
             if timers:
-                if not ready and self._go_on():
+                if not ready and self._advance():
                     idle_since = self.callbacks
                 while timers and timers[0][0] <= self._now:
                     ready.append(heappop(timers)[2])
@@ -142,7 +142,7 @@ class Scheduler(_Loop):
             if self.callbacks - idle_since > self.callbacks_max:
                 self._name_livelock()
 
-    def _go_on(self) -> bool:
+    def _advance(self) -> bool:
         """Nothing is ready: move the clock to the next timer. False if that is due already."""
         timers = self._timers
         while timers and timers[0][2]._cancelled:

@@ -61,7 +61,7 @@ async def test_each_progress_request_is_answered_and_never_below_the_revision_of
     client = SlowClient([pb.WatchCreateRequest(key=b"a")])
     client._requests += [PROGRESS.SerializeToString()] * 2
     async with watching(etcd, pb.WatchCreateRequest(key=b"other")):
-        with patch.object(etcd.api.hub, "look"), patch.object(etcd.api.store, "on_written"):
+        with patch.object(etcd.api.hub, "poll"), patch.object(etcd.api.store, "on_written"):
             await etcd.put(b"a", b"")  # the hub has not seen this yet
             served = asyncio.ensure_future(etcd.api.streaming["/etcdserverpb.Watch/Watch"](client))
             created = await client.next()

@@ -12,7 +12,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError
 from replog.raft.messages import AppendEntries
 from replog.server.local_files import free_ports
-from replog.storage.process_runs import Promises
+from replog.storage.process_runs import DurableHistory
 from replog.transport import WireLimits
 from tests.integration.services.transport_nodes import (
     CODEC,
@@ -228,10 +228,10 @@ async def test_a_mistake_of_ours_is_told_and_does_not_cost_the_peer(caplog: pyte
     """Its task would end without a word, and the peer stay silent until a restart."""
     mistakes = [ValueError("ours")]
 
-    def mistaken() -> Promises:
+    def mistaken() -> DurableHistory:
         if mistakes:
             raise mistakes.pop()
-        return Promises()
+        return DurableHistory()
 
     a, b = Endpoint("a", promises=mistaken), Endpoint("b")
     async with running(a, b):

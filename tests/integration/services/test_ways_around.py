@@ -95,7 +95,7 @@ async def test_a_handshake_that_is_held_back_does_not_outlive_its_authority(
             incoming.write(await reader.read(65_536))
         for _ in range(3):
             assert list(authority.rotate())
-        own.look()
+        own.poll()
 
         writer.write(outgoing.read())
         await until(lambda: '"connect"' in caplog.text)
@@ -110,7 +110,7 @@ async def test_nor_does_one_that_the_called_end_holds_back(authority: Authority)
     def meanwhile(*_: object) -> None:
         for _step in range(3):
             assert list(authority.rotate())
-        own.look()
+        own.poll()
 
     stolen.for_server().sni_callback = meanwhile
     async with serving(stolen) as site:
@@ -130,8 +130,8 @@ async def test_only_a_stolen_key_gets_no_time_for_what_is_under_way(authority: A
         for _ in range(3):
             assert list(authority.rotate())
 
-        own.look()
-        site.listener.look()
+        own.poll()
+        site.listener.poll()
 
         assert slot.transport.is_closing() == is_stolen
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from replog.security.finding import chosen
+from replog.security.discovery import chosen
 from replog.server.local import LocalCluster
 
 Replog = Callable[..., Any]

@@ -15,7 +15,7 @@ from replog.cli import main
 from replog.cli.options import find_cluster
 from replog.config import is_loopback
 from replog.errors import ConfigError
-from replog.security.finding import chosen
+from replog.security.discovery import chosen
 from replog.security.identity import Role
 from replog.server.config_file import load
 from replog.server.local import LocalCluster

@@ -168,7 +168,7 @@ def json_transaction(store):
 
 
 def transaction_response(store):
-    return convert.decided(pb.ResponseHeader(), store.look(Transaction([], [ALL()])).result)
+    return convert.decided(pb.ResponseHeader(), store.evaluate(Transaction([], [ALL()])).result)
 
 
 STORE = {
@@ -209,7 +209,7 @@ STORE = {
             Transaction([], [Put(key(1), b""), ALL(limit=1, field=Field.CREATED, order=Order.ASCENDING)])
         ),
     ),
-    "read-only transaction": (LINEAR, lambda s: s.look_in_steps(Transaction([HAS_KEYS], [ALL()]))),
+    "read-only transaction": (LINEAR, lambda s: s.evaluate_in_steps(Transaction([HAS_KEYS], [ALL()]))),
     "grant, renew and revoke": (CONSTANT, lambda s: s.applying(Grant(-1, 5), Renew(2), Revoke(2))),
     "revoke a lease with many keys": (LINEAR, lambda s: s.cleaning(Revoke(1))),
     "revoke it after a deletion": (LINEAR, then(lambda _: [Delete(b"k", b"l")], lambda s: s.applying(Revoke(1)))),

@@ -184,7 +184,7 @@ async def test_what_takes_too_long_is_given_up_and_its_late_result_is_for_nobody
     batcher.range(read, READ)  # type: ignore[arg-type]
     await asyncio.sleep(0)
 
-    batcher.look()
+    batcher.poll()
 
     assert put.ends == read.ends == ["etcdserver: request timed out"]
     assert all(waiter.done() for waiter in api.node.batches)

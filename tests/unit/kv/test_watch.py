@@ -132,7 +132,7 @@ async def test_a_watch_goes_on_at_a_node_that_has_got_its_state_from_a_snapshot(
     store.snapshot().write(body)
 
     restored.restore(io.BytesIO(body.getvalue()))
-    hub.look()
+    hub.poll()
     await asyncio.sleep(0)
 
     polled = restored.find(Changes(b"k", b"", begun, goes_on=True)).result
@@ -265,7 +265,7 @@ async def test_watches_go_on_behind_a_snapshot_that_has_replaced_the_state() -> 
     body.seek(0)
 
     store.restore(body)
-    reader.queue.hub.look()
+    reader.queue.hub.poll()
     await asyncio.sleep(0)
     while reader.step():
         pass

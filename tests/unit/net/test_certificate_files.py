@@ -86,6 +86,6 @@ def test_a_revocation_counts_while_other_files_do_not_fit(files: CertificateFile
     Path(files.key).unlink()
     revoke(files, known_to=files)
 
-    certificates.look()
+    certificates.poll()
 
     assert certificates.trust.revoked

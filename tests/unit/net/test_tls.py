@@ -155,7 +155,7 @@ def test_a_certificate_that_ends_soon_is_warned_of_once_a_day_until_it_is_replac
     certificates = Certificates(authority.node("n1", days=13.5), clock=lambda: now[0])
     for _ in range(50):  # hours
         now[0] += 3600
-        certificates.look()
+        certificates.poll()
     assert [record.levelname for record in caplog.records] == ["WARNING"] * 3
     assert "tls.crt expires in 13 days (" in caplog.text
     assert "`replog cert renew`" in caplog.text
@@ -163,13 +163,13 @@ def test_a_certificate_that_ends_soon_is_warned_of_once_a_day_until_it_is_replac
     caplog.clear()
     authority.node("n1", days=EXPIRED)
     now[0] += 3600
-    certificates.look()
+    certificates.poll()
     assert [record.levelname for record in caplog.records] == ["ERROR"]
     assert "tls.crt expired 14 minutes ago (" in caplog.text
 
     authority.node("n1")
     now[0] += 3600
-    certificates.look()
+    certificates.poll()
     assert len(caplog.records) == 1
     assert 29 * 86_400 < certificates.seconds_left < 30 * 86_400
 

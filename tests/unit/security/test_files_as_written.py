@@ -98,7 +98,7 @@ def test_an_unreadable_line_stops_a_start_and_on_reload_lets_nobody_in(authority
 
     Path(node.revoked).write_text(f"# stolen\n{line.format(second)}\n{third}\n")
     for clock[0] in (40, 80, 120):
-        certificates.look()
+        certificates.poll()
 
     assert [is_revoked(each, certificates.trust) for each in (earlier, garbled, later, innocent)] == [1, 1, 1, 0]
     assert [record.levelno for record in caplog.records] == [logging.ERROR] * 2, "once a minute"
@@ -108,10 +108,10 @@ def test_an_unreadable_line_stops_a_start_and_on_reload_lets_nobody_in(authority
 
     Path(node.revoked).write_text(f"{second}\n{third}\n")
     clock[0] += 1
-    certificates.look()
+    certificates.poll()
     assert is_revoked(earlier, certificates.trust), "the file may be incomplete, as during a copy"
     clock[0] += 1
-    certificates.look()
+    certificates.poll()
     assert not is_revoked(earlier, certificates.trust)
     assert not certificates.revocation_error
     assert first in caplog.text.partition("no longer revoked: ")[2]
@@ -127,7 +127,7 @@ def test_a_list_that_cannot_be_used_is_an_error_and_not_an_empty_list(authority,
     Path(node.revoked).unlink()
     spoil(Path(node.revoked))
 
-    certificates.look()
+    certificates.poll()
 
     assert certificates.trust.revoked == {"AB"}
     assert [record.levelno for record in caplog.records] == [logging.ERROR]

@@ -15,7 +15,7 @@ from replog.errors import HardStateDamaged
 from replog.filesystem import OS_FILE_SYSTEM, file_number
 from replog.storage import hard_state
 from replog.storage.hard_state import StoredHardState
-from replog.storage.process_runs import Met, Run
+from replog.storage.process_runs import PeerRun, Run
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import INDEX_MAX, TERM_MAX, HardState
 
@@ -30,7 +30,7 @@ STATE = StoredHardState(
     installing=(140, 6),
     copied_from=5,
     run=Run(3, (33, 22, 11)),
-    met=(Met("n2", 8, Run(2, (44,))), Met("n3", 9, Run(1, (55,)))),
+    met=(PeerRun("n2", 8, Run(2, (44,))), PeerRun("n3", 9, Run(1, (55,)))),
 )
 names = st.text("abcXYZ019._-", min_size=1, max_size=64)
 keys = st.integers(0, 2**32 - 1)
@@ -52,7 +52,7 @@ terms = st.integers(0, TERM_MAX)
         copied_from=st.integers(0, 2**63 - 1),
         run=st.builds(Run, st.integers(0, 2**63), st.lists(keys, max_size=64).map(tuple)),
         met=st.lists(
-            st.builds(Met, names, st.integers(1, 2**63 - 1), st.builds(Run, st.integers(0, 2**63), st.tuples(keys)))
+            st.builds(PeerRun, names, st.integers(1, 2**63 - 1), st.builds(Run, st.integers(0, 2**63), st.tuples(keys)))
         ).map(tuple),
     )
 )

@@ -22,7 +22,7 @@ from replog.storage import hard_state
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
-from replog.storage.process_runs import Met, Run
+from replog.storage.process_runs import PeerRun, Run
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import (
     CLUSTER,
@@ -167,10 +167,10 @@ def test_the_runs_of_others_outlive_this_one() -> None:
     files = used()
     storage = open_storage(files)
     for number in (4, 5):
-        storage.persist(Write(met=(Met("n2", 7, Run(number, (number,))),)))
+        storage.persist(Write(met=(PeerRun("n2", 7, Run(number, (number,))),)))
     storage.close()
 
-    assert open_storage(files).recovered.met == (Met("n2", 7, Run(5, (5,))),)
+    assert open_storage(files).recovered.met == (PeerRun("n2", 7, Run(5, (5,))),)
 
 
 def test_a_log_that_is_cut_by_a_snapshot_is_durable_only_as_far_as_it_stays() -> None:

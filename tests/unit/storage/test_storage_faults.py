@@ -17,7 +17,7 @@ from replog.errors import (
 from replog.filesystem import FileSystem
 from replog.storage import hard_state
 from replog.storage.interface import Write
-from replog.storage.process_runs import Met, Run
+from replog.storage.process_runs import PeerRun, Run
 from replog.testing.disks.enumerator import Mark
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import (
@@ -160,7 +160,7 @@ def test_on_a_full_disk_whom_a_node_has_met_is_remembered_later() -> None:
     files = MemoryFileSystem(directories=["data"])
     faulty = FaultyFileSystem(files)
     storage = open_storage(faulty)
-    met = Met("n2", 7, Run(3, (99,)))
+    met = PeerRun("n2", 7, Run(3, (99,)))
     faulty.fault = Fault(kind="create", number=faulty.calls["create"], error=errno.ENOSPC)
     storage.persist(Write(met=(met,)))
     append(storage, 1, 3)  # the log has room

@@ -35,7 +35,7 @@ from replog.replica.messages import (
 )
 from replog.rpc import raft_pb2 as pb
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.process_runs import Promises
+from replog.storage.process_runs import DurableHistory
 from replog.transport.decode import Gateway
 from replog.transport.encode import encode_envelope, encode_message, size_of
 from replog.transport.handshake import Identity
@@ -376,7 +376,7 @@ def test_what_no_member_can_have_reached_is_malformed(message: bytes, field: str
         cluster_id="test",
         fingerprint="",
         members_fingerprint="members",
-        promises=lambda: Promises(term=own[0][0], last_index=own[0][1]),
+        promises=lambda: DurableHistory(term=own[0][0], last_index=own[0][1]),
     )
     gateway = Gateway("a", "b", LIMITS, CODEC.decode, ours.reach)
 

@@ -108,7 +108,7 @@ class Keys:
         if kinds <= {Range}:
             await api.read(stale=_may_be_stale(request))
             api.guard.check(call, transaction)
-            answer = await api.query_time.finish(api.store.look_in_steps(transaction))
+            answer = await api.query_time.finish(api.store.evaluate_in_steps(transaction))
         else:
             api.guard.check(call, transaction)
             check_operation(transaction)

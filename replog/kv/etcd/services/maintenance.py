@@ -21,7 +21,7 @@ from replog.kv.etcd.methods import Call, Method, Unary, next_message
 from replog.kv.etcd.numbers import number_of
 from replog.kv.etcd.options import STORAGE_VERSION, VERSION
 from replog.kv.etcd.services.members import Members
-from replog.kv.versions import Place, Version, all_at, mark_of, written_to
+from replog.kv.versions import Cursor, Version, all_at, mark_of, written_to
 from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
@@ -186,32 +186,32 @@ class Maintenance:
             raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
         self._make_room()
         try:
-            async with asyncio.timeout(None) as place:
-                self._copies[place] = math.inf
-                await self._send_copy(stream, place)
+            async with asyncio.timeout(None) as deadline:
+                self._copies[deadline] = math.inf
+                await self._send_copy(stream, deadline)
         except TimeoutError:
-            if place in self._copies:
+            if deadline in self._copies:
                 raise
             raise Refused(
                 streams.RESOURCE_EXHAUSTED,
                 "etcdserver: too many requests: this client has not read on, and another one waits",
             ) from None
         finally:
-            self._copies.pop(place, None)
+            self._copies.pop(deadline, None)
 
     def _make_room(self) -> None:
         """Free a download slot by aborting a stalled download, or raise `Refused`."""
         if len(self._copies) < _COPIES_MAX:
             return
         now = asyncio.get_running_loop().time()
-        place = min(self._copies, key=self._copies.__getitem__)
-        if now - self._copies[place] < UNREAD_SECONDS_MAX:
+        deadline = min(self._copies, key=self._copies.__getitem__)
+        if now - self._copies[deadline] < UNREAD_SECONDS_MAX:
             self._api.answers.requests_refused += 1
             raise Refused(*errors.TOO_MANY_REQUESTS)
-        del self._copies[place]
-        place.reschedule(now)
+        del self._copies[deadline]
+        deadline.reschedule(now)
 
-    async def _send_copy(self, stream: Stream, place: asyncio.Timeout) -> None:
+    async def _send_copy(self, stream: Stream, deadline: asyncio.Timeout) -> None:
         api = self._api
         await api.read(stale=True)
         directory = _directory_of(api.node)
@@ -233,11 +233,11 @@ class Maintenance:
                 response = pb.SnapshotResponse(
                     header=header, remaining_bytes=size_bytes, blob=part, version=STORAGE_VERSION
                 )
-                self._copies[place] = asyncio.get_running_loop().time()
+                self._copies[deadline] = asyncio.get_running_loop().time()
                 await stream.write(response.SerializeToString())
-                if place not in self._copies:
+                if deadline not in self._copies:
                     raise TimeoutError
-                self._copies[place] = math.inf
+                self._copies[deadline] = math.inf
 
 
 def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[list[Version]]:
@@ -246,9 +246,9 @@ def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[li
     The store may be written meanwhile, and compacted if `compacted` is pinned.
     """
     yield from all_at(store.versions, compacted)
-    place = Place(compacted + 1)
-    while place.revision <= revision:
-        versions, place = written_to(store.versions, b"\0", TO_THE_END, place, revision, PAGE_BYTES_MAX)
+    cursor = Cursor(compacted + 1)
+    while cursor.revision <= revision:
+        versions, cursor = written_to(store.versions, b"\0", TO_THE_END, cursor, revision, PAGE_BYTES_MAX)
         yield versions
 
 

@@ -256,7 +256,7 @@ class _Watching:
                 if queue.behind and not self._said:
                     await self._catch_up(next(iter(queue.behind)))
             elif (self._progress_requests or self._is_time) and self._is_hub_behind():
-                queue.hub.look()
+                queue.hub.poll()
                 await asyncio.sleep(0)
             elif self._progress_requests and queue.hub.has_handed_on(queue):
                 await self._answer_progress_requests()

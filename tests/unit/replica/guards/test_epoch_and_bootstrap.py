@@ -7,7 +7,7 @@ from __future__ import annotations
 from replog.errors import NodeStopped
 from replog.raft import Role
 from replog.replica.effects import Observe, Persist
-from replog.replica.events import ShutOut
+from replog.replica.events import Fenced
 from replog.replica.guards.bootstrap import BOOTSTRAP_TIMEOUTS
 from tests.unit.replica.harness import LocalCluster
 
@@ -42,7 +42,7 @@ def test_a_higher_epoch_is_durable_first_and_then_everybody_is_sent_away_and_not
         for effect in leader.effects
         if isinstance(effect, Observe)
         for event in effect.events
-        if isinstance(event, ShutOut)
+        if isinstance(event, Fenced)
     ]
     assert len(told) == 1
     assert (leader.replica.core.role, leader.replica.core.leader) == (Role.FOLLOWER, None)

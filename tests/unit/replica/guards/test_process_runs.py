@@ -8,7 +8,7 @@ import pytest
 
 from replog.replica.guards.process_runs import ProcessRuns
 from replog.storage.interface import Recovered, Write
-from replog.storage.process_runs import Met, Promises, Run
+from replog.storage.process_runs import DurableHistory, PeerRun, Run
 from replog.types import HardState
 from tests.unit.raft.support import make
 
@@ -52,21 +52,21 @@ def run(*keys: int) -> Run:
 )
 def test_a_run_is_believed_if_it_follows_the_one_that_was_met(shown: Run, is_believed: bool) -> None:
     runs = ProcessRuns(make(), FOUND, tick_ms=20)
-    assert runs.broken_promise("2", 7, Promises(run(11, 22, 33))) is None
+    assert runs.broken_promise("2", 7, DurableHistory(run(11, 22, 33))) is None
     (met,) = runs.add_notes(Write()).met
-    assert met == Met("2", 7, Run(3, (33,)))
+    assert met == PeerRun("2", 7, Run(3, (33,)))
 
-    assert (runs.broken_promise("2", 7, Promises(shown)) is None) is is_believed
+    assert (runs.broken_promise("2", 7, DurableHistory(shown)) is None) is is_believed
 
 
 def test_another_directory_of_the_same_node_has_runs_of_its_own() -> None:
     runs = ProcessRuns(make(), FOUND, tick_ms=20)
-    runs.broken_promise("2", 7, Promises(run(11, 22, 33)))
+    runs.broken_promise("2", 7, DurableHistory(run(11, 22, 33)))
 
-    assert runs.broken_promise("2", 8, Promises(run(44))) is None
+    assert runs.broken_promise("2", 8, DurableHistory(run(44))) is None
 
 
 def test_a_node_tells_of_entries_that_it_may_have_acknowledged_and_has_cut() -> None:
     runs = ProcessRuns(make(log=[1, 1], term=3), replace(FOUND, maybe_promised=9, run=run(5)), tick_ms=20)
 
-    assert runs.own() == Promises(run(5), 3, 9)
+    assert runs.own() == DurableHistory(run(5), 3, 9)
