@@ -8,6 +8,7 @@ import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import suppress
 from threading import Lock
 from types import TracebackType
@@ -43,7 +44,9 @@ class Call(ABC, Generic[_R]):
 
     def _done(self, task: asyncio.Task[_R]) -> None:
         if task.cancelled():
-            self.fail(OutcomeUnknown("this was under way when its node or client was closed; it may have been done"))
+            self.fail(
+                OutcomeUnknown("the node or client was closed with this request in flight; it may have been applied")
+            )
             return
         error = task.exception()
         if error is None:
@@ -91,6 +94,23 @@ class WaitedCall(Call[_R]):
             raise own_copy(self._error).with_traceback(self._trace)
         finally:
             self._error = self._trace = None  # break the reference cycle through the traceback
+
+
+class SubmittedCall(Call[_R]):
+    """A call from a thread that collects the result later."""
+
+    __slots__ = ("future",)
+
+    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]]) -> None:
+        super().__init__(begin)
+        self.future: Future[_R] = Future()
+        self.future.set_running_or_notify_cancel()  # prevents cancellation
+
+    def succeed(self, result: _R) -> None:
+        self.future.set_result(result)
+
+    def fail(self, error: BaseException) -> None:
+        self.future.set_exception(own_copy(error).with_traceback(error.__traceback__))
 
 
 class AwaitedCall(Call[_R]):

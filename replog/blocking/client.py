@@ -5,16 +5,14 @@ from __future__ import annotations
 import threading
 from collections.abc import Sequence
 from types import TracebackType
-from typing import Any, Self
+from typing import Self
 
 from replog.blocking.access import BlockingAccess
 from replog.blocking.loop_thread import LoopThread
-from replog.blocking.node import close_forgotten, state_of
+from replog.blocking.wrappers import blocking
 from replog.client.client import ReplogClient as AsyncClient
-from replog.client.requests import Consistency, Result
 from replog.errors import ClientClosed
 from replog.security.discovery import Tls
-from replog.types import Index
 
 
 class ReplogClient(BlockingAccess):
@@ -32,7 +30,7 @@ class ReplogClient(BlockingAccess):
     Arguments and errors are those of `replog.ReplogClient`. Commands are applied exactly once.
     """
 
-    _started: LoopThread | None = None
+    _inner: AsyncClient
 
     def __init__(
         self,
@@ -44,17 +42,8 @@ class ReplogClient(BlockingAccess):
         through_others: bool = True,
         tls: Tls = None,
     ) -> None:
-        """Create a client without connecting.
-
-        - `addresses`: `host:port` of some nodes, preferably all. The others are discovered.
-        - `cluster_id`: the expected cluster; empty accepts any.
-        - `timeout`: the default request timeout in seconds.
-        - `follow_leader`: False stays with the given node, so that stale reads show its state.
-        - `through_others`: forward commands through another node if the leader is unreachable.
-        - `tls`: the directory or files of the client certificate; empty for plaintext. None uses
-          the lookup of `replog.security.discovery`.
-        """
-        self._client = self._access = AsyncClient(
+        """Create a client without connecting. See `replog.ReplogClient` for the arguments."""
+        self._inner = AsyncClient(
             addresses,
             cluster_id=cluster_id,
             timeout=timeout,
@@ -68,68 +57,27 @@ class ReplogClient(BlockingAccess):
     @property
     def timeout(self) -> float:
         """The default request timeout in seconds."""
-        return self._client.timeout
+        return self._inner.timeout
 
     @timeout.setter
     def timeout(self, seconds: float) -> None:
-        self._client.timeout = seconds
+        self._inner.timeout = seconds
 
     @property
     def retries(self) -> int:
         """The total number of retries over all requests."""
-        return self._client.retries
-
-    # -- requests ---------------------------------------------------------------------------------
-
-    def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
-        """Commit `command` and return the result of the state machine's `apply`.
-
-        The command is applied exactly once, however often it is retried.
-        """
-        return self._loop_thread.run(lambda: self._client.propose(command, timeout=timeout), timeout)
-
-    def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
-        """Commit `commands` in order as one batch, and return their results.
-
-        More than 2 MiB are split into consecutive batches. A command whose `apply` raised yields a
-        `CommandError`.
-        """
-        return self._loop_thread.run(lambda: self._client.propose_many(commands, timeout=timeout), timeout)
-
-    def query(
-        self,
-        request: bytes,
-        consistency: Consistency = "linearizable",
-        max_age: float | None = None,
-        timeout: float | None = None,
-    ) -> bytes:
-        """Query the state machine with the given consistency.
-
-        `"linearizable"` sees every write acknowledged before the call. So does `"lease"`, provided
-        that clock drift is bounded. `"stale"` may see an older state, whose age `max_age` limits in
-        seconds. Raises `QueryFailed` if the state machine rejects the request.
-        """
-        return self._loop_thread.run(
-            lambda: self._client.query(request, consistency, max_age, timeout), timeout, reads=True
-        )
-
-    def read_barrier(self, *, timeout: float | None = None) -> Index:
-        """Return the log index that a linearizable read starting now must observe."""
-        return self._loop_thread.run(lambda: self._client.read_barrier(timeout=timeout), timeout, reads=True)
-
-    def status(self, address: str | None = None, *, timeout: float | None = None) -> dict[str, Any]:
-        """Return the status of the node at `address`, with the fields of `NodeStatus`.
-
-        By default, ask the presumed leader.
-        """
-        return self._loop_thread.run(lambda: self._client.status(address, timeout=timeout))
+        return self._inner.retries
 
     @property
     def leader_address(self) -> str:
         """The address of the presumed leader."""
-        return self._client.leader_address
+        return self._inner.leader_address
 
-    # -- closing ----------------------------------------------------------------------------------
+    propose = blocking(AsyncClient.propose)
+    propose_many = blocking(AsyncClient.propose_many)
+    query = blocking(AsyncClient.query)
+    read_barrier = blocking(AsyncClient.read_barrier)
+    status = blocking(AsyncClient.status)
 
     def close(self) -> None:
         """Close the client and its sessions. Idempotent.
@@ -149,11 +97,8 @@ class ReplogClient(BlockingAccess):
     ) -> None:
         self.close()
 
-    def __del__(self) -> None:
-        close_forgotten(self, self._started)
-
     def __repr__(self) -> str:
-        return f"<replog.blocking.ReplogClient {self.leader_address} {state_of(self._started)}>"
+        return f"<replog.blocking.ReplogClient {self.leader_address} {self._state}>"
 
     @property
     def _loop_thread(self) -> LoopThread:
@@ -164,7 +109,7 @@ class ReplogClient(BlockingAccess):
             if self._is_closed:
                 raise ClientClosed
             if self._started is None:
-                thread = LoopThread("client", self._client.close, ClientClosed)
+                thread = LoopThread("client", self._inner.close, ClientClosed)
                 thread.start()
                 self._started = thread
             return self._started

@@ -25,7 +25,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import Any, Final, TypeVar
 
-from replog.blocking.calls import AwaitedCall, Call, Outbox, WaitedCall, wait_in_slices
+from replog.blocking.calls import AwaitedCall, Call, Outbox, SubmittedCall, WaitedCall, wait_in_slices
 from replog.node.deadlines import too_late
 from replog.validation.arguments import check_seconds
 
@@ -178,6 +178,13 @@ class LoopThread:
         call = WaitedCall(begin)
         self._add(call, surely=True)
         return call
+
+    def submit(self, begin: Begin[_R]) -> Future[_R]:
+        """Like `run_later`, with a future for the result."""
+        self._check_process()
+        call = SubmittedCall(begin)
+        self._add(call, surely=threading.get_ident() == threading.main_thread().ident)
+        return call.future
 
     def run_to_end(self, begin: Begin[object]) -> None:
         """Like `run`, for releasing a resource: an interruption of the caller does not cancel it.

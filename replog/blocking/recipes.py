@@ -13,17 +13,15 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Literal, ParamSpec, Self, TypeVar, overload
+from typing import Literal, ParamSpec, Self, TypeVar, overload
 
 from replog.blocking.calls import wait_in_slices
+from replog.blocking.wrappers import Proxy, Wrapper, blocking
 from replog.errors import LeaseLost, ReplogError
 from replog.objects import changes
 from replog.objects.recipes import barriers, lease, lock, queue
 from replog.objects.recipes.blocks import Blocks
 from replog.types import Index
-
-if TYPE_CHECKING:
-    from replog.blocking.access import BlockingAccess
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
@@ -41,7 +39,7 @@ class Lease:
         self.lost = threading.Event()
         """Set when the lock is lost or released. `lease.lost.wait(5)` is an interruptible sleep."""
         self._held = held
-        self._telling: asyncio.Task[None] | None = None
+        self._loss_watcher: asyncio.Task[None] | None = None
         self._ahead = time.monotonic() - asyncio.get_running_loop().time()
         """The offset of `time.monotonic` from the loop's clock, which only the loop may read."""
 
@@ -66,7 +64,7 @@ class Lease:
         return f"<Lease {self.name} token={self.token} {f'{self.remaining:.1f} s left' if self else 'lost'}>"
 
 
-class Lock:
+class Lock(Proxy[lock.Lock]):
     """A distributed lock or semaphore for threads.
 
     ::
@@ -82,11 +80,9 @@ class Lock:
     Threads may share one `Lock`; they exclude each other as with `threading.Lock`.
     """
 
-    def __init__(self, access: BlockingAccess, inner: lock.Lock) -> None:
-        """See `BlockingAccess.lock`."""
+    def __init__(self, access: Wrapper, inner: lock.Lock) -> None:
+        super().__init__(access, inner)
         self.name = inner.name
-        self._access = access
-        self._lock = inner
         self._leases: dict[threading.Thread, Lease] = {}
         self._blocks = Blocks[tuple[threading.Thread, Lease]]()
 
@@ -100,24 +96,24 @@ class Lock:
         Raises `TimeoutError` after `timeout` seconds (None uses the lock's own timeout, 0 does not
         wait). With `blocking=False`, returns None instead of waiting if the lock is held.
         """
-        thread, user = self._access._loop_thread, threading.current_thread()
+        thread, user = self._loop_thread, threading.current_thread()
         try:
             lease = thread.run(lambda: self._acquire(user, blocking, timeout))
         except Exception:
             raise
         except BaseException:  # Ctrl-C may race with the grant of the lock
-            thread.run_later(lambda: self._lock._release_for(user))
+            thread.run_later(lambda: self._inner._release_for(user))
             raise
         if lease is not None:
             self._leases[user] = lease
         return lease
 
     async def _acquire(self, user: threading.Thread, blocking: bool, timeout: float | None) -> Lease | None:
-        held = await self._lock._acquire_for(user, blocking, timeout)
+        held = await self._inner._acquire_for(user, blocking, timeout)
         if held is None:
             return None
         mine = Lease(held)
-        mine._telling = asyncio.get_running_loop().create_task(_tell(held, mine))
+        mine._loss_watcher = asyncio.get_running_loop().create_task(_propagate_loss(held, mine))
         return mine
 
     def release(self) -> None:
@@ -132,7 +128,7 @@ class Lock:
     def _release(self, user: threading.Thread) -> None:
         self._leases.pop(user, None)
         with suppress(ReplogError):  # the node has stopped
-            self._access._loop_thread.run_to_end(lambda: self._lock._release_for(user))
+            self._loop_thread.run_to_end(lambda: self._inner._release_for(user))
 
     def __enter__(self) -> Lease:
         lease, user = self.acquire(), threading.current_thread()
@@ -154,16 +150,11 @@ class Lock:
         """Whether any thread currently holds the lock through this object."""
         return any(list(self._leases.values()))
 
-    def contenders(self) -> list[str]:
-        """Return the identifiers of all holders and waiters, in queue order."""
-        return self._access._loop_thread.run(self._lock.contenders)
-
-    def lease_holders(self) -> list[str]:
-        """Return the identifiers of the current holders."""
-        return self._access._loop_thread.run(self._lock.lease_holders)
+    contenders = blocking(lock.Lock.contenders)
+    lease_holders = blocking(lock.Lock.lease_holders)
 
 
-async def _tell(held: lease.Lease, mine: Lease) -> None:
+async def _propagate_loss(held: lease.Lease, mine: Lease) -> None:
     """Propagate the loss of the lock to the thread, including when the loop shuts down."""
     try:
         await held.lost.wait()
@@ -215,26 +206,21 @@ class Election:
                 lock.release()
 
 
-class Changes:
+class Changes(Proxy[changes.Changes]):
     """An iterator over the commands applied after `index`. See `BlockingAccess.changes`."""
-
-    def __init__(self, access: BlockingAccess, following: changes.Changes) -> None:
-        self._access = access
-        self._changes = following
 
     @property
     def index(self) -> Index | None:
         """All changes up to this index have been delivered. May be None before the first step."""
-        return self._changes.index
+        return self._inner.index
 
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> changes.Change:
-        return self._access._loop_thread.run(self._changes.__anext__)
+    __next__ = blocking(changes.Changes.__anext__)
 
 
-class Working(Generic[_T]):
+class Working(Proxy[queue.Working[_T]]):
     """A context manager that claims one job for the duration of a block. See `BlockingAccess.job`.
 
     The job is acknowledged when the block ends. If the block raises, the job is redelivered with
@@ -244,22 +230,18 @@ class Working(Generic[_T]):
     Threads may share one object; each gets its own jobs.
     """
 
-    def __init__(self, access: BlockingAccess, working: queue.Working[_T]) -> None:
-        self._access = access
-        self._working = working
-
     def __enter__(self) -> queue.Job[_T]:
         """Claim a job. Raises `TimeoutError` if none arrives in time."""
-        thread, user = self._access._loop_thread, threading.current_thread()
+        thread, user = self._loop_thread, threading.current_thread()
         call: list[queue.Job[_T]] = []
 
         async def enter() -> queue.Job[_T]:
-            call.append(await self._working._enter_for(user))
+            call.append(await self._inner._enter_for(user))
             return call[0]
 
         async def give_back() -> None:
             if call:
-                await self._working._leave_for(user, KeyboardInterrupt)
+                await self._inner._leave_for(user, KeyboardInterrupt)
 
         try:
             return thread.run(enter)
@@ -274,31 +256,22 @@ class Working(Generic[_T]):
     ) -> None:
         """Finish the job. Raises `LeaseLost` if the claim was lost meanwhile."""
         user = threading.current_thread()
-        self._access._loop_thread.run_to_end(lambda: self._working._leave_for(user, kind))
+        self._loop_thread.run_to_end(lambda: self._inner._leave_for(user, kind))
 
 
-class Barrier:
+class Barrier(Proxy[barriers.Barrier]):
     """A distributed barrier: `wait` blocks from `create` until `remove`."""
 
-    def __init__(self, access: BlockingAccess, barrier: barriers.Barrier) -> None:
+    def __init__(self, access: Wrapper, barrier: barriers.Barrier) -> None:
+        super().__init__(access, barrier)
         self.name = barrier.name
-        self._access = access
-        self._barrier = barrier
 
-    def create(self) -> bool:
-        """Create the barrier. Returns False if it already exists."""
-        return self._access._loop_thread.run(self._barrier.create)
-
-    def remove(self) -> bool:
-        """Remove the barrier and release all waiters. Returns False if it did not exist."""
-        return self._access._loop_thread.run(self._barrier.remove)
-
-    def wait(self, timeout: float | None = None) -> bool:
-        """Wait up to `timeout` seconds for the barrier's removal. Returns False on timeout."""
-        return self._access._loop_thread.run(lambda: self._barrier.wait(timeout))
+    create = blocking(barriers.Barrier.create)
+    remove = blocking(barriers.Barrier.remove)
+    wait = blocking(barriers.Barrier.wait)
 
 
-class DoubleBarrier:
+class DoubleBarrier(Proxy[barriers.DoubleBarrier]):
     """A distributed barrier at which `count` participants start together and finish together.
 
     ::
@@ -310,18 +283,12 @@ class DoubleBarrier:
     A participant that dies is treated as having left after `ttl` seconds.
     """
 
-    def __init__(self, access: BlockingAccess, barrier: barriers.DoubleBarrier) -> None:
+    def __init__(self, access: Wrapper, barrier: barriers.DoubleBarrier) -> None:
+        super().__init__(access, barrier)
         self.name = barrier.name
-        self._access = access
-        self._barrier = barrier
 
-    def enter(self) -> None:
-        """Wait until all participants have entered."""
-        self._access._loop_thread.run(self._barrier.enter)
-
-    def leave(self) -> None:
-        """Wait until all participants have left."""
-        self._access._loop_thread.run(self._barrier.leave)
+    enter = blocking(barriers.DoubleBarrier.enter)
+    leave = blocking(barriers.DoubleBarrier.leave)
 
     def __enter__(self) -> None:
         self.enter()

@@ -3,35 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import ParamSpec, Self
+from typing import Self
 
-from prometheus_client import CollectorRegistry
-
-from replog.blocking.loop_thread import LoopThread
-from replog.blocking.node import at_once, close_forgotten, running_thread, start_thread, state_of
-from replog.client.requests import Consistency
-from replog.config import ClusterConfig, NodeConfig
+from replog.blocking.node import NodeInThread
+from replog.blocking.wrappers import threaded
 from replog.errors import NodeStopped
 from replog.node import on_sigterm
-from replog.node.driver.owner import Observer
 from replog.node.node import Node
-from replog.node.status import NodeStatus
 from replog.objects.access import ObjectAccess
-from replog.objects.machine import Objects
 from replog.objects.replicated import Replicated
-from replog.raft.rules.membership import MembershipChange
-from replog.replica.effects import Result
-from replog.statemachine import StateMachine
-from replog.storage.interface import Storage
-from replog.types import EntryId, Index, NodeId, Page, SnapshotMeta
-
-_P = ParamSpec("_P")
+from replog.types import Index
 
 
-class ThreadedNode(ObjectAccess):
+class ThreadedNode(NodeInThread, ObjectAccess):
     """A `Node` that runs in its own thread, so that it survives stalls of your event loop.
 
     ::
@@ -51,39 +38,38 @@ class ThreadedNode(ObjectAccess):
     """
 
     _objects_ready = False
-    _started: LoopThread | None = None
 
-    def __init__(
-        self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        state_machine: StateMachine | Objects,
-        *,
-        registry: CollectorRegistry | None = None,
-        open_storage: Callable[[ClusterConfig, NodeConfig], Storage] | None = None,
-        draw_timeout: Callable[[], int] | None = None,
-        observers: Sequence[Observer] = (),
-    ) -> None:
-        """See `replog.Node`."""
-        self._node = Node(
-            cluster,
-            config,
-            state_machine,
-            registry=registry,
-            open_storage=open_storage,
-            draw_timeout=draw_timeout,
-            observers=observers,
-        )
-        self.cluster = cluster
-        self.config = config
+    propose = threaded(Node.propose)
+    propose_many = threaded(Node.propose_many)
+    query = threaded(Node.query)
+    read_barrier = threaded(Node.read_barrier)
+    lease_read = threaded(Node.lease_read)
+    staleness_seconds = threaded(Node.staleness_seconds)
+    transfer_leadership = threaded(Node.transfer_leadership)
+    change_membership = threaded(Node.change_membership)
+    replace_member = threaded(Node.replace_member)
+    readmit_member = threaded(Node.readmit_member)
+    take_snapshot = threaded(Node.take_snapshot)
+    status = threaded(Node.status)
+    not_ready_reason = threaded(Node.not_ready_reason)
+    leader_hint = threaded(Node.leader_hint)
+    other_addresses = threaded(Node.other_addresses)
+    query_with_index = threaded(Node.query_with_index)
+    follow = threaded(Node.follow)
+    wait_for = threaded(Node.wait_for)
 
-    # -- start and stop ---------------------------------------------------------------------------
+    def submit(self, command: bytes) -> asyncio.Future[bytes]:
+        """Start proposing `command`, and return a future for its result or error.
+
+        If the future is cancelled, the command may still be committed.
+        """
+        return asyncio.get_running_loop().create_task(self.propose(command))
 
     async def start(self) -> None:
         """See `replog.Node.start`."""
-        thread = self._started = start_thread(self._node, self._started)
+        thread = self._start_thread()
         try:
-            await thread.ask(self._node.start)
+            await thread.ask(self._inner.start)
         except BaseException:
             await asyncio.shield(thread.aclose())
             raise
@@ -104,158 +90,22 @@ class ThreadedNode(ObjectAccess):
     ) -> None:
         await self.stop()
 
-    def __del__(self) -> None:
-        close_forgotten(self, self._started)
-
     def __repr__(self) -> str:
-        return f"<replog.ThreadedNode {self.config.node_id} {state_of(self._started)}>"
+        return f"<replog.ThreadedNode {self.config.node_id} {self._state}>"
 
     async def wait_stopped(self) -> None:
         """See `replog.Node.wait_stopped`."""
         thread = self._loop_thread
         with suppress(NodeStopped):
-            await thread.ask(self._node.wait_stopped)
-
-    # -- writing and reading ----------------------------------------------------------------------
-
-    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
-        """See `replog.Node.propose`."""
-        return await self._loop_thread.ask(lambda: self._node.propose(command, timeout=timeout), timeout)
-
-    async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
-        """See `replog.Node.propose_many`."""
-        return await self._loop_thread.ask(lambda: self._node.propose_many(commands, timeout=timeout), timeout)
-
-    async def query(
-        self,
-        request: bytes,
-        consistency: Consistency = "linearizable",
-        max_age: float | None = None,
-        timeout: float | None = None,
-    ) -> bytes:
-        """See `replog.Node.query`."""
-        return await self._loop_thread.ask(
-            lambda: self._node.query(request, consistency, max_age, timeout), timeout, reads=True
-        )
-
-    async def read_barrier(self, *, timeout: float | None = None) -> Index:
-        """See `replog.Node.read_barrier`."""
-        return await self._loop_thread.ask(lambda: self._node.read_barrier(timeout=timeout), timeout, reads=True)
-
-    async def lease_read(self, *, timeout: float | None = None) -> Index:
-        """See `replog.Node.lease_read`."""
-        return await self._loop_thread.ask(lambda: self._node.lease_read(timeout=timeout), timeout, reads=True)
-
-    async def staleness_seconds(self) -> float:
-        """See `replog.Node.staleness_seconds`."""
-        return await self._loop_thread.ask(lambda: at_once(self._node.staleness_seconds))
-
-    async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
-        """See `ObjectAccess.query_with_index`."""
-        return await self._loop_thread.ask(
-            lambda: self._node.query_with_index(request, timeout=timeout), timeout, reads=True
-        )
-
-    async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
-        """See `ObjectAccess.follow`."""
-        return await self._loop_thread.ask(lambda: self._node.follow(since, objects))
+            await thread.ask(self._inner.wait_stopped)
 
     def _newest_index(self) -> Index:
         return self.applied_index
 
     def _own_objects(self) -> Sequence[Replicated] | None:
-        return self._node._own_objects()
+        return self._inner._own_objects()
 
     async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""
-        await self._loop_thread.ask(lambda: self._node._before_objects(timeout, reads=reads), timeout, reads=True)
-        self._objects_ready = self._node._objects_ready
-
-    async def wait_for(
-        self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> bool:
-        """See `ObjectAccess.wait_for`."""
-        return await self._loop_thread.ask(lambda: self._node.wait_for(seconds, method, *args, **kwargs))
-
-    # -- operating --------------------------------------------------------------------------------
-
-    async def transfer_leadership(self, target: NodeId | None = None, *, timeout: float | None = None) -> None:
-        """See `replog.Node.transfer_leadership`."""
-        await self._loop_thread.ask(lambda: self._node.transfer_leadership(target, timeout=timeout))
-
-    async def change_membership(
-        self, changes: Sequence[MembershipChange], *, force: bool = False, timeout: float | None = None
-    ) -> EntryId:
-        """See `replog.Node.change_membership`."""
-        return await self._loop_thread.ask(lambda: self._node.change_membership(changes, force=force, timeout=timeout))
-
-    async def replace_member(
-        self,
-        outgoing: NodeId,
-        incoming: NodeId,
-        address: str = "",
-        *,
-        force: bool = False,
-        timeout: float | None = None,
-    ) -> Index:
-        """See `replog.Node.replace_member`."""
-        return await self._loop_thread.ask(
-            lambda: self._node.replace_member(outgoing, incoming, address, force=force, timeout=timeout)
-        )
-
-    async def readmit_member(
-        self, node_id: NodeId, address: str = "", *, force: bool = False, timeout: float | None = None
-    ) -> Index:
-        """See `replog.Node.readmit_member`."""
-        return await self._loop_thread.ask(
-            lambda: self._node.readmit_member(node_id, address, force=force, timeout=timeout)
-        )
-
-    async def take_snapshot(self, *, timeout: float | None = None) -> SnapshotMeta | None:
-        """See `replog.Node.take_snapshot`."""
-        return await self._loop_thread.ask(lambda: self._node.take_snapshot(timeout=timeout), timeout, reads=True)
-
-    # -- status -----------------------------------------------------------------------------------
-
-    @property
-    def failure(self) -> Exception | None:
-        """See `replog.Node.failure`."""
-        return self._node.failure
-
-    @property
-    def is_leader(self) -> bool:
-        return self._node.is_leader
-
-    @property
-    def applied_index(self) -> Index:
-        """See `replog.Node.applied_index`."""
-        return self._node.applied_index
-
-    @property
-    def bound_address(self) -> str:
-        """The `host:port` that the node listens on."""
-        return self._node.bound_address
-
-    async def leader_hint(self) -> tuple[NodeId | None, str | None]:
-        """See `replog.Node.leader_hint`."""
-        return await self._loop_thread.ask(lambda: at_once(self._node.leader_hint))
-
-    async def other_addresses(self) -> list[str]:
-        """See `replog.Node.other_addresses`."""
-        return await self._loop_thread.ask(lambda: at_once(self._node.other_addresses))
-
-    async def status(self) -> NodeStatus:
-        """See `replog.Node.status`."""
-        if self._started is not None and self._started.has_ended:
-            return self._node.status()
-        return await self._loop_thread.ask(lambda: at_once(self._node.status))
-
-    async def not_ready_reason(self) -> str:
-        """See `replog.Node.not_ready_reason`."""
-        if self._started is None or self._started.has_ended:
-            return self._node.not_ready_reason()
-        return await self._loop_thread.ask(lambda: at_once(self._node.not_ready_reason))
-
-    @property
-    def _loop_thread(self) -> LoopThread:
-        return running_thread(self._node, self._started)
+        await self._loop_thread.ask(lambda: self._inner._before_objects(timeout, reads=reads), timeout, reads=True)
+        self._objects_ready = self._inner._objects_ready

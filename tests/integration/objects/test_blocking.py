@@ -14,12 +14,14 @@ from contextlib import suppress
 from typing import TypeVar
 
 import pytest
+from msgspec import msgpack
 
 import replog
 from replog import blocking
 from replog.errors import LeaseLost
 from replog.objects import Counter, Queue
 from replog.storage.interface import Storage
+from replog.testing import encode_call
 from replog.testing.disks.memory_storage import MemoryStorage
 from replog.validation.arguments import WrongArgument
 from tests.integration.cluster_of_nodes import NodeCluster
@@ -398,3 +400,40 @@ async def test_a_node_in_a_thread_is_followed_from_another_loop() -> None:
         await asyncio.sleep(0)
     with pytest.raises(replog.NodeStopped):
         await waiting
+
+
+def test_one_thread_submits_many_commands_and_they_are_applied_in_order(node: blocking.Node) -> None:
+    counter, increment = Counter(), encode_call(Counter().inc)
+    with blocking.ReplogClient([node.bound_address]) as client:
+        for user in (node, client):
+            user.call(counter.set, 0)
+            futures = [user.submit(increment) for _ in range(100)]
+            assert not futures[-1].cancel()
+
+            assert [future.result(20) for future in futures] == [msgpack.encode(n) for n in range(1, 101)]
+            assert isinstance(user.submit("text").exception(20), WrongArgument)
+    assert isinstance(client.submit(increment).exception(20), replog.errors.ClientClosed)
+
+
+async def test_a_node_in_a_thread_accepts_submitted_commands() -> None:
+    async with node_of(NodeCluster(1), "n1", replog.ThreadedNode) as node:
+        await node.call(Counter().set, 0)
+        futures = [node.submit(encode_call(Counter().inc)) for _ in range(100)]
+
+        assert await asyncio.gather(*futures) == [msgpack.encode(n) for n in range(1, 101)]
+    with pytest.raises(replog.NodeStopped):
+        await node.submit(b"late")
+
+
+def test_a_timeout_holds_while_the_loop_is_stalled_however_it_is_passed(node: blocking.Node) -> None:
+    Slow.go.clear()
+    node.call(Counter().inc)
+    stalled = node.submit(encode_call(Slow().step))
+    try:
+        with pytest.raises(replog.OutcomeUnknown):
+            node.propose(encode_call(Counter().inc), timeout=0.01)
+        with pytest.raises(replog.errors.DeadlineExceeded):
+            node.query(encode_call(Counter().get), "linearizable", None, 0.01)
+    finally:
+        Slow.go.set()
+    stalled.result(20)

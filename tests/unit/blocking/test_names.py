@@ -25,7 +25,6 @@ OF_THE_NODE_ITSELF = {
     "cluster_time",
     "follow",
     "connect_in",
-    "submit",  # its future belongs to the loop
     "term",
 }
 """What only replog's own services and its event loop can use."""
@@ -58,7 +57,7 @@ def parameters(function: Callable[..., Any]) -> list[str]:
     given = [
         str(each).replace("Awaitable[_R]", "_R") for each in signature.parameters.values() if each.name != "idempotent"
     ]
-    return [*given, re.sub(r"\b(queue|lease|changes)\.", "", result)]
+    return [*given, re.sub(r"\b(queue|lease|changes|asyncio)\.", "", result)]
 
 
 @pytest.mark.parametrize(("own", "other"), PAIRS, ids=lambda cls: f"{cls.__module__}.{cls.__name__}")

@@ -47,6 +47,23 @@ def calls_of_threads_are_checked_in_the_same_way(node: blocking.Node, client: bl
     client.read(flags.get, 3)  # type: ignore[arg-type]
 
 
+async def derived_methods_keep_their_types(node: blocking.Node, threaded: replog.ThreadedNode) -> None:
+    assert_type(node.propose(b"x", timeout=1), bytes)
+    assert_type(node.submit(b"x").result(), bytes)
+    assert_type(node.read_with_index(Flags().get, "dark")[1], int)
+    assert_type(node.status().term, int)
+    assert_type(node.lock("report", ttl=1), blocking.Lock)
+    assert_type(node.barrier("start").wait(1), bool)
+    assert_type(await threaded.propose(b"x"), bytes)
+    assert_type(await threaded.submit(b"x"), bytes)
+    assert_type((await threaded.status()).term, int)
+
+    node.propose("x")  # type: ignore[arg-type]
+    node.lock("report", tll=1)  # type: ignore[call-arg]
+    node.wait_for(1, Flags().get, 3)  # type: ignore[arg-type]
+    await threaded.query(b"x", "fresh")  # type: ignore[arg-type]
+
+
 def a_decorated_method_keeps_its_type() -> None:
     flags = Flags()
 
