@@ -5,22 +5,20 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import uuid4
 
 import msgspec
 
 from replog.errors import ReplogError
 from replog.objects.binding import named
+from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import call_until_answered
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import check_number, check_timeout, check_type
-
-if TYPE_CHECKING:
-    from replog.objects.access import ObjectAccess
 
 BARRIERS_NAME: Final = "replog_barriers"
 """Every node hosts this object in addition to the application's."""
@@ -140,7 +138,7 @@ class Barriers(Replicated):
 class Barrier:
     """A distributed barrier: `wait` blocks from `create` until `remove`."""
 
-    def __init__(self, access: ObjectAccess, name: str) -> None:
+    def __init__(self, access: ObjectCalls, name: str) -> None:
         check_type("name", name, str)
         self.name = name
         self._access = access
@@ -176,7 +174,7 @@ class DoubleBarrier:
     A participant that dies is treated as having left after `ttl` seconds.
     """
 
-    def __init__(self, access: ObjectAccess, name: str, count: int, *, ttl: float) -> None:
+    def __init__(self, access: ObjectCalls, name: str, count: int, *, ttl: float) -> None:
         check_type("name", name, str)
         check_number("count", count, 1)
         check_ttl(ttl)

@@ -11,16 +11,14 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import uuid4
 
 from replog.errors import LeaseLost, NodeStopped, ReplogError
 from replog.objects.binding import named
+from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.retry import ANSWER_SECONDS, PAUSE_SECONDS, in_background, is_passing, to_its_end
-
-if TYPE_CHECKING:
-    from replog.objects.access import ObjectAccess
 
 _SHARE_USED: Final = 0.9
 """The fraction of the TTL that the holder relies on."""
@@ -177,7 +175,7 @@ class LeaseKeeper(ABC):
 class Holder(LeaseKeeper):
     """One contender for a lock of the replicated objects."""
 
-    def __init__(self, access: ObjectAccess, name: str, *, ttl: float, limit: int, identifier: str) -> None:
+    def __init__(self, access: ObjectCalls, name: str, *, ttl: float, limit: int, identifier: str) -> None:
         super().__init__(name, ttl, f"the lock {name!r}")
         self._access = access
         self._locks = named(LOCKS_NAME, Locks())

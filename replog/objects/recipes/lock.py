@@ -5,16 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal, overload
+from typing import Literal, overload
 
 from replog.objects.binding import named
+from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.lease import Holder, Lease
 from replog.objects.recipes.locks import LOCKS_NAME, Locks, check_ttl
 from replog.validation.arguments import check_number, check_timeout, check_type
-
-if TYPE_CHECKING:
-    from replog.objects.access import ObjectAccess
 
 
 class Lock:
@@ -31,7 +29,7 @@ class Lock:
     """
 
     def __init__(
-        self, access: ObjectAccess, name: str, *, ttl: float, limit: int, timeout: float | None, identifier: str
+        self, access: ObjectCalls, name: str, *, ttl: float, limit: int, timeout: float | None, identifier: str
     ) -> None:
         """See `ObjectAccess.lock`."""
         check_type("name", name, str)

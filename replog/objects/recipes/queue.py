@@ -9,20 +9,18 @@ import asyncio
 from contextlib import suppress
 from heapq import heappop, heappush
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
 from replog.errors import LeaseLost, ReplogError, UnknownCall
+from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import ANSWER_SECONDS, call_until_answered, in_background, to_its_end
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
-
-if TYPE_CHECKING:
-    from replog.objects.access import ObjectAccess
 
 _T = TypeVar("_T")
 _RENEWALS: Final = 3
@@ -238,7 +236,7 @@ class Working(Generic[_T]):
     Tasks may share one object; each gets its own jobs.
     """
 
-    def __init__(self, access: ObjectAccess, queue: Queue[_T], *, ttl: float, timeout: float | None) -> None:
+    def __init__(self, access: ObjectCalls, queue: Queue[_T], *, ttl: float, timeout: float | None) -> None:
         check_type("queue", queue, Queue)
         check_ttl(ttl)
         check_timeout(timeout)

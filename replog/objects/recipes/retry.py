@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 from replog.errors import ClientClosed, OutcomeUnknown, ReplogError, TryLater, UpgradePending
-
-if TYPE_CHECKING:
-    from replog.objects.access import ObjectAccess
+from replog.objects.interface import ObjectCalls
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -40,7 +38,7 @@ def is_passing(error: ReplogError) -> bool:
 
 
 async def call_until_answered(
-    access: ObjectAccess, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
+    access: ObjectCalls, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
 ) -> _R:
     """Like `ObjectAccess.call`, but retry transient errors such as a loss of quorum."""
     while True:

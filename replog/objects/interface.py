@@ -1,0 +1,27 @@
+"""The part of a node's or client's API on which locks, barriers and queues are built."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import ParamSpec, Protocol, TypeVar
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+
+
+class MethodCalls(Protocol):
+    """Implemented by `Caller` and `ObjectAccess`, which document the methods."""
+
+    def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> Awaitable[_R]: ...
+
+    def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> Awaitable[_R]: ...
+
+
+class ObjectCalls(MethodCalls, Protocol):
+    """Implemented by `ObjectAccess`, which imports the recipes."""
+
+    def options(self, *, timeout: float | None = None) -> MethodCalls: ...
+
+    async def wait_for(
+        self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> bool: ...
