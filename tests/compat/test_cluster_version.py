@@ -11,6 +11,7 @@ import pytest
 
 from replog import AddLearner, BytesSnapshot, RemoveNode, StateMachine
 from replog.client.cluster_report import report_of
+from replog.cluster_version import NEWEST_VERSION
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import VirtualCluster
 
@@ -66,7 +67,7 @@ def format_versions(disk):
 @virtual_time
 async def test_a_new_cluster_applies_its_first_command_under_the_newest_version(count):
     async with VirtualCluster(Recorder, count=count) as cluster, cluster.client() as client:
-        assert await client.propose(b"first") == b"3"
+        assert await client.propose(b"first") == b"%d" % NEWEST_VERSION
 
 
 @virtual_time
@@ -196,6 +197,6 @@ async def test_the_setting_lowers_nothing_and_the_metrics_show_the_version():
         await start(cluster, "n2", 2)
         node = cluster.nodes["n2"]
 
-        assert await node.propose(b"x") == b"3"
+        assert await node.propose(b"x") == b"%d" % NEWEST_VERSION
         samples = {sample.name: sample.value for each in node.registry.collect() for sample in each.samples}
-        assert samples["replog_cluster_version"] == samples["replog_cluster_version_max"] == 3
+        assert samples["replog_cluster_version"] == samples["replog_cluster_version_max"] == NEWEST_VERSION

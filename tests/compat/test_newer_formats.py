@@ -10,6 +10,7 @@ import pytest
 from replog import ClusterConfig, EntryKind, Node, NodeConfig, ReplogError, wal
 from replog.client.admin import AdminClient
 from replog.client.cluster_report import report_of
+from replog.cluster_version import NEWEST_VERSION
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
@@ -173,9 +174,9 @@ async def test_a_newer_status_is_refused_by_name(tmp_path, monkeypatch):
 
 async def test_an_unknown_key_value_command_is_refused_with_the_version(tmp_path):
     async with Node(CLUSTER, config_of(tmp_path), KeyValueStore()) as node:
-        await until(lambda: node.status().cluster_version == 3)
+        await until(lambda: node.status().cluster_version == NEWEST_VERSION)
         for result in await node.propose_many([bytes([NEWER]), b"\2\x91" + bytes([NEWER])]):
-            assert "newer than cluster version 3, upgrade" in result.message
+            assert f"newer than cluster version {NEWEST_VERSION}, upgrade" in result.message
 
 
 @pytest.mark.parametrize("version", [1, 2])

@@ -3,6 +3,7 @@
 import pytest
 
 from replog import CommandError, CommandFailed
+from replog.cluster_version import NEWEST_VERSION
 from replog.compat.unversioned_log import AmbiguousLog
 from replog.kv import transactions
 from replog.kv.client import KeyValueClient
@@ -65,7 +66,7 @@ async def test_a_log_replays_the_same_after_a_limit_has_changed(written_with, re
             await node.read_barrier()
             states.append((node.state_machine.revision, node.state_machine.versions.live(b"paid") is not None))
 
-    assert states == [(3, True) if written_with == 17 else (2, False)] * 2
+    assert states == [(NEWEST_VERSION, True) if written_with == 17 else (2, False)] * 2
 
 
 async def log_of_version_2(transaction, *, snapshot=False):
@@ -83,7 +84,7 @@ async def assert_it_stays_refused(cluster):
     async with cluster:
         await cluster.nodes["n1"].read_barrier()
         store = cluster.nodes["n1"].state_machine
-        assert (store.cluster_version, store.revision, store.versions.live(b"paid")) == (3, 2, None)
+        assert (store.cluster_version, store.revision, store.versions.live(b"paid")) == (NEWEST_VERSION, 2, None)
 
 
 @pytest.mark.parametrize("limit", OVER_A_LIMIT)
