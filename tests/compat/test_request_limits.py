@@ -66,7 +66,7 @@ async def test_a_log_replays_the_same_after_a_limit_has_changed(written_with, re
             await node.read_barrier()
             states.append((node.state_machine.revision, node.state_machine.versions.live(b"paid") is not None))
 
-    assert states == [(NEWEST_VERSION, True) if written_with == 17 else (2, False)] * 2
+    assert states == [(3, True) if written_with == 17 else (2, False)] * 2
 
 
 async def log_of_version_2(transaction, *, snapshot=False):
