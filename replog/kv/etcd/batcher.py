@@ -2,7 +2,7 @@
 
 Served individually, each call would need a task, a deadline and a proposal. Instead, the puts of
 one loop iteration are proposed as one batch, and its reads share one read barrier. All other
-requests take the general path, `EtcdApi.answer`.
+requests take the general path, `Backend.answer`.
 
 While calls keep arriving one at a time, each is started immediately. Responses are sent from within
 the owner's iteration, as soon as the batch is applied or confirmed.
@@ -14,11 +14,12 @@ import asyncio
 import struct
 from collections.abc import Callable, Coroutine, Sequence
 from itertools import compress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import Struct
 
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import NEEDS_LEADER, Method
 from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
 from replog.net.grpc import UnaryCall
@@ -28,16 +29,13 @@ from replog.replica.sessions.interrupted import Interrupted
 from replog.text.loggers import named_logger
 from replog.types import CommandError, Index
 
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
-
 logger = named_logger("replog.etcd")
 
 _pack_revision: Final = struct.Struct("<Q").pack
 
 
 class RequestBatcher:
-    def __init__(self, api: EtcdApi, put: Method, read: Method, on_lone_read: Callable[[], None]) -> None:
+    def __init__(self, api: Backend, put: Method, read: Method, on_lone_read: Callable[[], None]) -> None:
         """`put` and `read` are the general methods, for requests that are not plain."""
         self._api = api
         self._waiting_bytes_max = bytes_for("etcd plain calls", api.node.config.caller_bytes_max)
@@ -289,7 +287,7 @@ class _Batch(Struct, eq=False):
         try:
             tell(what)
         except Exception:
-            logger.exception("a mistake of ours: %d calls may get no answer", len(self.calls))
+            logger.exception("internal error: %d calls may get no response", len(self.calls))
 
 
 class _Puts(_Batch):

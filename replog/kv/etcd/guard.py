@@ -9,21 +9,20 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterable
+from typing import Final
 
 from replog.kv.auth import ROOT
 from replog.kv.commands import TO_THE_END, Delete, Operation, Put, Range, Transaction
 from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call
 from replog.kv.leases import Lease
+from replog.kv.store import KeyValueStore
 from replog.net.streams import Refused
+from replog.node.node import Node
 from replog.node.staleness import has_caught_up
 from replog.security.callers import Caller
 from replog.security.identity import Role
-
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
 
 _BOUND: Final = (Role.READER, Role.WRITER)
 _CHECKED_MAX: Final = 10_000
@@ -31,8 +30,14 @@ _CHECKED_MAX: Final = 10_000
 
 
 class Guard:
-    def __init__(self, api: EtcdApi) -> None:
-        self._api = api
+    """Issues and verifies tokens, and checks a user's permissions."""
+
+    def __init__(self, node: Node, store: KeyValueStore, now: Callable[[], int], token_seconds: float) -> None:
+        """`now` is the cluster's clock, in milliseconds."""
+        self._node = node
+        self._store = store
+        self._now = now
+        self._token_seconds = token_seconds
         self._checked: dict[tuple[str, int], tuple[int, int]] = {}
         """The auth and store revisions at which a user could last write all keys of a lease."""
         self._has_all: dict[tuple[str, bool, int], bool] = {}
@@ -46,18 +51,18 @@ class Guard:
         A client whose certificate binds it to a user is never checked against permissions from
         before the restart.
         """
-        self.knows_rights = self.knows_rights or has_caught_up(self._api.node)
+        self.knows_rights = self.knows_rights or has_caught_up(self._node)
         if self.knows_rights:
             return False
         is_bound = caller.identity is not None and caller.identity.role in _BOUND
-        return is_bound or self._api.gate.refusal() is not None
+        return is_bound or self._node._gate.refusal() is not None
 
     def missing_rights(self, user: str, writes: bool) -> str:
         """Why the native API, which checks no keys, rejects `user`; empty if it does not.
 
         A writer needs read access too, because a command's result can reveal any key.
         """
-        auth = self._api.store.auth
+        auth = self._store.auth
         if not auth.is_on:
             return ""
         asked = user, writes, auth.revision
@@ -71,13 +76,13 @@ class Guard:
         return f"etcd's auth is enabled, and the user {user} may not {right} all keys: use etcd's API"
 
     def token_for(self, name: str) -> str:
-        number = self._api.store.auth.users[name].number
-        ends = self._api.now() + int(1000 * self._api.options.token_seconds)
+        number = self._store.auth.users[name].number
+        ends = self._now() + int(1000 * self._token_seconds)
         content = f"{name.encode().hex()}.{number}.{ends}"
         return f"{content}.{self._signature(content)}"
 
     def _signature(self, content: str) -> str:
-        return hmac.new(self._api.store.auth.secret, content.encode(), hashlib.sha256).hexdigest()
+        return hmac.new(self._store.auth.secret, content.encode(), hashlib.sha256).hexdigest()
 
     def user_of(self, call: Call) -> str:
         """The authenticated user. Raises `Refused` if there is none or the token is invalid."""
@@ -90,8 +95,8 @@ class Guard:
         if not hmac.compare_digest(self._signature(content).encode(), signature.encode()):
             raise Refused(*errors.BAD_TOKEN)
         name, number, ends = content.split(".")
-        user = self._api.store.auth.users.get(bytes.fromhex(name).decode())
-        if user is None or user.number != int(number) or int(ends) < self._api.now():
+        user = self._store.auth.users.get(bytes.fromhex(name).decode())
+        if user is None or user.number != int(number) or int(ends) < self._now():
             raise Refused(*errors.BAD_TOKEN)
         return user.name
 
@@ -99,19 +104,19 @@ class Guard:
 
     def check_admin(self, call: Call) -> None:
         """The caller has the role root."""
-        auth = self._api.store.auth
+        auth = self._store.auth
         if auth.is_on and not auth.is_root(self.user_of(call)):
             raise Refused(*errors.PERMISSION_DENIED)
 
     def check_self(self, call: Call, name: str) -> None:
         """The caller is `name`, or has the role root."""
-        auth = self._api.store.auth
+        auth = self._store.auth
         if auth.is_on and self.user_of(call) != name:
             self.check_admin(call)
 
     def check_role(self, call: Call, role: str) -> None:
         """The caller has the role `role`, or the role root."""
-        auth = self._api.store.auth
+        auth = self._store.auth
         if auth.is_on:
             user = auth.users.get(self.user_of(call))
             if user is None or not {role, ROOT} & {*user.roles}:
@@ -119,34 +124,34 @@ class Guard:
 
     def check(self, call: Call, operation: Operation) -> None:
         """The caller may do this, whichever branches are taken."""
-        if self._api.store.auth.is_on:
+        if self._store.auth.is_on:
             self._check(self.user_of(call), operation)
 
     def check_range(self, call: Call, key: bytes, end: bytes) -> None:
         """The caller may read a range."""
-        if self._api.store.auth.is_on:
+        if self._store.auth.is_on:
             self._need(self.user_of(call), key, end, writes=False)
 
     def check_lease(self, call: Call, lease: int) -> None:
         """The caller may write all keys attached to the lease."""
-        found = self._api.store.leases.by_id.get(lease)
-        if self._api.store.auth.is_on and found is not None and found.keys:
+        found = self._store.leases.by_id.get(lease)
+        if self._store.auth.is_on and found is not None and found.keys:
             self._check_lease(self.user_of(call), lease)
 
     def check_keys(self, call: Call, keys: Iterable[bytes]) -> None:
         """The caller may read each of these keys."""
-        if self._api.store.auth.is_on:
+        if self._store.auth.is_on:
             user = self.user_of(call)
             for key in keys:
                 self._need(user, key, b"", writes=False)
 
     def check_token(self, call: Call) -> None:
         """For calls that anyone may make: a token, if present, must still be valid."""
-        if self._api.store.auth.is_on and call.token:
+        if self._store.auth.is_on and call.token:
             self.user_of(call)
 
     def _check_lease(self, user: str, lease: int) -> None:
-        store = self._api.store
+        store = self._store
         with store.changing:
             found = store.leases.by_id.get(lease)
             if found is None or not found.keys or store.auth.is_root(user):
@@ -160,7 +165,7 @@ class Guard:
 
     def _unchecked(self, user: str, lease: Lease) -> Iterable[bytes]:
         """The keys that were written since the last check, or all if that is less work."""
-        store = self._api.store
+        store = self._store
         auth_revision, revision = self._checked.get((user, lease.lease), (0, 0))
         if auth_revision == store.auth.revision and store.versions.kept <= revision <= store.revision:
             written = store.versions.since(revision + 1, len(lease.keys))
@@ -189,5 +194,5 @@ class Guard:
                     self._check(user, each)
 
     def _need(self, user: str, key: bytes, end: bytes, *, writes: bool) -> None:
-        if not self._api.store.auth.allows(user, key, end, writes=writes):
+        if not self._store.auth.allows(user, key, end, writes=writes):
             raise Refused(*errors.PERMISSION_DENIED)

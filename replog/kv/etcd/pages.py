@@ -11,7 +11,7 @@ import json
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import parse_qs
 
 from google.protobuf.message import Message
@@ -19,6 +19,7 @@ from google.protobuf.message import Message
 from replog.errors import Busy
 from replog.kv.commands import OPERATIONS_MAX
 from replog.kv.etcd import errors, json_codec
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Call, Encoded, Method
 from replog.kv.etcd.options import VERSION
 from replog.net import streams
@@ -27,9 +28,6 @@ from replog.net.streams import Refused, StreamBroken
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.callers import Caller
 from replog.security.identity import Role
-
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
 
 _PREFIXES: Final = ("/v3/", "/v3beta/")
 _ALIASES: Final = {
@@ -69,7 +67,7 @@ _RESPONSES: Final[dict[str, type[Message]]] = {
 
 
 class JsonPages:
-    def __init__(self, api: EtcdApi, methods: list[Method]) -> None:
+    def __init__(self, api: Backend, methods: list[Method]) -> None:
         self._api = api
         self._methods = {method.page: method for method in methods}
         pages = {**{page: page for page in self._methods}, **_ALIASES}

@@ -6,32 +6,30 @@ etcd's client-side recipes use the same protocol, so they interoperate with this
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from replog.errors import CommandFailed, ReplogError
 from replog.kv.commands import Decided, Delete, Field, Found, Grant, Item, Order, Put, Range, draw_lease
 from replog.kv.commands import end_of as end_of_prefix
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Call
 from replog.kv.lock import entering, place_of
 from replog.kv.ranges import gathered
 from replog.kv.watch import WatchQueue
-
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
 
 TTL_SECONDS: int = 60
 """The TTL of the lease that is granted to a caller without one."""
 _LEAVE_SECONDS_MAX: Final = 1.0
 
 
-def check_reader(api: EtcdApi, call: Call, name: bytes) -> None:
+def check_reader(api: Backend, call: Call, name: bytes) -> None:
     """Raise `Refused` unless the caller may read the keys below `name`."""
     prefix = name + b"/"
     api.guard.check_range(call, prefix, end_of_prefix(prefix))
 
 
 async def line_up(
-    api: EtcdApi, call: Call, name: bytes, lease: int, value: bytes | None = None
+    api: Backend, call: Call, name: bytes, lease: int, value: bytes | None = None
 ) -> tuple[bytes, int, int]:
     """Enqueue a key under `name`; return it, its creation revision and lease. Raises `Refused`."""
     api.gate.admit()
@@ -59,7 +57,7 @@ async def line_up(
     return key, item.created, lease
 
 
-async def until_first(api: EtcdApi, name: bytes, key: bytes, created: int) -> None:
+async def until_first(api: Backend, name: bytes, key: bytes, created: int) -> None:
     """Wait until every key under `name` that is older than `created` is gone.
 
     If the caller cancels, or this node can no longer serve it, `key` is deleted.
@@ -74,7 +72,7 @@ async def until_first(api: EtcdApi, name: bytes, key: bytes, created: int) -> No
         raise
 
 
-async def _until_first(api: EtcdApi, name: bytes, created: int) -> None:
+async def _until_first(api: Backend, name: bytes, created: int) -> None:
     while True:
         await api.read()
         before = await _first_below(api, name, Order.DESCENDING, created - 1) if created > 1 else None
@@ -83,12 +81,12 @@ async def _until_first(api: EtcdApi, name: bytes, created: int) -> None:
         await until_gone(api, before)
 
 
-async def first_below(api: EtcdApi, name: bytes) -> Item | None:
+async def first_below(api: Backend, name: bytes) -> Item | None:
     """The oldest key below `name`, as of the beginning of this call."""
     return await _first_below(api, name, Order.ASCENDING, 0)
 
 
-async def _first_below(api: EtcdApi, name: bytes, order: Order, created_max: int) -> Item | None:
+async def _first_below(api: Backend, name: bytes, order: Order, created_max: int) -> Item | None:
     prefix = name + b"/"
     wanted = Range(
         key=prefix, end=end_of_prefix(prefix), limit=1, order=order, field=Field.CREATED, created_max=created_max
@@ -97,7 +95,7 @@ async def _first_below(api: EtcdApi, name: bytes, order: Order, created_max: int
     return found.items[0] if found.items else None
 
 
-async def until_gone(api: EtcdApi, version: Item) -> None:
+async def until_gone(api: Backend, version: Item) -> None:
     queue = WatchQueue(api.hub, None)  # no quota: the call is already counted, and watches must not starve it
     watch = queue.watch(version.key, b"", 0)
     try:

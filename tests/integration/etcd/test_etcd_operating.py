@@ -344,7 +344,7 @@ async def test_its_pages_tell_a_stranger_nothing(page: str, tmp_path: Path) -> N
 
 
 async def test_rubbish_on_any_method_is_refused_and_the_node_goes_on(etcd: EtcdCaller) -> None:
-    """Whatever parses is answered or refused; a mistake of ours would be INTERNAL."""
+    """Whatever parses is answered or refused; a bug would be INTERNAL."""
     chance = Random(1)
     rubbish = [bytes(chance.randbytes(chance.randrange(40))) for _ in range(6)]
     rubbish += [b"\x0a\x01k", b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\x7f", b"\x08\x01\x10\x01\x18\x01", b""]
@@ -360,7 +360,7 @@ async def test_rubbish_on_any_method_is_refused_and_the_node_goes_on(etcd: EtcdC
                 await stream.read()
         except grpc.aio.AioRpcError as error:
             text = f"{path} {data!r}: {error.details()}"
-            assert "a mistake of this node's" not in text, text
+            assert "internal error; see" not in text, text
             seen[error.code().name] += 1
 
     disable = "/etcdserverpb.Auth/AuthDisable"

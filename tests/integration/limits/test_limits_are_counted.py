@@ -48,7 +48,7 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
         NO_ROOM,
     ),
     "calls of etcd's": (
-        {"kv.etcd.api.CALLS_MAX": 0},
+        {"kv.etcd.backend.CALLS_MAX": 0},
         TWO_CALLS,
         b"too many requests",
         NO_ROOM,

@@ -7,7 +7,7 @@ import hashlib
 import hmac
 import secrets
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -28,15 +28,13 @@ from replog.kv.commands.auth import (
     SetAuth,
 )
 from replog.kv.etcd import errors
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.convert import permission
 from replog.kv.etcd.methods import Call, Method
 from replog.net import streams
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
-
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
 
 _SALT_BYTES: Final = 16
 _HASHES_AT_ONCE: Final = 2
@@ -50,7 +48,7 @@ Change = Callable[[Any], AuthCommand | Awaitable[AuthCommand]]
 
 
 class AuthService:
-    def __init__(self, api: EtcdApi) -> None:
+    def __init__(self, api: Backend) -> None:
         self._api = api
         self._hashing = asyncio.Semaphore(_HASHES_AT_ONCE)
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from itertools import chain
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
 from replog.kv.commands import Answer, Compare, Decided, Delete, Field, Item, Put, Relation, Transaction, end_of
 from replog.kv.etcd import errors
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.convert import key_value
 from replog.kv.etcd.methods import Call, Method, next_message
 from replog.kv.etcd.queue import check_reader, first_below, line_up, until_first
@@ -19,16 +19,13 @@ from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
-
 _NO_LEADER = errors.UNKNOWN, "election: no leader"
 _NOT_LEADER = errors.UNKNOWN, "election: not leader"
 _NO_KEY = errors.UNKNOWN, '"leader" field must be provided'
 
 
 class Election:
-    def __init__(self, api: EtcdApi) -> None:
+    def __init__(self, api: Backend) -> None:
         self._api = api
 
     def methods(self) -> list[Method]:

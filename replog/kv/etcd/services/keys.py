@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import closing
 from itertools import chain
-from typing import TYPE_CHECKING
 
 from replog.kv.commands import (
     OPERATIONS_MAX,
@@ -22,6 +21,7 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import TooManyOperations
 from replog.kv.etcd import errors
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.convert import (
     decided,
     delete_of,
@@ -38,12 +38,9 @@ from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
-
 
 class Keys:
-    def __init__(self, api: EtcdApi) -> None:
+    def __init__(self, api: Backend) -> None:
         self._api = api
 
     def methods(self) -> list[Method]:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Generator
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
 from replog.kv.commands import TTL_SECONDS_MAX, Grant, Leased, Renew, Revoke, decode_answer, draw_lease, encode_command
 from replog.kv.etcd import errors
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Call, Encoded, Method, next_message
 from replog.kv.leases import Lease
 from replog.kv.sorting import draining, merge_sort
@@ -20,15 +21,12 @@ from replog.node.driver.waiters import error_of
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
-
 _RENEWALS_MAX: Final = 512
 """Pending renewals per stream at which reading pauses (backpressure)."""
 
 
 class LeaseService:
-    def __init__(self, api: EtcdApi) -> None:
+    def __init__(self, api: Backend) -> None:
         self._api = api
 
     def methods(self) -> list[Method]:
@@ -158,7 +156,7 @@ def _listed(header: pb.ResponseHeader, leases: list[Lease]) -> Generator[pb.Leas
         yield pb.LeaseLeasesResponse(leases=[pb.LeaseStatus(ID=lease.lease) for lease in some])
 
 
-async def _read_renewals(api: EtcdApi, stream: Stream, asked: asyncio.Queue[int | Exception | None]) -> None:
+async def _read_renewals(api: Backend, stream: Stream, asked: asyncio.Queue[int | Exception | None]) -> None:
     """Queue each lease ID in `asked`, followed by None or the error that ended the stream."""
     try:
         while (data := await next_message(stream, api.options)) is not None:

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from replog.kv.commands import Delete
 from replog.kv.etcd import errors
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Call, Method
 from replog.kv.etcd.queue import line_up, until_first
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
-
 
 class Locks:
-    def __init__(self, api: EtcdApi) -> None:
+    def __init__(self, api: Backend) -> None:
         self._api = api
 
     def methods(self) -> list[Method]:

@@ -10,30 +10,28 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, cast
+from typing import IO, Any, Final, cast
 
 from google.protobuf.message import DecodeError, Message
 
 from replog.kv.commands import PAGE_BYTES_MAX, TO_THE_END, Alarm
 from replog.kv.etcd import errors
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.database.buckets import write_database
 from replog.kv.etcd.methods import Call, Method, Unary, next_message
 from replog.kv.etcd.numbers import number_of
 from replog.kv.etcd.options import STORAGE_VERSION, VERSION
 from replog.kv.etcd.services.members import Members
+from replog.kv.snapshot import StoreSnapshot
+from replog.kv.store import KeyValueStore
 from replog.kv.versions import Cursor, Version, all_at, mark_of, written_to
 from replog.net import streams
 from replog.net.streams import Refused, Stream
+from replog.node.node import Node
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
+from replog.types import Term
 from replog.wal.format.checksum import crc32
-
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
-    from replog.kv.snapshot import StoreSnapshot
-    from replog.kv.store import KeyValueStore
-    from replog.node.node import Node
-    from replog.types import Term
 
 _PART_BYTES: Final = 64 * 1024
 _COPIES_MAX: Final = 2
@@ -43,7 +41,7 @@ UNREAD_SECONDS_MAX: Final = 30.0
 
 
 class Maintenance:
-    def __init__(self, api: EtcdApi) -> None:
+    def __init__(self, api: Backend) -> None:
         self._api = api
         self._copies: dict[asyncio.Timeout, float] = {}
         """The active downloads, each with the time since which it has waited for its client."""

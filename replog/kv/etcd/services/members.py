@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 from replog.client.admin import AdminClient
 from replog.errors import NotLeader, Unavailable
 from replog.kv.etcd import errors
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Call, Method
 from replog.kv.etcd.numbers import number_of
 from replog.net.streams import Refused
@@ -21,14 +22,11 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 from replog.types import NodeId
 
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
-
 _CHANGE_SECONDS_MAX: Final = 3.0
 
 
 class Members:
-    def __init__(self, api: EtcdApi) -> None:
+    def __init__(self, api: Backend) -> None:
         self._api = api
 
     def methods(self) -> list[Method]:

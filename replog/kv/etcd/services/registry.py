@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Method
 from replog.kv.etcd.services.auth import AuthService
 from replog.kv.etcd.services.election import Election
@@ -14,10 +13,7 @@ from replog.kv.etcd.services.maintenance import Maintenance
 from replog.kv.etcd.services.members import Members
 from replog.kv.etcd.services.watches import WatchService
 
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
 
-
-def methods_of(api: EtcdApi) -> list[Method]:
+def methods_of(api: Backend) -> list[Method]:
     services = (Keys, WatchService, LeaseService, Members, Maintenance, Locks, Election, AuthService)
     return [method for service in services for method in service(api).methods()]

@@ -11,13 +11,14 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
 from replog.errors import Busy
 from replog.kv.commands import TO_THE_END
 from replog.kv.etcd import errors
+from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Call, Method, next_message
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.watch_responses import WatchResponseBuilder
@@ -27,9 +28,6 @@ from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
-
-if TYPE_CHECKING:
-    from replog.kv.etcd.api import EtcdApi
 
 _SAID_MAX: Final = 1_000
 """Unsent control responses at which reading requests pauses (backpressure)."""
@@ -58,7 +56,7 @@ _NOBODY: Final = -1
 
 
 class WatchService:
-    def __init__(self, api: EtcdApi) -> None:
+    def __init__(self, api: Backend) -> None:
         self._api = api
         self._headers = Headers(api.header_begins)
         self._newest = 0, b""
@@ -125,7 +123,7 @@ class _Watched:
 class _Watching:
     """One stream and its watches."""
 
-    def __init__(self, api: EtcdApi, stream: Stream, call: Call, header: Callable[[int], bytes]) -> None:
+    def __init__(self, api: Backend, stream: Stream, call: Call, header: Callable[[int], bytes]) -> None:
         self._api = api
         self._header = header
         self._stream = stream

@@ -1,0 +1,387 @@
+"""What etcd's services are built on: reads, proposals, quotas and the execution of calls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Generator
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import cached_property, partial
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError, Message
+
+from replog.errors import Busy, ReplogError, Unavailable
+from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command
+from replog.kv.commands import Answer as StoreAnswer
+from replog.kv.commands.auth import AuthCommand
+from replog.kv.etcd import errors
+from replog.kv.etcd.clock import Clock
+from replog.kv.etcd.guard import Guard
+from replog.kv.etcd.methods import Call, Encoded, Method
+from replog.kv.etcd.methods import Converse as StreamHandler
+from replog.kv.etcd.numbers import number_of
+from replog.kv.etcd.options import EtcdOptions
+from replog.kv.store import KeyValueStore
+from replog.kv.transactions import copied_bytes_max
+from replog.kv.watch import WatchHub
+from replog.net import streams
+from replog.net.grpc import UnaryCall, seconds_of
+from replog.net.quotas import Quota, RequestQuota, bytes_for
+from replog.net.scheduling import TaskBudget
+from replog.net.streams import Refused, Stream
+from replog.node.gate import Gate
+from replog.node.node import Node
+from replog.node.services.roles import missing_role
+from replog.rpc.etcd import api_pb2 as pb
+from replog.security.audit import GIVEN_UP, AuditLog
+from replog.security.identity import Role
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog.etcd")
+
+CALLS_MAX: Final = 100_000
+"""Calls in flight over all connections. One client may use half."""
+_JOINED_BYTES_MAX: Final = 256 * 1024
+"""A response up to this size is sent in one piece."""
+POLL_SECONDS: Final = 0.25
+_KNOWN_SECONDS_MAX: Final = 1.0
+"""How long a follower waits to apply a write that the leader has acknowledged."""
+_LEAVING_PARTS: Final = 8
+"""The quota may be exceeded by this fraction (1/n) while compacted versions are being freed."""
+_FREED_PER_STEP: Final = 2048
+"""One step of `free_compacted` frees as much as a batch of this many writes."""
+_WITHOUT_REVISION: Final = Alarm | AuthCommand | Compact
+"""Commands that affect reads without changing the revision."""
+_LEADERLESS_POLLS: Final = 4
+"""Checks without a leader after which a stream that requires one fails."""
+
+
+class Backend:
+    """The state and operations that the services share. `EtcdApi` adds the services themselves."""
+
+    def __init__(self, node: Node, options: EtcdOptions) -> None:
+        assert isinstance(node.state_machine, KeyValueStore), "etcd's API needs the key-value store"
+        self.node = node
+        self.store = node.state_machine
+        self.options = options
+        bytes_max = node.config.caller_bytes_max
+        assert isinstance(node._query_waiters, WatchHub)
+        self.hub = node._query_waiters
+        self.cluster_number = number_of(node.cluster.cluster_id)
+        self.member_number = number_of(node.config.node_id)
+        self.request_seconds_max = 5.0 + 2 * node.cluster.election_timeout_ticks_max * node.cluster.tick_ms / 1000
+        self.header_begins = pb.ResponseHeader(
+            cluster_id=self.cluster_number, member_id=self.member_number
+        ).SerializeToString()
+        """The encoded fields that all response headers share."""
+        self.query_time = TaskBudget()
+        self.answers = Quota("answers that are put together", bytes_for("etcd answers", bytes_max))
+        self._audit = AuditLog(node.config.node_id)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._streams: set[asyncio.Task[None]] = set()
+        self._is_closing = False
+        self.rooms = {
+            waits: RequestQuota("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
+            for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
+        }
+        """Quotas by `Method.waits`, so that waiting lock calls cannot starve the unlock call."""
+        self._message_bytes_max = self.options.message_bytes_max
+        self._clock = Clock(node, self.store)
+        self.now = self._clock.now
+        self.guard = Guard(node, self.store, self.now, options.token_seconds)
+
+    # -- for the services -------------------------------------------------------------------------
+
+    @cached_property
+    def gate(self) -> Gate:
+        """The node's gate, available once the node has started."""
+        return self.node._gate
+
+    @property
+    def has_leader(self) -> bool:
+        return self.node.leader_hint()[0] is not None
+
+    @property
+    def size_bytes(self) -> int:
+        """The size that counts against the quota: everything that clients can make it store."""
+        return self.store.versions.size_bytes + self.store.leases.size_bytes
+
+    def has_room(self, size_bytes: int) -> bool:
+        """Whether `size_bytes` more fit the quota, with slack while compacted data is freed."""
+        quota, wanted = self.options.quota_bytes, self.size_bytes + size_bytes
+        return wanted <= quota or (self.store.versions.hurry() and wanted <= quota + quota // _LEAVING_PARTS)
+
+    @property
+    def alarms(self) -> list[tuple[int, int]]:
+        """Member and kind of the alarms that the API can represent. The store may hold others."""
+        return sorted(
+            (member, kind)
+            for member, kind in self.store.alarms
+            if 0 <= member < 2**64 and kind in pb.AlarmType.values()
+        )
+
+    def header(self, revision: int | None = None) -> pb.ResponseHeader:
+        return pb.ResponseHeader(
+            cluster_id=self.cluster_number,
+            member_id=self.member_number,
+            revision=revision if revision is not None else self.store.revision,
+            raft_term=self.node.term,
+        )
+
+    async def write(self, command: bytes, copied_bytes: int = 0) -> bytes:
+        """Like `propose`, but subject to the quota. Raises `Refused` if it is exceeded.
+
+        `copied_bytes` is what the command stores in addition to its own payload.
+        """
+        self.check_not_corrupt()
+        if any(kind == pb.NOSPACE for _, kind in self.store.alarms):
+            raise Refused(*errors.NO_SPACE)
+        if not self.has_room(len(command) + copied_bytes):
+            await self.ask(Alarm(self.member_number, pb.NOSPACE, True))
+            raise Refused(*errors.NO_SPACE)
+        return await self.propose(command)
+
+    def check_not_corrupt(self) -> None:
+        """Raise `Refused` while a CORRUPT alarm is active, which freezes keys and leases."""
+        if any(kind == pb.CORRUPT for _, kind in self.store.alarms):
+            raise Refused(*errors.CORRUPT)
+
+    async def free_compacted(self) -> None:
+        """Free the memory of compacted history on this node now, not after the grace period."""
+        while True:
+            with self.store.changing:
+                if not self.store.versions.hurry():
+                    return
+                self.store.versions.clean(_FREED_PER_STEP)
+            await self.query_time.wait()
+
+    async def propose(self, command: bytes) -> bytes:
+        if len(command) > self.options.request_bytes_max:
+            raise Refused(*errors.TOO_LARGE)
+        return await self.node.propose(command, timeout=self.request_seconds_max)
+
+    async def ask(self, command: Command, *, needs_room: bool = False) -> StoreAnswer:
+        """Propose a command and wait until this node has applied it."""
+        payload = encode_command(command)
+        if needs_room:
+            answer = decode_answer(await self.write(payload, copied_bytes_max(self.store.versions, command)))
+        else:
+            if not isinstance(command, Alarm | AuthCommand):
+                self.check_not_corrupt()
+            answer = decode_answer(await self.propose(payload))
+        await self.until_known(None if isinstance(command, _WITHOUT_REVISION) else answer.revision)
+        return answer
+
+    async def until_known(self, revision: int | None) -> None:
+        """Wait until this node has applied an acknowledged command; None if it has no revision.
+
+        This gives read-your-writes for watches and stale reads on the same node, and makes a
+        revoked permission take effect here before the response is sent.
+        """
+        if (self.store.revision < revision) if revision is not None else not self.node.is_leader:
+            with suppress(ReplogError):  # the command is committed regardless
+                await self.node.read_barrier(timeout=_KNOWN_SECONDS_MAX)
+
+    def has_newest_state(self) -> bool:
+        """Whether the leader's lease allows a read now, without a round trip."""
+        return self.options.lease_reads and self.node._has_newest_state()
+
+    async def read(self, *, stale: bool = False) -> None:
+        """Wait until the store may be read. That holds until the next loop iteration."""
+        if not stale and not self.has_newest_state():
+            await self._confirm_read()
+        await self.query_time.wait()
+        await self.gate.enter()
+
+    async def assemble(self, call: Call, steps: Generator[Message, None, None]) -> Encoded:
+        """Encode what `steps` yields as one response. Raises `Busy` if it exceeds the quota."""
+        parts: list[bytes] = []
+        held_bytes = 0
+        try:
+            with closing(steps):
+                for step in steps:
+                    if part := step.SerializeToString():
+                        self.answers.grow(call.client, held_bytes, len(part))
+                        held_bytes += len(part)
+                        parts.append(part)
+                    if not self.query_time.is_left:
+                        await self.query_time.wait()
+        finally:
+            self.answers.add(call.client, -held_bytes)
+        return Encoded(type(step), parts if held_bytes > _JOINED_BYTES_MAX else [b"".join(parts)])
+
+    async def _confirm_read(self) -> None:
+        """Run a read barrier, and retry once if the leader is lost during it."""
+        self.gate.admit()
+        had_leader = self.has_leader
+        confirm = self.node.lease_read if self.options.lease_reads else self.node.read_barrier
+        try:
+            await confirm(timeout=self.request_seconds_max)
+        except Unavailable:
+            if not had_leader:
+                raise  # it has waited for a leader already
+            await confirm(timeout=self.request_seconds_max)
+
+    # -- gRPC -------------------------------------------------------------------------------------
+
+    def answer(self, method: Method, call: UnaryCall, data: bytes) -> None:
+        if len(data) > self._message_bytes_max:
+            call.fail(*errors.TOO_LARGE)
+            return
+        try:
+            request = method.request.FromString(data)
+        except DecodeError:
+            call.fail(streams.INTERNAL, f"{len(data)} bytes do not parse as {method.request.DESCRIPTOR.name}")
+            return
+        about = Call(call.stream.head.fields, call.stream.caller, call.stream.peer)
+        room, client, size_bytes = self.rooms[method.waits], about.client, len(data)
+        try:
+            room.take(client, size_bytes)
+        except Busy:
+            call.fail(*errors.TOO_MANY_REQUESTS)
+            return
+        task = self.spawn(self._work(method, call, request, about))
+        task.add_done_callback(lambda _: room.give_back(client, size_bytes))
+        call.on_cancelled = partial(_cancel, task)
+
+    async def _work(self, method: Method, call: UnaryCall, request: Message, about: Call) -> None:
+        try:
+            response = await self.run(method, request, about, seconds_of(call.stream.timeout))
+        except Refused as refused:
+            call.fail(refused.status, refused.text)
+        else:
+            parts = response.parts if isinstance(response, Encoded) else [response.SerializeToString()]
+            if len(parts) == 1:
+                call.reply(parts[0])
+            else:
+                call.reply_in_parts(parts)
+
+    async def run(
+        self, method: Method, request: Message, call: Call, seconds: float | None = None
+    ) -> Message | Encoded:
+        """Serve a unary request. Raises only `Refused`."""
+        if method.role_for is not None:
+            method = self._authorized(method, method.role_for(request), call)
+        try:
+            response = await self._run(method, request, call, seconds)
+        except Refused as refused:
+            self._audit_call(method, call, refused.text)
+            self.tell_refused(method.path, call, refused)
+            if method.package != "etcdserverpb":
+                raise errors.without_status(refused) from None
+            raise
+        except asyncio.CancelledError:
+            self._audit_call(method, call, GIVEN_UP)
+            raise
+        self._audit_call(method, call, "done")
+        return response
+
+    def _authorized(self, method: Method, role: Role, call: Call) -> Method:
+        """`method` with the role that this request needs. The listener checked the least one."""
+        identity = call.caller.identity
+        if identity is not None and identity.role is not None and (reason := missing_role(identity.role, role)):
+            self._audit.refused(call.address, call.caller, f"/{method.package}.{method.path}", reason)
+            raise Refused(streams.PERMISSION_DENIED, reason)
+        return replace(method, role=role)
+
+    def _audit_call(self, method: Method, call: Call, result: str) -> None:
+        """Record admin calls in the audit log."""
+        if method.role is Role.ADMIN:
+            self._audit.called(call.address, call.caller, method.path, result)
+
+    def tell_refused(self, path: str, call: Call, refused: Refused) -> None:
+        """Record authentication and permission failures in the audit log."""
+        if (refused.status, refused.text) in errors.NOT_ALLOWED:
+            self._audit.refused(call.address, call.caller, path, refused.text)
+
+    async def _run(self, method: Method, request: Message, call: Call, seconds: float | None) -> Message | Encoded:
+        assert method.answer is not None
+        if call.needs_leader and not self.has_leader:
+            raise Refused(*errors.NO_LEADER)
+        limit = seconds
+        if not method.waits:
+            limit = self.request_seconds_max if seconds is None else min(seconds, self.request_seconds_max)
+        try:
+            async with asyncio.timeout(limit):
+                if method.role is not Role.READER and self.guard.is_early_for(call.caller):
+                    await self._confirm_read()
+                await self.query_time.wait()  # thousands of calls may have arrived in one iteration
+                return await method.answer(request, call)
+        except (ReplogError, Refused, TimeoutError) as error:
+            raise self.refused(error) from None
+        except Exception:
+            logger.exception("%s: internal error in %s", self.node.config.node_id, method.path)
+            raise Refused(streams.INTERNAL, "internal error; see the node's log") from None
+
+    def refused(self, error: Exception) -> Refused:
+        self.answers.requests_refused += isinstance(error, Busy)
+        if isinstance(error, Unavailable) and self.has_leader and self.gate.refusal() is not None:
+            return Refused(streams.UNAVAILABLE, f"etcdserver: {error}")  # more informative than "timed out"
+        found = errors.refused(error, has_leader=self.has_leader)
+        if found is None:
+            return Refused(streams.INTERNAL, f"etcdserver: {type(error).__name__}: {error}")
+        return found
+
+    async def _converse(self, method: Method, stream: Stream) -> None:
+        await self.converse(method, stream, Call(stream.fields, stream.caller, stream.peer))
+
+    async def converse(self, method: Method, stream: Stream, call: Call) -> None:
+        """Serve a streaming method until it ends. Raises `Refused`."""
+        assert method.converse is not None
+        self._audit_call(method, call, "begun")
+        if call.needs_leader and not self.has_leader:
+            raise Refused(*errors.NO_LEADER)
+        polls = 0
+        if self._is_closing:
+            raise Refused(*errors.STOPPED)
+        work = asyncio.get_running_loop().create_task(self._behind_gate(method.converse, stream, call))
+        self._streams.add(work)
+        try:
+            while not work.done():
+                await asyncio.wait([work], timeout=POLL_SECONDS if call.needs_leader else None)
+                polls = 0 if self.has_leader else polls + 1
+                if call.needs_leader and polls > _LEADERLESS_POLLS:
+                    raise Refused(*errors.NO_LEADER)
+            if work.cancelled() and self._is_closing:
+                raise Refused(*errors.STOPPED)
+            if isinstance(refused := work.exception(), Refused):
+                self.tell_refused(method.path, call, refused)
+            work.result()
+        except ReplogError as error:
+            raise self.refused(error) from None
+        finally:
+            self._streams.discard(work)
+            work.cancel()
+            with suppress(asyncio.CancelledError, ReplogError, Refused, streams.StreamBroken):
+                await work  # retrieve an exception that it may have raised concurrently
+
+    async def _behind_gate(self, converse: StreamHandler, stream: Stream, call: Call) -> None:
+        try:
+            async with self.gate.guard():
+                await self.gate.enter()
+                await converse(stream, call)
+        except Unavailable as error:
+            if self.gate.refusal() is None:
+                raise
+            # Not "no leader": the Go client would cancel its watches instead of resuming them.
+            raise Refused(streams.UNAVAILABLE, f"etcdserver: {error}") from None
+
+    def later(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[None]:
+        """Run best-effort work in the background, ignoring request errors."""
+
+        async def done() -> None:
+            with suppress(ReplogError, Refused):
+                await work
+
+        return self.spawn(done())
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+
+def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
