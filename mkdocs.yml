@@ -91,6 +91,7 @@ plugins:
           paths: [.]
           options:
             docstring_style: null
+            extensions: [docs/docsite/derived_methods.py]
             filters: ["!^_"]
             inherited_members: true
             members_order: source
