@@ -34,6 +34,7 @@ MODULES: Final = (
     "replog.cli.kv",
     "replog.cli.etcd",
     "replog.cli.cluster.commands",
+    "replog.cli.backup",
     "replog.cli.wal.commands",
 )
 """Modules with a ``register(app: typer.Typer) -> None``."""

@@ -7,6 +7,7 @@
       CallerError       ConfigError, ProposalTooLarge, MembershipRefused, CommandFailed, ...
       PeerError         MalformedMessage, PeerRefused
       OperatorError     PortTaken, ApplicationOutdated
+        BackupError     BackupCorrupt, BackupNotFound, BackupStoreFailed
         StorageError    DirectoryLocked, DiskFull, CommittedEntriesLost, ...
           WalError      WalDamaged, WalFailed, ...
       NodeStopped
@@ -15,6 +16,7 @@
 `OutcomeUnknown` the command may still take effect.
 """
 
+from replog.errors.backups import BackupCorrupt, BackupError, BackupNotFound, BackupStoreFailed
 from replog.errors.operators import (
     ApplicationOutdated,
     CommittedEntriesLost,
@@ -89,6 +91,10 @@ from replog.errors.wal import (
 
 __all__ = [
     "ApplicationOutdated",
+    "BackupCorrupt",
+    "BackupError",
+    "BackupNotFound",
+    "BackupStoreFailed",
     "Busy",
     "CallerError",
     "ClientClosed",

@@ -1,0 +1,252 @@
+"""Finds the backups at a location, and selects a point to restore."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import NamedTuple
+
+from replog.backup.archive import MAGIC, SUFFIX, ArchiveReader
+from replog.backup.layout import LOG, SNAPSHOTS, Part, chain, list_log, list_snapshots
+from replog.backup.location import parse_location
+from replog.backup.manifest import EPOCH, Manifest, Source, datetime_of, format_time, unix_ms_of
+from replog.backup.point import RestorePoint
+from replog.backup.store import Store, open_store
+from replog.errors import BackupCorrupt, BackupNotFound, ConfigError, FormatUnknown
+from replog.types import Index
+
+
+class RestoreRange(NamedTuple):
+    """Consecutive indexes, each of which can be restored."""
+
+    first_index: Index
+    last_index: Index
+    first_time: datetime
+    last_time: datetime
+
+    def __str__(self) -> str:
+        times = f"{format_time(self.first_time)} to {format_time(self.last_time)}"
+        return f"index {self.first_index} to {self.last_index} ({times})"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backup:
+    """A backup file, or the continuous backup of one cluster."""
+
+    name: str
+    """Its file or folder name."""
+    path: str
+    """Its full path or URL."""
+    is_continuous: bool
+    source: Source
+    """The cluster that it comes from."""
+    ranges: tuple[RestoreRange, ...]
+    """What can be restored, oldest first. There is a gap between any two."""
+    size_bytes: int
+    _snapshots: Sequence[Part] = field(repr=False)
+    _log: Sequence[Part] = field(repr=False)
+
+    @classmethod
+    def of_file(cls, store: Store, name: str, size_bytes: int, manifest: Manifest) -> Backup:
+        base, last = manifest.base_index, manifest.last_index
+        snapshots = [Part(base, base, manifest.snapshot_unix_ms, name, size_bytes)]
+        log = [Part(base, last, manifest.last_unix_ms, name, size_bytes)] if last > base else []
+        return cls._of(store.describe(name), manifest.source, snapshots, log, is_continuous=False)
+
+    @classmethod
+    def _of(cls, path: str, source: Source, snapshots: list[Part], log: list[Part], *, is_continuous: bool) -> Backup:
+        ranges: list[RestoreRange] = []
+        for snapshot in snapshots:
+            if not ranges or snapshot.last_index > ranges[-1].last_index:
+                end = chain(snapshot, log)[-1]
+                times = datetime_of(snapshot.unix_ms), datetime_of(end.unix_ms)
+                ranges.append(RestoreRange(snapshot.last_index, end.last_index, *times))
+        return cls(
+            name=os.path.basename(path.rstrip("/")),
+            path=path,
+            is_continuous=is_continuous,
+            source=source,
+            ranges=tuple(ranges),
+            size_bytes=sum({part.name: part.size_bytes for part in (*snapshots, *log)}.values()),
+            _snapshots=snapshots,
+            _log=log,
+        )
+
+    def _missing_tail(self) -> BackupCorrupt | None:
+        """The error for log files that no snapshot leads to."""
+        end = self.ranges[-1].last_index
+        later = next((part for part in self._log if part.base_index > end), None)
+        if later is None:
+            return None
+        return BackupCorrupt(
+            f"{self.path}: the backup is incomplete: entries {end + 1} to {later.base_index} are missing; "
+            f"it can be restored up to index {end}"
+        )
+
+
+class Catalog:
+    """The backups in a file, a folder or an S3 prefix. All calls block.
+
+    Opening reads only names and manifests. It raises `ConfigError` for an invalid location,
+    `BackupNotFound` if it has no backup, and `BackupStoreFailed`.
+    """
+
+    def __init__(self, location: str | os.PathLike[str]) -> None:
+        parsed = parse_location("SOURCE", location)
+        self._store = store = open_store(parsed)
+        self.backups: list[Backup] = []
+        """Ordered by the time of their last entry."""
+        self.unreadable: dict[str, BackupCorrupt | FormatUnknown] = {}
+        """The errors of the backups that could not be listed, by name."""
+        size = None if parsed.is_folder else store.size("")
+        if size is not None:
+            self._add("", size)
+        else:
+            files, folders = store.children()
+            for name, size in sorted(files.items()):
+                if name.endswith(SUFFIX) or (size >= len(MAGIC) and store.read(name, 0, len(MAGIC)) == MAGIC):
+                    self._add(name, size)
+            for folder in ["", *sorted(folders)] if {SNAPSHOTS, LOG} & set(folders) else sorted(folders):
+                self._add(folder, None)
+        self.backups.sort(key=lambda backup: (backup.ranges[-1].last_time, backup.ranges[-1].last_index))
+        if not self.backups and not self.unreadable:
+            raise BackupNotFound(f"{store.describe()}: no backup found")
+
+    def _add(self, name: str, size: int | None) -> None:
+        try:
+            backup = self._folder(name) if size is None else self._file(name, size)
+        except (BackupCorrupt, FormatUnknown) as error:
+            self.unreadable[os.path.basename(self._store.describe(name).rstrip("/"))] = error
+        else:
+            if backup is not None:
+                self.backups.append(backup)
+
+    def _file(self, name: str, size: int) -> Backup:
+        reader = ArchiveReader(self._store, name, size)
+        if reader.manifest.snapshot is None:
+            raise BackupCorrupt(f"{reader.path}: the backup is incomplete: this is a log file; name the whole folder")
+        return Backup.of_file(self._store, name, size, reader.manifest)
+
+    def _folder(self, folder: str) -> Backup | None:
+        store = self._store
+        if folder == "lost+found":  # at the root of a volume, and not readable
+            return None
+        snapshots, log = list_snapshots(store, folder), list_log(store, folder)
+        if not snapshots:
+            if log:
+                raise BackupCorrupt(f"{store.describe(folder)}: the backup is incomplete: it has no snapshot")
+            return None
+        # One corrupt file must not hide the points that do not need it.
+        for part in [*log[-1:], *reversed(snapshots[1:])]:
+            try:
+                source = part.open(store).manifest.source
+                break
+            except BackupCorrupt:
+                continue
+        else:
+            source = snapshots[0].open(store).manifest.source
+        return Backup._of(store.describe(folder), source, snapshots, log, is_continuous=True)
+
+    def select(self, *, index: Index | None = None, time: datetime | None = None, backup: str = "") -> RestorePoint:
+        """The point at `index`, the last one at or before `time`, or by default the latest.
+
+        `time` needs a time zone. `backup` names one of `backups`, which is necessary if the point
+        could be in several clusters. Raises `BackupNotFound`, `BackupCorrupt` or `FormatUnknown`.
+        """
+        if index is not None and time is not None:
+            raise ConfigError("index", index, "an index or a time, but not both")
+        if time is not None and time.tzinfo is None:
+            raise ConfigError("time", time.isoformat(), "a time with a time zone")
+        candidates = self._named(backup)
+        if index is not None:
+            covering = [b for b in candidates if any(r.first_index <= index <= r.last_index for r in b.ranges)]
+            if not covering:
+                raise self._not_covered(f"index {index}", candidates)
+            self._check_unambiguous(_clusters(covering))
+            return self._point(covering[-1], index)
+        begun = [b for b in candidates if time is None or b.ranges[0].first_time <= time]
+        if not begun:
+            assert time is not None
+            raise self._not_covered(format_time(time), candidates)
+        clusters = _clusters(begun)
+        newest = clusters[-1]
+        began = min(each.ranges[0].first_time for each in newest)
+        # A cluster that ended before the newest one began is its predecessor, as after a restore.
+        self._check_unambiguous(
+            [
+                each
+                for each in clusters
+                if each[-1].ranges[-1].last_time >= began or each[-1].source.cluster_id != newest[-1].source.cluster_id
+            ]
+        )
+        if time is not None and time < newest[-1].ranges[-1].last_time:
+            return self._point_at(newest, time)
+        latest = max(reversed(newest), key=lambda each: each.ranges[-1].last_index)
+        if (incomplete := latest._missing_tail()) is not None:
+            raise incomplete
+        return self._point(latest, latest.ranges[-1].last_index)
+
+    def _named(self, name: str) -> list[Backup]:
+        name = name.rstrip("/")
+        for unreadable, error in self.unreadable.items():
+            if name in ("", unreadable):  # it may be the one that the caller wants
+                raise error
+        found = [backup for backup in self.backups if name in ("", backup.name)]
+        if not found:
+            names = ", ".join(backup.name for backup in self.backups[-5:])
+            raise BackupNotFound(f"{self._store.describe()}: no backup is named {name!r}; the newest are {names}")
+        return found
+
+    def _check_unambiguous(self, clusters: Sequence[Sequence[Backup]]) -> None:
+        if len(clusters) > 1:
+            paths = ", ".join(cluster[-1].path for cluster in clusters)
+            raise BackupNotFound(f"{self._store.describe()} has backups of several clusters; name one of {paths}")
+
+    def _not_covered(self, point: str, backups: Sequence[Backup]) -> BackupNotFound:
+        ranges = [str(each) for backup in backups for each in backup.ranges]
+        shown = ranges if len(ranges) <= 5 else [ranges[0], "...", *ranges[-3:]]
+        return BackupNotFound(f"{self._store.describe()}: no backup covers {point}; available: {', '.join(shown)}")
+
+    def _point(self, backup: Backup, index: Index) -> RestorePoint:
+        snapshot = next(part for part in reversed(backup._snapshots) if part.last_index <= index)
+        parts = chain(snapshot, backup._log)
+        count = next(count for count, part in enumerate(parts, 1) if part.last_index >= index)
+        return RestorePoint(self._store, backup.name, parts[:count], index)
+
+    def _point_at(self, cluster: Sequence[Backup], time: datetime) -> RestorePoint:
+        """The last point of one cluster at or before `time`, which its newest backup is beyond."""
+        unix_ms = (time - EPOCH) // timedelta(milliseconds=1)
+        covering = [b for b in cluster if any(r.first_time <= time <= r.last_time for r in b.ranges)]
+        if not covering:
+            raise self._not_covered(format_time(time), cluster)
+        backup = max(covering, key=lambda each: each.is_continuous)  # its times are more precise
+        snapshot = next(part for part in reversed(backup._snapshots) if part.unix_ms <= unix_ms)
+        index = snapshot.last_index
+        for part in chain(snapshot, backup._log)[1:]:
+            if part.unix_ms > unix_ms:
+                return self._point(backup, max(index, _last_index_at(part.open(self._store), unix_ms)))
+            index = part.last_index
+        return self._point(backup, index)
+
+
+def _clusters(backups: Sequence[Backup]) -> list[list[Backup]]:
+    """Group the ordered `backups` by their cluster. The group with the last one comes last."""
+    clusters: list[list[Backup]] = []
+    for backup in backups:
+        same = next((each for each in clusters if each[-1].source.is_same_cluster(backup.source)), [])
+        clusters = [*(each for each in clusters if each is not same), [*same, backup]]
+    return clusters
+
+
+def _last_index_at(reader: ArchiveReader, unix_ms: int) -> Index:
+    """The index before the file's first entry that was appended after `unix_ms`."""
+    for frames in reader.entries():
+        terms, times = dict(frames.terms), {origin.first_index: origin.time for origin in frames.origins}
+        term = time = 0
+        for index in sorted(terms.keys() | times.keys()):
+            term, time = terms.get(index, term), times.get(index, time)
+            if unix_ms_of(reader.manifest.anchors, term, time) > unix_ms:
+                return index - 1
+    return reader.manifest.last_index

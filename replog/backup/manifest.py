@@ -1,0 +1,103 @@
+"""The manifest of a backup file: where its contents come from, and what they cover.
+
+It is stored as JSON. Unknown fields are ignored, so a field with a default can be added without a
+new format version.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from bisect import bisect_left
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta, Struct
+
+from replog.types import EntryFrames, Index, NodeId, SnapshotMeta, Term, Time
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_UnixMs = Annotated[int, Meta(ge=0, lt=10**14)]
+
+
+def datetime_of(unix_ms: int) -> datetime:
+    return EPOCH + timedelta(milliseconds=unix_ms)
+
+
+def format_time(moment: datetime) -> str:
+    """RFC 3339, in UTC, with milliseconds."""
+    return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+class Anchor(NamedTuple):
+    """Maps cluster time to wall-clock time, for the entries after the previous anchor."""
+
+    term: Term
+    time: Time
+    """With `term`, the last entry to which the anchor applies."""
+    offset_ms: int
+    """Unix time minus cluster time. It grows whenever the cluster's clock pauses."""
+
+
+def unix_ms_of(anchors: Sequence[Anchor], term: Term, time: Time) -> int:
+    """When an entry was appended, by the wall clock. The estimate may be late, but not early."""
+    return time + anchors[min(bisect_left(anchors, (term, time)), len(anchors) - 1)].offset_ms
+
+
+class EntryMark(Struct, frozen=True):
+    """Identifies the entry at an index. Unlike the term alone, it differs between clusters."""
+
+    term: Term
+    digest: str = ""
+    """A hash of the entry; empty if it was compacted."""
+
+    @classmethod
+    def of(cls, frames: EntryFrames, index: Index) -> EntryMark:
+        entry = frames.slice(index, index)
+        return cls(entry.terms[0][1], hashlib.sha256(entry.buffer).hexdigest()[:16])
+
+    def matches(self, other: EntryMark) -> bool:
+        return self.term == other.term and (self.digest == other.digest or not (self.digest and other.digest))
+
+
+class Source(Struct, frozen=True, kw_only=True):
+    """The cluster and the node that wrote a backup file."""
+
+    cluster_id: str
+    node_id: NodeId
+    epoch: int
+    incarnations: tuple[int, ...]
+    """The ids of the members' data directories."""
+    state_machine: str
+    """As in `NodeStatus`."""
+    cluster_version: int
+    """At least the one in force at the file's last index."""
+    length_encoding: str
+    checksum_type: str
+    entry_bytes_max: int
+
+    def is_same_cluster(self, other: Source) -> bool:
+        """Whether both have one log. A restored or recovered cluster does not, whatever its id."""
+        is_alike = (self.cluster_id, self.epoch) == (other.cluster_id, other.epoch)
+        return is_alike and not set(self.incarnations).isdisjoint(other.incarnations)
+
+
+class Manifest(Struct, frozen=True, kw_only=True):
+    """Describes a file: the entries after `base_index`, and perhaps a snapshot at that index."""
+
+    source: Source
+    base_index: Index
+    base_mark: EntryMark
+    last_index: Index
+    """It equals `base_index` if the file has no entries."""
+    last_mark: EntryMark
+    last_unix_ms: _UnixMs
+    """When the entry at `last_index` was appended."""
+    anchors: Annotated[tuple[Anchor, ...], Meta(min_length=1)]
+    snapshot: SnapshotMeta | None = None
+    snapshot_checksum: int = 0
+    """CRC-32 of the snapshot's body."""
+    snapshot_unix_ms: _UnixMs = 0
+    """When the entry at `base_index` was appended, if there is a snapshot."""
+    follows_gap: bool = False
+    """The entries before this snapshot were compacted before they could be uploaded."""

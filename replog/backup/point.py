@@ -1,0 +1,99 @@
+"""`RestorePoint`: reads the snapshot and the log that lead to one index."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, BinaryIO, cast
+
+from replog.backup.layout import Part
+from replog.backup.manifest import EntryMark, Source, datetime_of, unix_ms_of
+from replog.backup.store import Store
+from replog.errors import BackupCorrupt
+from replog.types import EntryFrames, Index, SnapshotMeta, Term
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+
+class RestorePoint:
+    """The state of a cluster at one index, as a snapshot and the committed entries after it.
+
+    Its streams verify what they yield, and raise `BackupCorrupt`, `FormatUnknown` or
+    `BackupStoreFailed`. Read them to their end before you rely on the result.
+    """
+
+    def __init__(self, store: Store, backup: str, parts: Sequence[Part], index: Index) -> None:
+        """`parts`: a snapshot, and the log files from there to `index`."""
+        self._store = store
+        self._parts = parts
+        base, last = parts[0].open(store).manifest, parts[-1].open(store)
+        assert base.snapshot is not None
+        self.backup: str = backup
+        """The name of the backup that has the point."""
+        self.index: Index = index
+        self.source: Source = last.manifest.source
+        """The cluster's id, epoch, state machine, version and log encoding."""
+        self.snapshot: SnapshotMeta = base.snapshot
+        self.snapshot_checksum: int = base.snapshot_checksum
+        """CRC-32 of the snapshot's body."""
+        self.size_bytes: int = sum({part.name: part.size_bytes for part in parts}.values())
+        """The compressed size of the files that are needed."""
+        self._base_mark = base.base_mark
+        term, unix_ms = last.manifest.last_mark.term, last.manifest.last_unix_ms
+        if index == base.base_index:
+            term, unix_ms = base.snapshot.term, base.snapshot_unix_ms
+        elif index != last.manifest.last_index:
+            entry = next(frames for frames in last.entries() if frames.last_index >= index).slice(index, index)
+            term = entry.terms[0][1]
+            unix_ms = unix_ms_of(last.manifest.anchors, term, entry.origins[0].time)
+        self.term: Term = term
+        self.time: datetime = datetime_of(unix_ms)
+        """When the entry at `index` was appended."""
+
+    def open_snapshot(self) -> BinaryIO:
+        """The snapshot's body, as in a data directory. The stream is not seekable."""
+        return cast("BinaryIO", io.BufferedReader(_Blocks(self._parts[0].open(self._store).snapshot())))
+
+    def entries(self) -> Iterator[EntryFrames]:
+        """Each entry after the snapshot, up to and including `index`, exactly once and in order."""
+        done, mark = self.snapshot.index, self._base_mark
+        for part in self._parts[1:]:
+            reader = part.open(self._store)
+            if part.base_index == done:
+                _check_continues(reader.path, done, mark, reader.manifest.base_mark)
+            joint = done
+            for frames in reader.entries():
+                if frames.first_index <= joint <= frames.last_index:
+                    _check_continues(reader.path, joint, mark, EntryMark.of(frames, joint))
+                if done < (last := min(frames.last_index, self.index)):
+                    yield frames.slice(done + 1, last)
+                    done = last
+            mark = reader.manifest.last_mark
+        assert done == self.index
+
+
+def _check_continues(path: str, index: Index, expected: EntryMark, found: EntryMark) -> None:
+    if not expected.matches(found):
+        raise BackupCorrupt(
+            f"{path}: the backup is corrupt: entry {index} differs from that of the preceding file, so another "
+            "cluster wrote this one; move it away"
+        )
+
+
+class _Blocks(io.RawIOBase):
+    def __init__(self, blocks: Iterator[bytes]) -> None:
+        super().__init__()
+        self._blocks = blocks
+        self._rest = memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        view = memoryview(buffer).cast("B")
+        rest = self._rest or memoryview(next(self._blocks, b""))
+        count = min(len(view), len(rest))
+        view[:count], self._rest = rest[:count], rest[count:]
+        return count
