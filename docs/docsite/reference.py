@@ -252,8 +252,8 @@ def _argparse_commands(parser: argparse.ArgumentParser, path: str, heading: str)
     yield f"```text\n{parser.format_help()}```"
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            for name, subparser in action.choices.items():
-                yield from _argparse_commands(subparser, f"{path} {name}", "###")
+            for name in (each.dest for each in action._get_subactions()):  # omits former names
+                yield from _argparse_commands(action.choices[name], f"{path} {name}", "###")
 
 
 # -- Python API and examples ----------------------------------------------------------------------

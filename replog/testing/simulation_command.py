@@ -1,4 +1,4 @@
-"""The simulator's commands: ``run`` (one seed), ``hunt`` (a seed sweep) and ``mutants``."""
+"""The simulator's commands: ``run`` (one seed), ``sweep`` (many seeds) and ``mutants``."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Any, Final, TextIO
 
 from replog.testing.arguments import positive, whole
 from replog.testing.histories.history import Operation, dump
-from replog.testing.hunting import Hunt, Outcome, Totals, hunt
 from replog.testing.mutants import ALL, Mutant, judge, planted
 from replog.testing.shrink import shrink
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
 from replog.testing.simulator.world.faults import ALL_PROFILES
+from replog.testing.sweep import Outcome, Sweep, Totals, sweep
 from replog.testing.workers import Stopped, stopped_by_signals
 
 EXIT_UNUSABLE: Final = 2
@@ -26,7 +26,8 @@ _REPORTED_RUNS: Final = 200
 def add_commands(commands: Any) -> None:
     """Add the three commands to the subparsers of ``python -m replog.testing``."""
     _add_run(commands.add_parser("run", help="simulate a cluster from a seed and check all properties"))
-    _add_hunt(commands.add_parser("hunt", help="run a seed sweep over the fault profiles and print its coverage"))
+    _add_sweep(commands.add_parser("sweep", help="run a seed sweep over the fault profiles and print its coverage"))
+    _add_sweep(commands.add_parser("hunt"))  # the former name; without `help` it is not described
     listing = commands.add_parser("mutants", help="list the mutants (injected bugs) and the runs that detect them")
     listing.add_argument("names", nargs="*", help="mutant names (default: all)")
     listing.add_argument(
@@ -39,9 +40,7 @@ def _add_run(once: argparse.ArgumentParser) -> None:
     once.add_argument("--seed", type=int, required=True, help="any integer; determines the whole run")
     once.add_argument("--seeds", type=whole(1), default=1, help="number of seeds, starting at --seed (default 1)")
     once.add_argument("--profile", choices=sorted(ALL_PROFILES), default="swarm", help="fault profile (default swarm)")
-    once.add_argument(
-        "--storm-seconds", type=positive, default=8.0, help="virtual seconds of faults (default %(default)s)"
-    )
+    _add_fault_seconds(once, 8.0)
     once.add_argument("--trace", action="store_true", help="print events as they happen")
     once.add_argument("--mutant", help="inject this bug (see the mutants command)")
     once.add_argument("--shrink", action="store_true", help="reduce a failure to a minimal run")
@@ -49,20 +48,25 @@ def _add_run(once: argparse.ArgumentParser) -> None:
     once.set_defaults(run=_run)
 
 
-def _add_hunt(many: argparse.ArgumentParser) -> None:
+def _add_sweep(many: argparse.ArgumentParser) -> None:
     many.add_argument("--first-seed", type=int, default=1, help="first seed (default %(default)s)")
     many.add_argument("--seeds", type=whole(1), help="seeds per profile (default: no limit)")
     many.add_argument("--minutes", type=positive, help="wall-clock limit (default: no limit)")
     many.add_argument(
         "--profile", action="append", choices=sorted(ALL_PROFILES), help="fault profile; may be repeated (default: all)"
     )
-    many.add_argument(
-        "--storm-seconds", type=positive, default=6.0, help="virtual seconds of faults (default %(default)s)"
-    )
+    _add_fault_seconds(many, 6.0)
     many.add_argument("--processes", type=whole(1), default=1, help="number of worker processes (default %(default)s)")
     many.add_argument("--mutant", help="inject this bug, to find seeds that detect it")
     many.add_argument("--json", metavar="OUT", help="also write the totals to this file, periodically and at the end")
-    many.set_defaults(run=_hunt)
+    many.set_defaults(run=_sweep)
+
+
+def _add_fault_seconds(parser: argparse.ArgumentParser, default: float) -> None:
+    parser.add_argument(
+        "--fault-seconds", type=positive, default=default, help="virtual seconds of faults (default %(default)s)"
+    )
+    parser.add_argument("--storm-seconds", dest="fault_seconds", type=positive, help=argparse.SUPPRESS)  # former name
 
 
 def _mutant(name: str | None) -> Mutant | None:
@@ -90,12 +94,12 @@ def _run(chosen: argparse.Namespace, out: TextIO) -> int:
     with planted(mutant) if mutant is not None else nullcontext():
         for seed in range(chosen.seed, chosen.seed + chosen.seeds):
             history: list[Operation] = []
-            plan = Plan(seed=seed, profile=chosen.profile, storm_seconds=chosen.storm_seconds)
+            plan = Plan(seed=seed, profile=chosen.profile, storm_seconds=chosen.fault_seconds)
             report = run(plan, on_trace=(lambda line: print(line, file=out)) if chosen.trace else None, history=history)
             if chosen.shrink and report.broken is not None:
                 shrunk = shrink(report, run)
                 report = shrunk.report
-                out.write(f"shrunk in {shrunk.runs} runs: {', '.join(shrunk.steps) or 'nothing could be taken away'}\n")
+                out.write(f"shrunk in {shrunk.runs} runs: {', '.join(shrunk.steps) or 'nothing could be removed'}\n")
             out.write(report.describe(options) + "\n")
             if chosen.seeds == 1:
                 out.writelines(line + "\n" for line in report.coverage.lines())
@@ -104,21 +108,21 @@ def _run(chosen: argparse.Namespace, out: TextIO) -> int:
                 with open(chosen.history, "w", encoding="utf-8") as target:
                     target.writelines(
                         dump(one for one in history if one.kind not in ("poison", "hold"))
-                    )  # it fails on purpose, and concerns no key
+                    )  # these concern no key
     return 1 if failed else 0
 
 
-def _hunt(chosen: argparse.Namespace, out: TextIO) -> int:
+def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
     if chosen.seeds is None and chosen.minutes is None:
         return _unusable(chosen, "a limit is required: pass --seeds or --minutes")
     try:
         _mutant(chosen.mutant)
     except KeyError:
         return _unusable(chosen, f"no mutant {chosen.mutant!r}; see replog.testing mutants")
-    plan = Hunt(
+    plan = Sweep(
         profiles=tuple(chosen.profile or ALL_PROFILES),
         first_seed=chosen.first_seed,
-        storm_seconds=chosen.storm_seconds,
+        storm_seconds=chosen.fault_seconds,
         seeds_max=chosen.seeds,
         seconds_max=chosen.minutes * 60 if chosen.minutes is not None else None,
         processes=chosen.processes,
@@ -139,14 +143,14 @@ def _hunt(chosen: argparse.Namespace, out: TextIO) -> int:
 
     try:
         with stopped_by_signals():
-            hunt(plan, on_outcome=report)
+            sweep(plan, on_outcome=report)
     except Stopped as signalled:
         stopped = signalled
-        out.write(f"stopped by {stopped}; until then:\n")
+        out.write(f"stopped by {stopped}; totals so far:\n")
     _write_json(chosen.json, totals)
     out.writelines(line + "\n" for line in totals.lines())
     out.writelines(
-        f"FAILED {one.profile} {one.seed} {chosen.storm_seconds:g} {one.broken}\n" for one in totals.failures
+        f"FAILED {one.profile} {one.seed} {chosen.fault_seconds:g} {one.broken}\n" for one in totals.failures
     )
     if totals.failures:
         return 1
@@ -175,5 +179,5 @@ def _mutants(chosen: argparse.Namespace, out: TextIO) -> int:
             runs = "; ".join(f"{kill.describe()}: {' or '.join(kill.breaks)}" for kill in mutant.kills)
             out.write(f"{mutant.name}: {mutant.breaks} [{runs}]\n")
     if chosen.judge:
-        out.write(f"{len(mutants) - living} of {len(mutants)} mutants found\n")
+        out.write(f"{len(mutants) - living} of {len(mutants)} mutants detected\n")
     return 1 if living else 0

@@ -60,33 +60,33 @@ def started(arguments: list[str], output: Path) -> Iterator[subprocess.Popen[byt
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGKILL])
-def test_a_hunt_that_is_stopped_takes_its_workers_along(number: signal.Signals, tmp_path: Path) -> None:
+def test_a_sweep_that_is_stopped_takes_its_workers_along(number: signal.Signals, tmp_path: Path) -> None:
     output = tmp_path / "output"
     arguments = [
         "-m",
         "replog.testing",
-        "hunt",
+        "sweep",
         "--minutes",
         "5",
         "--processes",
         "2",
         "--profile",
         "calm",
-        "--storm-seconds",
+        "--fault-seconds",
         "60",
     ]
-    with started(arguments, output) as hunt:
+    with started(arguments, output) as sweep:
         wait(
-            "two workers at work", lambda: sum(cpu_seconds(pid) > 1.5 for pid in family(str(output)) - {hunt.pid}) >= 2
+            "two workers at work", lambda: sum(cpu_seconds(pid) > 1.5 for pid in family(str(output)) - {sweep.pid}) >= 2
         )
 
-        os.killpg(hunt.pid, number) if number == signal.SIGINT else hunt.send_signal(number)
+        os.killpg(sweep.pid, number) if number == signal.SIGINT else sweep.send_signal(number)
 
-        assert hunt.wait(SECONDS_MAX) == (-number if number == signal.SIGKILL else 128 + number)
+        assert sweep.wait(SECONDS_MAX) == (-number if number == signal.SIGKILL else 128 + number)
         wait("the workers' end", lambda: not family(str(output)))
     said = output.read_text()
     assert "Traceback" not in said
-    assert number == signal.SIGKILL or f"stopped by {number.name}; until then:\n" in said
+    assert number == signal.SIGKILL or f"stopped by {number.name}; totals so far:\n" in said
 
 
 def cpu_seconds(pid: int) -> float:

@@ -106,7 +106,7 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
         "crash-loop",
         "--seed",
         "7",
-        "--storm-seconds",
+        "--fault-seconds",
         "2",
     ]
 
@@ -123,7 +123,7 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
     assert clean.returncode == 0, clean.stdout + clean.stderr
     assert failed.returncode == 1, failed.stdout + failed.stderr
     assert "seed 7, profile crash-loop: BROKEN S8" in failed.stdout
-    assert "again: python -m replog.testing run --profile crash-loop --seed 7 --storm-seconds 2" in failed.stdout
+    assert "again: python -m replog.testing run --profile crash-loop --seed 7 --fault-seconds 2" in failed.stdout
     assert "is pre-candidate in term 0: election timeout" in failed.stdout.partition("last events:")[2]
 
 
@@ -137,14 +137,14 @@ def test_judging_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.Monk
     assert main(["mutants", "--judge"], both) == 1
     assert main(["mutants"], listing) == 0
 
-    assert "1 of 1 mutants found" in alone.getvalue()
+    assert "1 of 1 mutants detected" in alone.getvalue()
     assert "canary LIVES" in both.getvalue()
-    assert "1 of 2 mutants found" in both.getvalue()
+    assert "1 of 2 mutants detected" in both.getvalue()
     assert "canary: nothing" in listing.getvalue()
 
 
 def test_a_mutant_that_nobody_knows_is_refused_by_name(capsys: pytest.CaptureFixture[str]) -> None:
-    for command in (["run", "--seed", "1"], ["hunt", "--seeds", "1"]):
+    for command in (["run", "--seed", "1"], ["sweep", "--seeds", "1"]):
         assert main([*command, "--mutant", "unheard of"]) == 2
     assert main(["mutants", "unheard of"]) == 2
 

@@ -88,10 +88,10 @@ def test_a_mistake_on_the_command_line_is_one_line_and_exit_code_2(
     ("arguments", "words"),
     [
         (("run", "--seed", "1", "--seeds", "0"), "--seeds: found '0', allowed: a whole number of at least 1"),
-        (("hunt", "--seeds", "0"), "--seeds: found '0'"),
-        (("hunt", "--minutes", "0"), "--minutes: found '0', allowed: a number above 0"),
-        (("hunt", "--seeds", "1", "--processes", "0"), "--processes: found '0'"),
-        (("run", "--seed", "1", "--storm-seconds", "nan"), "--storm-seconds: found 'nan'"),
+        (("sweep", "--seeds", "0"), "--seeds: found '0'"),
+        (("sweep", "--minutes", "0"), "--minutes: found '0', allowed: a number above 0"),
+        (("sweep", "--seeds", "1", "--processes", "0"), "--processes: found '0'"),
+        (("run", "--seed", "1", "--fault-seconds", "nan"), "--fault-seconds: found 'nan'"),
         (("machine", f"{HERE}:Teams", "commands", "--seeds", "many"), "--seeds: found 'many'"),
     ],
 )

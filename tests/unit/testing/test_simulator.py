@@ -1,4 +1,4 @@
-"""The simulator: equal plans give equal runs, what a run met is counted, and a hunt sums it up."""
+"""The simulator: equal plans give equal runs, what a run met is counted, and a sweep sums it up."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ import pytest
 
 from replog.testing.command import main
 from replog.testing.histories.history import Operation
-from replog.testing.hunting import Hunt, Outcome, Totals, hunt, run_one
 from replog.testing.mutants import ALL, Edit, planted
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.simulator.world.coverage import EXPECTED, STRIKES, Coverage
 from replog.testing.simulator.world.faults import ALL_PROFILES, DIRECTED, PROFILES, Weather, draw_weather
+from replog.testing.sweep import Outcome, Sweep, Totals, run_one, sweep
 
 pytestmark = pytest.mark.long
 
@@ -41,7 +41,7 @@ def everything_of(plan: Plan) -> tuple[object, ...]:
 
 
 _REPLAYED = {"everything"}
-"""Between them they have every kind of fault. The others are replayed in a hunt."""
+"""Between them they have every kind of fault. The others are replayed in a sweep."""
 
 
 @pytest.mark.slow
@@ -175,16 +175,16 @@ def test_what_was_never_met_is_named() -> None:
     assert f"{4:>10}  crashes" in met.lines()
 
 
-# --- Hunts
+# --- Sweeps
 
 
 @pytest.mark.slow
-def test_a_hunt_in_two_processes_finds_what_one_process_finds() -> None:
-    plan = Hunt(profiles=("crash-loop", "calm"), seeds_max=3, first_seed=7, storm_seconds=1.0)
+def test_a_sweep_in_two_processes_finds_what_one_process_finds() -> None:
+    plan = Sweep(profiles=("crash-loop", "calm"), seeds_max=3, first_seed=7, storm_seconds=1.0)
     outcomes: list[tuple[str, int]] = []
 
-    alone = hunt(plan, on_outcome=lambda outcome, _: outcomes.append((outcome.profile, outcome.seed)))
-    together = hunt(Hunt(profiles=plan.profiles, seeds_max=3, first_seed=7, storm_seconds=1.0, processes=2))
+    alone = sweep(plan, on_outcome=lambda outcome, _: outcomes.append((outcome.profile, outcome.seed)))
+    together = sweep(Sweep(profiles=plan.profiles, seeds_max=3, first_seed=7, storm_seconds=1.0, processes=2))
 
     assert outcomes == [(profile, seed) for seed in (7, 8, 9) for profile in ("crash-loop", "calm")]
     assert alone.runs == together.runs == 6
@@ -199,10 +199,10 @@ def test_a_hunt_in_two_processes_finds_what_one_process_finds() -> None:
 
 
 @pytest.mark.slow
-def test_the_totals_of_a_hunt_are_the_sums_of_its_runs() -> None:
+def test_the_totals_of_a_sweep_are_the_sums_of_its_runs() -> None:
     reports = [run(Plan(seed=seed, profile="crash-loop", storm_seconds=1.0)) for seed in (1, 2)]
 
-    totals = hunt(Hunt(profiles=("crash-loop",), seeds_max=2, storm_seconds=1.0))
+    totals = sweep(Sweep(profiles=("crash-loop",), seeds_max=2, storm_seconds=1.0))
 
     assert totals.events == sum(report.events for report in reports)
     assert totals.virtual_us == sum(report.virtual_us for report in reports)
@@ -210,15 +210,15 @@ def test_the_totals_of_a_hunt_are_the_sums_of_its_runs() -> None:
     assert totals.simulated_hours == pytest.approx(totals.virtual_us / 3.6e9)
 
 
-def test_a_hunt_without_time_runs_nothing() -> None:
-    assert hunt(Hunt(seconds_max=0.0)).runs == 0
+def test_a_sweep_without_time_runs_nothing() -> None:
+    assert sweep(Sweep(seconds_max=0.0)).runs == 0
 
 
 @pytest.mark.slow
 def test_the_command_prints_totals_and_writes_them(tmp_path: Path) -> None:
     out, path = io.StringIO(), tmp_path / "totals.json"
 
-    code = main(["hunt", "--seeds", "2", "--profile", "crash-loop", "--storm-seconds", "1", "--json", str(path)], out)
+    code = main(["sweep", "--seeds", "2", "--profile", "crash-loop", "--fault-seconds", "1", "--json", str(path)], out)
 
     written = json.loads(path.read_text())
     assert code == 0
@@ -232,17 +232,17 @@ def test_the_command_prints_totals_and_writes_them(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("processes", ["1", "2"])
-def test_a_hunt_that_finds_something_fails_and_says_how_to_see_it_again(processes: str) -> None:
+def test_a_sweep_that_finds_something_fails_and_says_how_to_see_it_again(processes: str) -> None:
     out = io.StringIO()
 
     code = main(
         [
-            "hunt",
+            "sweep",
             "--seeds",
             "1",
             "--profile",
             "crash-loop",
-            "--storm-seconds",
+            "--fault-seconds",
             "1",
             "--processes",
             processes,
@@ -254,12 +254,24 @@ def test_a_hunt_that_finds_something_fails_and_says_how_to_see_it_again(processe
 
     assert code == 1
     assert "BROKEN S8" in out.getvalue()
-    assert "again: python -m replog.testing run --profile crash-loop --seed 1 --storm-seconds 1" in out.getvalue()
+    assert "again: python -m replog.testing run --profile crash-loop --seed 1 --fault-seconds 1" in out.getvalue()
     assert "FAILED crash-loop 1 1 S8" in out.getvalue()
 
 
-def test_a_hunt_needs_an_end(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["hunt"]) == 2
+def test_the_former_names_of_the_command_and_its_flag_still_work(tmp_path: Path) -> None:
+    totals = []
+    for command, flag in (("sweep", "--fault-seconds"), ("hunt", "--storm-seconds")):
+        path = tmp_path / command
+        assert (
+            main([command, flag, "0.5", "--seeds", "1", "--profile", "calm", "--json", str(path)], io.StringIO()) == 0
+        )
+        totals.append(json.loads(path.read_text())["events"])
+
+    assert totals[0] == totals[1]
+
+
+def test_a_sweep_needs_an_end(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["sweep"]) == 2
     assert "--seeds or --minutes" in capsys.readouterr().err
 
 

@@ -31,7 +31,7 @@ EXPECTED: Final = (
     "syncs failed",
     "rot",
 )
-"""A hunt over many seeds should meet each of these at least once."""
+"""A sweep over many seeds should meet each of these at least once."""
 
 STRIKES: Final = (
     "crashes",

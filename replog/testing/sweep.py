@@ -30,7 +30,7 @@ _AHEAD = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hunt:
+class Sweep:
     """What to run: each seed from `first_seed` on, with all `profiles`, up to a limit."""
 
     profiles: tuple[str, ...] = ALL_PROFILES
@@ -42,7 +42,7 @@ class Hunt:
     """Real time, after which no run begins. None: no limit."""
     processes: int = 1
     mutant: str | None = None
-    """Name of a mutant to plant first. The hunt then looks for seeds that find it."""
+    """Name of a mutant to plant first. The sweep then looks for seeds that find it."""
 
     def plans(self) -> Iterator[Plan]:
         seeds = (
@@ -148,11 +148,11 @@ def run_one(plan: Plan) -> Outcome:
     )
 
 
-def hunt(plan: Hunt, *, on_outcome: Callable[[Outcome, Totals], None] | None = None) -> Totals:
-    """Run the hunt to its end.
+def sweep(plan: Sweep, *, on_outcome: Callable[[Outcome, Totals], None] | None = None) -> Totals:
+    """Run the sweep to its end.
 
     `on_outcome` is called after each run. Raises KeyError for an unknown mutant, and `CannotPlant`.
-    The worker processes end with the hunt, also if it is interrupted or killed.
+    The worker processes end with the sweep, also if it is interrupted or killed.
     """
     totals = Totals()
     for outcome in _outcomes(plan):
@@ -162,7 +162,7 @@ def hunt(plan: Hunt, *, on_outcome: Callable[[Outcome, Totals], None] | None = N
     return totals
 
 
-def _outcomes(plan: Hunt) -> Iterator[Outcome]:
+def _outcomes(plan: Sweep) -> Iterator[Outcome]:
     """The outcome of every run, in the order of the plans."""
     until = monotonic() + plan.seconds_max if plan.seconds_max is not None else float("inf")
     plans = plan.plans()
