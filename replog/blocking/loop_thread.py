@@ -237,13 +237,13 @@ class LoopThread:
         self._check_process()
         if threading.current_thread() is self._thread:
             raise RuntimeError(
-                f"{self.name} was called in its own thread, which would wait for itself for ever. A command, a query or"
-                " an observer must not call the node"
+                f"{self.name} was called in its own thread, which would deadlock. A command, a query or an observer"
+                " must not call the node"
             )
         if asyncio._get_running_loop() is not None:
             raise RuntimeError(
-                f"{self.name} was called on an event loop, which would stand still meanwhile. Use replog.ThreadedNode,"
-                " replog.Node or replog.ReplogClient and `await`; or `await asyncio.to_thread(...)` around this call"
+                f"{self.name} was called on an event loop, which it would block. Use replog.ThreadedNode, replog.Node"
+                " or replog.ReplogClient and `await`; or `await asyncio.to_thread(...)` around this call"
             )
 
     def _add(self, call: Call[Any], *, surely: bool = False) -> None:

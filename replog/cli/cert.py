@@ -236,7 +236,7 @@ def revoke(
         done = revoke_certificates(who, directory, out)
     for warning in done.warnings:
         say(f"! {warning}", stderr=True)
-    _say(as_json, done.path, f"{who} is shut out wherever {done.path} is: copy it beside the certificates of each node")
+    _say(as_json, done.path, f"{who} is revoked in {done.path}: copy that file next to each node's certificates")
 
 
 @app.command(short_help="Rotate the CA, in three steps.")

@@ -178,7 +178,7 @@ class _Contender(LeaseKeeper):
             assert isinstance(answer.result, Found)
             found = [(item.key, item.created) for item in answer.result.items]
             if found[:1] != [(self.key, self.token)]:
-                raise LeaseLost(f"the place in the queue of {self._description}")
+                raise LeaseLost(f"the waiter key of {self._description}")
             self._checked = answer.revision
             if len(found) == 1:
                 return

@@ -146,7 +146,7 @@ def read_state(source: BinaryIO) -> tuple[Head, Versions, Leases]:
         if version.lease:
             lease = leases.by_id.get(version.lease)
             if lease is None:
-                raise SnapshotDamaged(f"key {version.key[:64]!r} has lease {version.lease}, which is not there")
+                raise SnapshotDamaged(f"key {version.key[:64]!r} refers to the missing lease {version.lease}")
             lease.keys.add(version.key)
     return head, versions, leases
 
@@ -167,7 +167,7 @@ def _read_head(magic: bytes, source: BinaryIO) -> Head:
         raise SnapshotDamaged(f"key-value snapshot begins with {magic!r}; allowed: {_MAGIC!r}")
     head = _read_block(source, _heads)
     if head is None:
-        raise SnapshotDamaged("key-value snapshot without a head")
+        raise SnapshotDamaged("key-value snapshot has no header")
     return head
 
 
@@ -178,7 +178,7 @@ def read_items(source: BinaryIO, count: int) -> Iterator[Item]:
         found += len(items)
         yield from items
     if found != count or source.read(1):
-        raise SnapshotDamaged(f"key-value snapshot of {count} items has {found}, or goes on behind them")
+        raise SnapshotDamaged(f"key-value snapshot of {count} items has {found}, or has trailing data")
 
 
 def _read_block(source: BinaryIO, decoder: msgspec.msgpack.Decoder[_T]) -> _T | None:
@@ -189,8 +189,8 @@ def _read_block(source: BinaryIO, decoder: msgspec.msgpack.Decoder[_T]) -> _T | 
         return None
     data = source.read(length) if length > 0 else b""
     if len(data) != length:
-        raise SnapshotDamaged("key-value snapshot is cut short")
+        raise SnapshotDamaged("key-value snapshot is truncated")
     try:
         return decoder.decode(data)
     except msgspec.MsgspecError as error:
-        raise SnapshotDamaged(f"key-value snapshot has a block of {length} bytes that is none: {error}") from None
+        raise SnapshotDamaged(f"key-value snapshot has an invalid block of {length} bytes: {error}") from None

@@ -94,9 +94,7 @@ def _lines(
     lines = [*map(_reason, result.failed), *hints]
     lines.append(f"{chosen.file}: {result.verdict.value} ({len(history)} operations, {keys}, model {model.name})")
     if result.left_out:
-        lines.append(
-            f"{len(result.left_out)} keys were not searched to the end: one that is refuted refutes the history"
-        )
+        lines.append(f"{len(result.left_out)} keys were not fully searched: one failed key refutes the history")
     if chosen.html:
         lines.append(f"picture: {chosen.html}")
     return lines
@@ -136,10 +134,10 @@ def _reason(key: KeyResult) -> str:
 def _hints(chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model) -> list[str]:
     """Notes for a person who reads the verdict."""
     if chosen.initial is None and any(key.states == (model.show(model.initial()),) for key in result.failed):
-        return ["if a key holds something before the history begins, say so with --initial"]
+        return ["if keys have a value before the history begins, pass it with --initial"]
     answered = [operation for operation in history if operation.outcome == "ok"]
     if result.verdict is Verdict.LINEARIZABLE and all(model.is_pure(operation) for operation in answered):
-        return ["note: no answered operation changed anything, so this verdict says little"]
+        return ["note: no completed operation changed anything, so this verdict says little"]
     return []
 
 
@@ -161,7 +159,7 @@ def _json(text: str) -> Any:
     try:
         return json.loads(text)
     except ValueError:
-        raise HistoryMalformed(f"--initial: {text!r} is not JSON (text needs quotes of its own)") from None
+        raise HistoryMalformed(f"--initial: {text!r} is not JSON (a string needs its own quotes)") from None
 
 
 def _model(name: str, history: Sequence[Operation]) -> Model:

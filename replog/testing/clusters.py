@@ -96,7 +96,7 @@ class Cluster:
         return self
 
     async def _start(self) -> VirtualCluster:
-        assert self._inner is None, "a cluster is used once; make a new one"
+        assert self._inner is None, "a cluster can be used only once; create a new one"
         inner = self._inner = VirtualCluster(
             self._make,
             count=self._size,
@@ -260,7 +260,7 @@ def cluster(
     if not callable(given):
         name = type(given).__name__
         raise WrongArgument(
-            "make", make, f"what makes one for each node: cluster({name}), cluster(lambda: {name}(...))"
+            "make", make, f"a factory that creates one for each node: cluster({name}), cluster(lambda: {name}(...))"
         )
     options = {"cluster_options": cluster_options or {}, "node_options": node_options or {}}
     return Cluster(make, size, seed, options)

@@ -121,7 +121,7 @@ def _determinism(chosen: argparse.Namespace, out: TextIO) -> int:
     commands = _commands(chosen)
     drawn = [commands(Random(number)) for number in range(COMMANDS_DRAWN)] if callable(commands) else commands
     if not drawn:
-        raise NotAStateMachine(f"{chosen.commands} holds no command: there is nothing to compare")
+        raise NotAStateMachine(f"{chosen.commands} contains no command: there is nothing to compare")
     difference = compare_processes(chosen.machine, drawn)
     same = f"equal results, digests and snapshots in {len(ZONES)} processes after {len(drawn)} commands"
     out.write(f"{chosen.machine}: {difference.text if difference is not None else same}\n")

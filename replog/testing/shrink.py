@@ -65,7 +65,7 @@ def _smaller(report: Report) -> Iterator[tuple[str, Plan]]:
     if plan.faults_until_us is not None:
         faults_us = min(faults_us, plan.faults_until_us)
     if plan.faults_until_us is None or plan.faults_until_us > faults_us:
-        yield "no fault after the break", replace(plan, faults_until_us=faults_us)
+        yield "no faults after the violation", replace(plan, faults_until_us=faults_us)
     for fault in weather.active():
         yield f"without {fault}", replace(plan, weather=weather.without(fault))
     for nodes in (1, 2, 3):

@@ -108,7 +108,7 @@ class Totals:
                 f"{self.runs} runs, {self.simulated_hours:.2f} simulated hours, {self.operations} operations answered,"
                 f" {len(self.failures)} failed"
             ),
-            f"{self.events} events, {rate:,.0f} a second of CPU",
+            f"{self.events} events, {rate:,.0f} per CPU-second",
             "by profile: " + ", ".join(f"{profile} {runs}" for profile, runs in sorted(self.runs_by_profile.items())),
             *self.coverage.lines(),
         ]

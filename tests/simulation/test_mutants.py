@@ -51,7 +51,7 @@ def test_a_mutant_that_breaks_nothing_is_reported_as_living() -> None:
     verdict = judge(HARMLESS)
 
     assert not verdict.is_killed
-    assert "canary LIVES" in verdict.describe()
+    assert "canary SURVIVES" in verdict.describe()
     assert len(verdict.tried) == 3, "the known seed and its spare ones"
 
 
@@ -72,7 +72,7 @@ def test_a_run_that_fails_without_the_mutant_proves_nothing() -> None:
     verdict = judge(replace(HARMLESS, kills=(Scenario(always, ("S1",)),)))
 
     assert not verdict.is_killed
-    assert "without it, too" in verdict.describe()
+    assert "without it: " in verdict.describe()
 
 
 def test_a_mutant_whose_source_has_moved_on_cannot_be_planted() -> None:
@@ -123,7 +123,7 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
     assert clean.returncode == 0, clean.stdout + clean.stderr
     assert failed.returncode == 1, failed.stdout + failed.stderr
     assert "seed 7, profile crash-loop: BROKEN S8" in failed.stdout
-    assert "again: python -m replog.testing run --profile crash-loop --seed 7 --fault-seconds 2" in failed.stdout
+    assert "reproduce: python -m replog.testing run --profile crash-loop --seed 7 --fault-seconds 2" in failed.stdout
     assert "is pre-candidate in term 0: election timeout" in failed.stdout.partition("last events:")[2]
 
 
@@ -138,7 +138,7 @@ def test_judging_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.Monk
     assert main(["mutants"], listing) == 0
 
     assert "1 of 1 mutants detected" in alone.getvalue()
-    assert "canary LIVES" in both.getvalue()
+    assert "canary SURVIVES" in both.getvalue()
     assert "1 of 2 mutants detected" in both.getvalue()
     assert "canary: nothing" in listing.getvalue()
 

@@ -129,7 +129,7 @@ def decode_found(answer: bytes) -> tuple[int, bytes] | None:
 
 
 def _foreign(found: str) -> InvalidCommand:
-    return InvalidCommand(f"{found}; the nodes seem to serve another state machine than the key-value store")
+    return InvalidCommand(f"{found}; the nodes do not appear to run the key-value store")
 
 
 def _encoded(asked: Command | Range | Changes) -> bytes:

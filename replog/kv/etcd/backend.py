@@ -76,7 +76,7 @@ class Backend:
         ).SerializeToString()
         """The encoded fields that all response headers share."""
         self.query_time = TaskBudget()
-        self.answers = Quota("answers that are put together", bytes_for("etcd answers", bytes_max))
+        self.answers = Quota("responses being assembled", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
         self._tasks: set[asyncio.Task[None]] = set()
         self._streams: set[asyncio.Task[None]] = set()

@@ -225,7 +225,7 @@ class _WholeRequests:
 
     async def write_parts(self, parts: Sequence[bytes]) -> None:
         if self._is_over:
-            raise StreamBroken("the client is gone")
+            raise StreamBroken("the client disconnected")
         await self._written.put(parts)
 
     def write_if_free(self, messages: Sequence[bytes]) -> bool:  # noqa: ARG002 - a task turns each into JSON

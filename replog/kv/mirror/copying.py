@@ -79,22 +79,22 @@ class Copying:
                 if enough is not None:
                     revision = await self._follow(revision, enough)
             except HistoryLost as error:
-                self._say(f"{error}: all keys are read again", 0, 0)
+                self._say(f"{error}: rereading all keys", 0, 0)
                 continue
             leases = await read_leases(self._source)
             if self._into.can_finish(leases):
                 break
-            self._say("a lease was granted anew, for another time: all keys are read again", 0, 0)
+            self._say("a lease was granted again with a different TTL: rereading all keys", 0, 0)
         at_target = await newest_revision(self._target)
         await self._into.finish(leases)
-        self._say("copied: clients may use the target now; both sides are compared", 0, 0)
+        self._say("copied: clients may use the target now; comparing both sides", 0, 0)
         if reading.revision != revision:
             try:
                 reading = await read_all(self._source, _nobody, revision=revision)
             except HistoryLost:
                 raise Differs(
-                    f"all was copied up to revision {revision}, but could not be compared: {self._source.where} has "
-                    "compacted it since. Have its clients stop first"
+                    f"copied up to revision {revision}, but could not verify the copy: {self._source.where} has"
+                    " compacted that revision. Stop its clients first"
                 ) from None
         return await self._compare(reading, at_target, len(leases))
 
@@ -151,8 +151,9 @@ class Copying:
         expected, digest = (digest_of(items, with_revisions=exact) for items in (reading.items, found.items))
         if expected != digest:
             raise Differs(
-                f"{self._source.where} has {len(reading.items)} keys at revision {reading.revision}, and "
-                f"{self._target.where} has {len(found.items)} at {at_target}, which are not the same"
+                f"verification failed: {self._source.where} has {len(reading.items)} keys at revision"
+                f" {reading.revision}, {self._target.where} has {len(found.items)} at {at_target}, and they are not"
+                " the same"
             )
         return Copied(
             keys=len(found.items),

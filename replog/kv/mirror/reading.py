@@ -106,7 +106,7 @@ async def changes(client: EtcdClient, since: int) -> AsyncIterator[list[Item]]:
             while (data := await stream.read()) is not EOF:
                 answer = pb.WatchResponse.FromString(data)
                 if answer.compact_revision:
-                    raise HistoryLost(f"{client.where} has forgotten what was written since revision {since}")
+                    raise HistoryLost(f"{client.where} has compacted its history since revision {since}")
                 if answer.canceled:
                     raise EtcdRefused(client.where, answer.cancel_reason)
                 if answer.events:

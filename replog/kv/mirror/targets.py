@@ -21,7 +21,7 @@ _STEP_BYTES: Final = 512 * 1024
 _STEP_ITEMS: Final = 2048
 _OPERATIONS_MAX: Final = 128
 """etcd's default limit for a transaction."""
-_ADVICE: Final = "Copy into a new cluster, or have what is there replaced (--replace)"
+_ADVICE: Final = "Copy into a new cluster, or overwrite the existing keys with --replace"
 _RENEWALS_A_TERM: Final = 3
 _RENEWALS_A_STREAM: Final = 500
 _ITEM_BYTES: Final = 64
@@ -72,7 +72,7 @@ class Adopting:
             if item.revision > known.revision:
                 new.append(item)
             elif revision != item.revision:
-                raise NotACopy(f"the cluster is at revision {known.revision}, and not by copying. {_ADVICE}")
+                raise NotACopy(f"the cluster is at revision {known.revision} because of other writes. {_ADVICE}")
         if there and reading.revision <= known.revision:
             raise NotACopy(f"the cluster has {len(there)} keys that are not at the source. {_ADVICE}")
         new += (Item(key, reading.revision, b"", 0, 0) for key in there)
@@ -111,7 +111,7 @@ class Adopting:
         try:
             await self._store.ask(Adopt(self._source, revision, items, leases, is_complete, has_all_leases))
         except ProposalTooLarge as error:
-            raise NotACopy(f"revision {revision} changes too much at once: {error}. {_ADVICE}") from None
+            raise NotACopy(f"revision {revision} is too large for one command: {error}. {_ADVICE}") from None
         except CommandFailed as error:
             if error.kind == NotACopy.__name__:
                 raise NotACopy(f"{error.detail}. {_ADVICE}") from None
@@ -142,7 +142,7 @@ class Putting:
         there = {item.key: item for item in (await read_all(self._client, _nobody)).items}
         if there and not self._replaces:
             raise NotACopy(
-                f"{self._client.where} has {len(there)} keys already. Is it the right one? --replace deletes them"
+                f"{self._client.where} has {len(there)} keys already. Check the address, or delete them with --replace"
             )
         await self._check_size(reading.items)
         self._replaces = True  # from now on, the target's keys are this copy's
@@ -191,8 +191,8 @@ class Putting:
                 raise
             largest = max(items, key=_size_of)
             raise NotACopy(
-                f"key {largest.key[:64]!r} with {len(largest.value):,} bytes is too much for {error}. "
-                "Raise the limit there (etcd's --max-request-bytes), or delete the key"
+                f"key {largest.key[:64]!r} with {len(largest.value):,} bytes is too large for {error}. Raise the"
+                " limit there (etcd's --max-request-bytes), or delete the key"
             ) from None
 
     async def _write(self, items: Sequence[Item], tell: Tell, *, follows: bool = False) -> None:

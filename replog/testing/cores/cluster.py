@@ -164,7 +164,7 @@ class CoreNode:
         entries = tuple(new[index] if index in new else self.disk.at(index) for index in span)
         said = {index: term for (first, term) in message.entries.terms for index in span if index >= first}
         assert [entry.term for entry in entries] == [said[index] for index in span], (
-            f"S3: {message} is sent with other entries"
+            f"S3: {message} is sent with different entries"
         )
         return replace(message, frames=Frames(message.entries.first_index, entries))
 
@@ -210,7 +210,7 @@ class CoreCluster:
             assert before == message.target, f"second vote in term {message.term}"
         if isinstance(message, VoteRequest):
             assert self._covers(disk.hard_state, message.term, node.node_id), (
-                f"S8: {message} before the own vote is durable"
+                f"S8: {message} before its own vote is durable"
             )
         if isinstance(message, AppendEntriesReply) and message.rejected_prev_index is None:
             assert message.match_index <= disk.last_index, f"S8: {message} before the entries are durable"
@@ -286,7 +286,7 @@ class CoreCluster:
             # index or a later one, and their quorums share a node.
             later = (core.membership_at(position) for position in range(index, core.last_index + 1))
             agreed = any(committed_index(match, one.voters, one.voters_outgoing) >= index for one in later)
-            assert agreed, f"S7: {index} is on no quorum's disks"
+            assert agreed, f"S7: {index} is not durable on a quorum"
 
     @staticmethod
     def _holds(node: CoreNode, index: Index, term: Term) -> bool:
@@ -304,7 +304,7 @@ class CoreCluster:
             before: Term | None = None
             for index, entry in enumerate(disk.entries, disk.first_index):
                 known, known_before = seen.setdefault((index, entry.term), (entry, before))
-                assert known == entry, f"S3: {node.node_id} has another entry at {index} of term {entry.term}"
+                assert known == entry, f"S3: {node.node_id} has a different entry at {index} of term {entry.term}"
                 assert before is None or known_before is None or before == known_before, (
                     f"S3: predecessors of {index} differ"
                 )

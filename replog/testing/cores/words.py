@@ -23,7 +23,7 @@ def parse_value(text: str) -> Any:
 def parse_link(word: str) -> tuple[NodeId, NodeId]:
     source, arrow, target = word.partition("->")
     if not arrow:
-        raise ScriptError(f"{word!r} is no link; write A->B")
+        raise ScriptError(f"{word!r} is not a link; write A->B")
     return source, target
 
 
@@ -42,7 +42,7 @@ def parse_change(word: str) -> MembershipChange:
             return RemoveNode(node=node)
         case "u":
             return UpdateMember(node=node, incarnation=int(incarnation) if incarnation else None)
-    raise ScriptError(f"{word!r} is no change; write v4, l4, r4 or u4=7")
+    raise ScriptError(f"{word!r} is not a change; write v4, l4, r4 or u4=7")
 
 
 def parse_message(words: Sequence[str]) -> CoreMessage:

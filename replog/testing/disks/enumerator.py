@@ -175,7 +175,7 @@ class CrashFault(AssertionError):
 
     def __init__(self, image: Image, record: Sequence[Recorded], reason: str) -> None:
         self.image = image
-        lines = [f"crash behind operation {image.at}, {image.label}: {reason}"]
+        lines = [f"crash after operation {image.at}, {image.label}: {reason}"]
         start = max(0, image.at - 30)
         lines += [
             f"  {position:4d}  {describe(operation)}"
@@ -339,7 +339,7 @@ def _check_image(image: Image, record: Sequence[Recorded], check: Check, coverag
     if opened:
         coverage.opened += 1
     elif image.possible:
-        raise CrashFault(image, record, "refused, but a disk may leave this")
+        raise CrashFault(image, record, "recovery refused a state that a crash can leave")
     else:
         coverage.refused += 1
 
@@ -379,10 +379,10 @@ def _variants(
     everything = frozenset(pending)
     contents = frozenset(position for position in pending if isinstance(record[position], ContentOperation))
     names = frozenset(position for position in pending if isinstance(record[position], NameOperation))
-    yield Variant(at, "nothing that is pending reached it", everything)
+    yield Variant(at, "no pending write reached the disk", everything)
     if contents and names:
-        yield Variant(at, "only pending names reached it", contents)
-        yield Variant(at, "only pending contents reached it", names)
+        yield Variant(at, "only pending directory entries reached the disk", contents)
+        yield Variant(at, "only pending file contents reached the disk", names)
     for position in pending:
         what = f"operation {position} ({describe(record[position])})"
         yield Variant(at, f"without {what}", frozenset((position,)))

@@ -61,9 +61,9 @@ _COLOURS: Final = {
     "blocked": ("#f8c9c5", "#b3261e"),
 }
 _LEGEND: Final = {
-    "ordered": "explained, with its place in the order",
-    "blocked": "the answer that no order explains",
-    "unknown": "no answer: may have been done at any time after its call",
+    "ordered": "linearized, with its position in the order",
+    "blocked": "the response that no order explains",
+    "unknown": "no response: may have taken effect at any time after its call",
     "open": "not reached",
 }
 _CLASSES: Final = {Verdict.LINEARIZABLE: "ok", Verdict.NOT_LINEARIZABLE: "bad", Verdict.UNDECIDED: "undecided"}
@@ -102,8 +102,7 @@ def to_html(result: CheckResult, title: str) -> str:
     parts.append("</table>")
     if result.left_out:
         parts.append(
-            f"<p>{len(result.left_out)} more keys were not searched to the end: one that is refuted refutes the"
-            " history.</p>"
+            f"<p>{len(result.left_out)} more keys were not fully searched: one failed key refutes the history.</p>"
         )
     parts.append("</body></html>\n")
     return "\n".join(parts)
@@ -132,7 +131,7 @@ def _sentences(key: KeyResult) -> list[str]:
         writers = [operation for operation in key.operations if operation.args and freeze(operation.args[-1]) == answer]
         sentences += [f"That value comes from {_whole(operation)}." for operation in writers[:_ORIGINS_MAX]]
         if not writers:
-            sentences.append("Nobody wrote that value.")
+            sentences.append("No operation wrote that value.")
     return sentences
 
 
@@ -246,7 +245,7 @@ class _Drawing:
                 f'<line x1="{x:.0f}" x2="{x:.0f}" y1="18" y2="{height}" stroke="#b3261e" stroke-width="2"'
                 ' stroke-dasharray="5 4"/>'
             )
-            words = "had to be done by here"
+            words = "had to take effect by here"
             parts.append(_text(words, max(_PADDING, x - len(words) * _CHARACTER), 13, "bad", fill="#b3261e"))
         parts += [self._operation(position) for position in self.shown]
         return "\n".join([*parts, "</svg>"])

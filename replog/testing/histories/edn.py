@@ -44,7 +44,7 @@ def parse_edn_forms(text: str) -> list[tuple[int, Any]]:
         try:
             value, offset = _value(text, offset, 0)
         except EdnMalformed as error:
-            raise EdnMalformed(f"in what begins in line {line}: {error}") from None
+            raise EdnMalformed(f"in the value that begins in line {line}: {error}") from None
         forms.append((line, value))
         offset = _skip(text, offset)
     return forms

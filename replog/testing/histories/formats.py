@@ -63,7 +63,7 @@ def parse(text: str) -> list[Operation]:
         raise HistoryMalformed(
             f"none of the {len(text.splitlines())} lines holds an operation"
             if text.strip()
-            else "it is empty: there is no history to judge"
+            else "it is empty: there is no history to check"
         )
     if any("type" in record and ("process" in record or "client" in record) for _, record in records):
         return _from_events(records)
@@ -97,7 +97,7 @@ def _json_lines(lines: Sequence[tuple[str, str]]) -> list[Record] | None:
         except (ValueError, RecursionError) as error:
             if not records and _JSON_BEGINNING.match(line) is None:
                 return None
-            raise HistoryMalformed(f"{where}: not JSON: {error}. Was the file cut off there?") from None
+            raise HistoryMalformed(f"{where}: not JSON: {error}. Is the file truncated?") from None
         records += _objects(found, where)
     return records
 
@@ -109,7 +109,7 @@ def _log_lines(lines: Sequence[tuple[str, str]]) -> list[Record]:
         if (match := _UTIL_LINE.match(line)) is not None:
             records.append((where, _util_record(match)))
         elif not line.startswith("INFO") or _UTIL_BEGINNING.match(line) is not None:
-            raise HistoryMalformed(f"{where}: no whole jepsen.util line, as others are: {line[:60]!r}")
+            raise HistoryMalformed(f"{where}: incomplete jepsen.util line: {line[:60]!r}")
     return records
 
 
@@ -212,12 +212,13 @@ def _from_events(records: Sequence[Record]) -> list[Operation]:
         if event == "invoke":
             if client in running:
                 raise HistoryMalformed(
-                    f"{where}: process {client} calls again before its call at {running[client][0]} was answered"
+                    f"{where}: process {client} invokes again before its operation at {running[client][0]} has"
+                    " completed"
                 )
             running[client] = (time, record)
             continue
         if client not in running:
-            raise HistoryMalformed(f"{where}: process {client} gets an answer ({event}) to no call")
+            raise HistoryMalformed(f"{where}: process {client} has a completion ({event}) without an invocation")
         start, call = running.pop(client)
         operations.append(_completed(client, call, record, event, start, time, keyed, where))
     for client, (start, call) in running.items():

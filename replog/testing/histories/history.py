@@ -99,7 +99,7 @@ def operation_from_json(value: object, where: str) -> Operation:
         raise HistoryMalformed(f"{where}: start is {start}, end is {end}; start must be finite and not after end")
     if outcome == "ok" and end == NEVER:
         raise HistoryMalformed(
-            f"{where}: outcome is 'ok', and there is no end; without an answer the outcome is 'unknown'"
+            f"{where}: outcome is 'ok', but there is no end; without a response the outcome is 'unknown'"
         )
     args = value.get("args", [])
     index = value.get("index")

@@ -87,12 +87,12 @@ def _require_something_to_judge(operations: Sequence[Operation], model: Model) -
     Without an answer no rule can be broken, so "linearizable" would say nothing.
     """
     if not operations:
-        raise HistoryMalformed("the history is empty: there is nothing to judge")
+        raise HistoryMalformed("the history is empty: there is nothing to check")
     if not any(operation.outcome == "ok" for operation in operations):
         refused = sum(operation.outcome == "refused" for operation in operations)
         raise HistoryMalformed(
-            f"none of the {len(operations)} operations was answered ({refused} refused, {len(operations) - refused}"
-            " of unknown outcome): there is nothing to judge"
+            f"none of the {len(operations)} operations succeeded ({refused} refused, {len(operations) - refused} of"
+            " unknown outcome): there is nothing to check"
         )
     # The search may never come to an operation that the model does not know. So try each one here.
     initial = model.initial()

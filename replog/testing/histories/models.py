@@ -93,7 +93,7 @@ class RegisterModel:
             before = state if isinstance(state, str) else ""
             return True, before + str(_argument(operation, 0))
         raise HistoryMalformed(
-            f"client {operation.client}, start {operation.start}: kind {kind!r} is not of the register model"
+            f"client {operation.client}, start {operation.start}: kind {kind!r} is not in the register model"
         )
 
     def is_pure(self, operation: Operation) -> bool:

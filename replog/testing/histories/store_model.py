@@ -93,7 +93,7 @@ def complete(history: Iterable[Operation]) -> list[Operation]:
     try:
         return operations + _ends_of_leases(operations)
     except (TypeError, ValueError) as error:
-        raise HistoryMalformed(f"a lease is not as the store model has it: {error}") from None
+        raise HistoryMalformed(f"a lease does not match the store model: {error}") from None
 
 
 def _ends_of_leases(history: Sequence[Operation]) -> list[Operation]:
@@ -168,7 +168,7 @@ class StoreModel:
         """Leases that an answer speaks of."""
         for operation in history:
             if operation.kind not in KINDS:
-                raise HistoryMalformed(f"{place_of(operation)}: kind {operation.kind!r} is not of the store model")
+                raise HistoryMalformed(f"{place_of(operation)}: kind {operation.kind!r} is not in the store model")
             if operation.outcome == "ok":
                 leases = leases_of(operation)
                 self._used |= leases
@@ -191,7 +191,7 @@ class StoreModel:
         try:
             return self._step(state, operation)
         except (TypeError, ValueError, IndexError, KeyError) as error:
-            shape = f"{operation.describe()} is not as the store model has it"
+            shape = f"{operation.describe()} does not match the store model"
             raise HistoryMalformed(f"{place_of(operation)}: {shape} ({error!r})") from None
 
     def _step(self, state: _State, operation: Operation) -> tuple[bool, _State]:

@@ -42,7 +42,7 @@ class KeyResult:
         operation = self.operations[self.blocked]
         states = ", ".join(self.states)
         return (
-            f"{where}no order explains the answer that client {operation.client} got between {operation.start} and"
+            f"{where}no order explains the response that client {operation.client} got between {operation.start} and"
             f" {operation.end}: {operation.describe()}; the state could only be {states}"
         )
 

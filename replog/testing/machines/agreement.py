@@ -23,9 +23,9 @@ def check_agreement(machines: Mapping[NodeId, StateMachine]) -> None:
                 raise StateMachineFault(
                     "determinism",
                     f"{what} is {here!r:.100} on {name}, and {there!r:.100} on {other_name}, after the same commands."
-                    " Each node runs each command itself, and __init__ too. Look for random, uuid, time, datetime,"
-                    " id(), and for what is outside of the object. Draw or look up such things before the call, and"
-                    " pass them",
+                    " Every node runs __init__ and each command, so they must be deterministic. Look for random,"
+                    " uuid, time, datetime, id() and state outside the object. Compute such values before the call,"
+                    " and pass them as arguments",
                 )
 
 

@@ -101,7 +101,7 @@ class Checks:
                 raise StateMachineFault(
                     "snapshot",
                     f"the snapshot taken after {applied} commands changed when later commands were applied. It is"
-                    " written in another thread while the state machine goes on: copy what it needs in snapshot()",
+                    " written in another thread while the state machine continues: copy what it needs in snapshot()",
                 )
         return seen
 
@@ -111,8 +111,8 @@ class Checks:
         if one != other or not self._queries:
             raise StateMachineFault(
                 "snapshot",
-                f"two snapshots taken after {applied} commands, one right behind the other, differ: {describe(one)}"
-                f" and {describe(other)}",
+                f"two consecutive snapshots taken after {applied} commands differ: {describe(one)} and"
+                f" {describe(other)}",
             )
         raise StateMachineFault(
             "query", f"a query after {applied} commands changed the state: {describe(self._queries[0])} or another"

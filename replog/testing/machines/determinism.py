@@ -130,7 +130,7 @@ def new(make: Made) -> StateMachine:
             ) from error
         found = refusal(error)
         raise NotAStateMachine(
-            f"{getattr(make, '__qualname__', make)} cannot be made without arguments: {found.kind}: {found.message}"
+            f"{getattr(make, '__qualname__', make)} cannot be created without arguments: {found.kind}: {found.message}"
         ) from error
     if isinstance(machine, StateMachine):
         return machine
@@ -140,8 +140,8 @@ def new(make: Made) -> StateMachine:
         raise NotAStateMachine(f"{getattr(make, '__qualname__', make)}: {error}") from error
     except TypeError as error:
         raise NotAStateMachine(
-            f"{getattr(make, '__qualname__', make)} makes a {type(machine).__name__}, not a replog.StateMachine and no"
-            " replog.Replicated"
+            f"{getattr(make, '__qualname__', make)} returns a {type(machine).__name__}, not a replog.StateMachine or"
+            " a replog.Replicated"
         ) from error
 
 
@@ -270,12 +270,14 @@ def _compare(
             if left[0] != right[0]:
                 return Difference(
                     position,
-                    f"command {position + 1}, {describe(command)}, has another {what} in {who}: {left[1]} and"
+                    f"command {position + 1}, {describe(command)}, has a different {what} in {who}: {left[1]} and"
                     f" {right[1]}",
                 )
     for query, left, right in zip(queries, one.answers, other.answers, strict=True):
         if left[0] != right[0]:
-            return Difference(None, f"query {describe(query)} has another answer in {who}: {left[1]} and {right[1]}")
+            return Difference(
+                None, f"query {describe(query)} has a different result in {who}: {left[1]} and {right[1]}"
+            )
     for applied, left, right in zip(
         cuts(len(commands), _SNAPSHOTS_MAX)[1:], one.snapshots, other.snapshots, strict=True
     ):

@@ -42,7 +42,7 @@ def apply(machine: StateMachine, index: Index, command: bytes) -> Result:
         result = machine.apply(Entry(index, 1, EntryKind.COMMAND, command))
     except SystemExit as error:
         raise StateMachineFault(
-            "results", f"{what} raised SystemExit, which ends a program that applies the log alone. Raise an Exception"
+            "results", f"{what} raised SystemExit, which would terminate the process. Raise an Exception"
         ) from error
     except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
         return refusal(error)
@@ -88,8 +88,7 @@ def query(machine: StateMachine, request: bytes) -> Result:
     except SystemExit as error:
         raise StateMachineFault(
             "query",
-            f"{describe(request)} raised SystemExit, which ends a program that applies the log alone. Raise an"
-            " Exception",
+            f"{describe(request)} raised SystemExit, which would terminate the process. Raise an Exception",
         ) from error
     except WrongClass as error:  # it has changed the state
         raise StateMachineFault("query", str(error)) from error

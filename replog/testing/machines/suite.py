@@ -53,7 +53,7 @@ Every third seed uses a random fault profile instead.
 _MACHINE_RULE: Final = "S15"
 """Equal index, equal state: the only property that a state machine can break."""
 
-_REPORT: Final = "replog broke a promise, and your state machine is not to blame. Please report this"
+_REPORT: Final = "replog violated a guarantee; this is not a bug in your state machine. Please report it"
 
 Commands = Sequence[bytes] | Callable[[Random], bytes]
 
@@ -151,7 +151,7 @@ def check_state_machine(
         compare_snapshots = False  # it has a digest of the whole state
     if first.durable_index():
         raise NotAStateMachine(
-            f"{name} holds a state already (durable_index is {first.durable_index()}): make one that is empty each time"
+            f"{name} already has state (durable_index is {first.durable_index()}): each new instance must be empty"
         )
     chance = Random(f"{seed} commands")
     tried = _commands(commands, chance, rubbish=rubbish)
@@ -169,7 +169,7 @@ def check_state_machine(
             compare_snapshots=compare_snapshots,
         )
     else:
-        report.notes.append("determinism was not tried in several processes")
+        report.notes.append("determinism was not checked across processes")
     checks.check_errors()
     checks.check_batches(chance)
     checks.check_snapshots()
@@ -184,7 +184,7 @@ def _commands(commands: Commands, chance: Random, *, rubbish: bool) -> list[byte
     for one in tried:
         _require_bytes(one)
     if not tried:
-        raise NotAStateMachine("there are no commands: give some that are typical of the state machine")
+        raise NotAStateMachine("there are no commands: pass some that are typical of the state machine")
     for one in RUBBISH if rubbish else ():
         tried.insert(chance.randint(0, len(tried)), one)
     return tried
@@ -199,9 +199,9 @@ def _note_what_was_not_tried(
     report: MachineReport, machine: StateMachine, checks: Checks, queries: Sequence[bytes], *, compare_snapshots: bool
 ) -> None:
     if not report.raising:
-        report.notes.append("no command raised: whether one that raises changes nothing was not tried")
+        report.notes.append("no command raised, so it was not checked that a failing command changes nothing")
     if not queries and type(machine).query is not StateMachine.query:
-        report.notes.append("it answers queries, and none was given")
+        report.notes.append("it implements query, but no queries were given")
     if not any(checks.yardstick.digests):
         if compare_snapshots:
             report.notes.append("it has no state_digest: in production, nodes compare only the results of commands")
@@ -238,7 +238,7 @@ def _simulate(
     draw = commands if callable(commands) else (lambda random: tried[int(random.random() * len(tried))])
     workload = CommandsWorkload(make, draw, queries, compare_snapshots=compare_snapshots)
     history: list[Operation] = []
-    again = f"(simulated cluster, seed {seed}: check_state_machine(..., seeds=1, seed={seed}) shows it again)"
+    again = f"(simulated cluster, seed {seed}: check_state_machine(..., seeds=1, seed={seed}) reproduces it)"
     plan = Plan(seed=seed, storm_seconds=STORM_SECONDS, weather=None if seed % 3 == 0 else _WEATHER)
     try:
         result = run(plan, workload=workload, history=history)
@@ -273,7 +273,7 @@ def _blame(broken: PropertyBroken | None, wrong: str, workload: CommandsWorkload
     """
     wronged = workload.fault_of_replog()
     differ = bool(wrong) or ((broken is None or broken.name == _MACHINE_RULE) and workload.machines_differ())
-    what = wrong or str(broken or "equal commands have led two state machines to different states or results" * differ)
+    what = wrong or str(broken or "the same commands led two state machines to different states or results" * differ)
     if differ and not wronged:
         raise StateMachineFault("cluster", f"{what} {again}") from broken
     raise ReplogFault(f"{_REPORT}: {'; '.join(filter(None, (what, wronged)))} {again}") from broken

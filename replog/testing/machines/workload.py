@@ -135,7 +135,7 @@ class NumberedMachine(StateMachine):
         body = source.read()
         if crc32(body) not in self._workload.snapshots:
             raise self._workload.wronged(
-                f"a state machine has to restore {len(body)} bytes that none has written as a snapshot"
+                f"a state machine has to restore {len(body)} bytes that were never written as a snapshot"
             )
         index, self.time, self.term = _REACHED.unpack_from(body)
         with self._workload.noting_faults():
@@ -300,13 +300,13 @@ class CommandsWorkload:
                 write = writes.get(index)
                 if write is not None and _key(write.result) not in self.results[index]:
                     raise FaultOfReplog(
-                        f"client {write.client} got {_text(write.result)} for the command at index {index}, which"
-                        " no state machine has said"
+                        f"client {write.client} got {_text(write.result)} for the command at index {index}, which no"
+                        " state machine returned"
                     )
                 if write is not None and _key(write.result) != _key(result):
                     return (
-                        f"client {write.client} got {_text(write.result)} for command {describe(command)} at"
-                        f" index {index}; a machine that applies the same log alone says {_text(result)}"
+                        f"client {write.client} got {_text(write.result)} for command {describe(command)} at index"
+                        f" {index}; a sequential replay of the log returns {_text(result)}"
                     )
             asked = reads.get(index, [])
             wrong = _unlike(machine, asked)
@@ -320,8 +320,8 @@ class CommandsWorkload:
                 operation, answer = wrong[0], _answer(machine, wrong[0])
                 return (
                     f"client {operation.client} got {describe(operation.result[1])} for query"
-                    f" {describe(operation.args[0][len(_ASKED) :])} at index {index};"
-                    f" a machine that applies the same log alone says {describe(answer)}"
+                    f" {describe(operation.args[0][len(_ASKED) :])} at index {index}; a sequential replay of the log"
+                    f" returns {describe(answer)}"
                 )
         return ""
 

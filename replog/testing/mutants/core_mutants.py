@@ -27,7 +27,7 @@ def _leaving_early(kind: str) -> str:
 CORE: tuple[Mutant, ...] = (
     Mutant(
         name="no stale-term check",
-        breaks="messages of an older term are taken as if they were of the present one",
+        breaks="messages of an older term are treated as current",
         edits=(
             Edit(
                 "replog.raft.core",
@@ -40,7 +40,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="second vote in a term",
-        breaks="a node votes for everybody who asks in a term",
+        breaks="a node votes for every candidate of a term",
         edits=(
             Edit(
                 _CANDIDATE,
@@ -66,7 +66,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="vote reply before sync",
-        breaks="a vote leaves before term and vote are on the disk",
+        breaks="a vote is sent before the term and vote are durable",
         edits=(
             Edit(
                 "replog.raft.core",
@@ -79,7 +79,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="acknowledgement before sync",
-        breaks="an append is acknowledged before its entries are on the disk",
+        breaks="an append is acknowledged before its entries are durable",
         edits=(
             Edit(
                 "replog.raft.core",
@@ -92,7 +92,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="lone append acknowledged before sync",
-        breaks="the short way of a follower answers before its write",
+        breaks="the follower's fast path acknowledges before its write",
         edits=(
             Edit(
                 "replog.replica.replica",
@@ -105,7 +105,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="leader counts its own unsynced entry",
-        breaks="the leader takes part in its own quorum before its disk does",
+        breaks="the leader counts itself in the quorum before its write is durable",
         edits=(
             Edit(
                 "replog.raft.rules.replication",
@@ -118,7 +118,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="no up-to-date check",
-        breaks="a vote is given to any log",
+        breaks="a vote is granted regardless of the candidate's log",
         edits=(
             Edit(
                 "replog.raft.log",
@@ -157,7 +157,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="prev term ignored",
-        breaks="an append is taken wherever the log is long enough",
+        breaks="an append is accepted whenever the log is long enough",
         edits=(
             Edit(
                 _FOLLOWER,
@@ -170,7 +170,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="entries cut on every append",
-        breaks="an append that repeats entries erases what follows them",
+        breaks="an append that repeats entries truncates those after them",
         edits=(
             Edit(
                 _FOLLOWER,
@@ -202,13 +202,13 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="commit goes back",
-        breaks="the commit index follows whatever a message says",
+        breaks="the commit index is copied from any message, and may decrease",
         edits=(Edit("replog.raft.state", "State.commit_to", "if index <= before:", "if index == before:"),),
         kills=(Seed(profile="network", seed=1, breaks=("S6",)),),
     ),
     Mutant(
         name="acknowledges last instead of matched",
-        breaks="a follower acknowledges its whole log, whatever the append checked",
+        breaks="a follower acknowledges its whole log, including entries that the append did not verify",
         edits=(
             Edit(
                 _FOLLOWER,
@@ -221,7 +221,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="match goes back",
-        breaks="an older acknowledgement takes the match index back",
+        breaks="a stale acknowledgement decreases the match index",
         edits=(
             Edit(
                 "replog.raft.progress",
@@ -234,7 +234,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="read index before a commit in the term",
-        breaks="a new leader serves reads at a commit index that may be old",
+        breaks="a new leader serves reads at a commit index that may be stale",
         edits=(
             Edit("replog.raft.rules.read_index", "wants_round", " and state.committed_in_term", ""),
             Edit(
@@ -248,7 +248,7 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="read index without a round",
-        breaks="a leader that may be deposed answers reads on its own word",
+        breaks="a leader serves reads without confirming its leadership with a quorum",
         edits=(
             Edit(
                 "replog.raft.rules.read_index",
@@ -262,19 +262,19 @@ CORE: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="no no-op on election",
-        breaks="a new leader appends nothing, so older entries stay uncommitted until somebody writes",
+        breaks="a new leader appends no entry, so older entries stay uncommitted until the next write",
         edits=(Edit(_LEADER, "become_leader", "append_own_entry(state, EntryKind.NO_OP, None)", "pass"),),
         kills=(Seed(profile="crash-loop", seed=1, breaks=("L1", "S13")),),
     ),
     Mutant(
         name="membership change before a commit in the term",
-        breaks="a new leader changes the membership before it knows the newest one",
+        breaks="a new leader changes the membership before it has committed an entry of its term",
         edits=(Edit("replog.raft.rules.reconfiguration", "change", "if not state.committed_in_term:", "if False:"),),
         kills=(Seed(profile="membership", seed=2, breaks=("S11",)),),
     ),
     Mutant(
         name="two membership changes at a time",
-        breaks="a membership change is begun while another one is not committed",
+        breaks="a membership change starts while another is uncommitted",
         edits=(
             Edit(
                 "replog.raft.rules.reconfiguration",

@@ -31,12 +31,12 @@ class Verdict:
     def describe(self) -> str:
         if self.kill is None or self.found is None:
             return (
-                f"{self.mutant.name} LIVES: {self.mutant.breaks}; tried"
+                f"{self.mutant.name} SURVIVES: {self.mutant.breaks}; tried"
                 f" {'; '.join(self.tried) or 'nothing, no run is known'}"
             )
         if self.clean is not None:
             return (
-                f"{self.mutant.name} LIVES: {self.kill.describe()} breaks {self.clean.name} without it, too:"
+                f"{self.mutant.name} SURVIVES: {self.kill.describe()} also violates {self.clean.name} without it:"
                 f" {self.clean.text}"
             )
         return f"{self.mutant.name}: {self.found.name} by {self.kill.describe()}"

@@ -88,7 +88,7 @@ class Seed:
             yield replace(self, seed=self.seed + step, more=0)
 
     def describe(self) -> str:
-        return f"--profile {self.profile} --seed {self.seed} --storm-seconds {self.storm_seconds:g}"
+        return f"--profile {self.profile} --seed {self.seed} --fault-seconds {self.storm_seconds:g}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ _CODEC = "replog.wal.format.codec"
 LOG: tuple[Mutant, ...] = (
     Mutant(
         name="no sync of the directory after replacing the hard state",
-        breaks="the hard state's new name is not made durable",
+        breaks="the rename of the hard state is not made durable",
         edits=(Edit("replog.storage.hard_state", "store", "fs.sync_dir(directory)", "pass"),),
         kills=(Seed(profile="crash-loop", seed=2, breaks=("S6", "S14")),),
     ),
@@ -28,13 +28,13 @@ LOG: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="no sync at all",
-        breaks="entries are acknowledged from the system's memory",
+        breaks="entries are acknowledged from the page cache",
         edits=(Edit("replog.wal.log", "Log.sync_written", "self._append_position.file.sync()", "pass"),),
         kills=(Seed(profile="crash-loop", seed=3, breaks=("S14",)),),
     ),
     Mutant(
         name="sync retried after an error",
-        breaks="a sync that failed is done again, and its success is believed",
+        breaks="a failed sync is retried, and its success is trusted",
         edits=(
             Edit(
                 "replog.wal.log",
@@ -47,13 +47,13 @@ LOG: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="what a failed sync left in memory is believed",
-        breaks="a log that is opened again reads the system's memory instead of the disk",
+        breaks="a reopened log reads the page cache instead of the disk",
         edits=(Edit("replog.wal.opening", "_forget_lost_writes", "file.drop_cache()", "pass"),),
         kills=(Seed(profile="failing-disks", seed=6, breaks=("S14",)),),
     ),
     Mutant(
         name="checksum over data only",
-        breaks="the length of an entry is not under its checksum, so zeros are entries",
+        breaks="the checksum does not cover an entry's length, so zeros parse as entries",
         edits=(
             Edit(_CODEC, "_Heads.__missing__", "codec.crc(head)", "0"),
             Edit(_CODEC, "Codec._scan_mixed", "crc(buffer[position:end])", "crc(buffer[data_start:end])"),
@@ -65,7 +65,7 @@ LOG: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="completions out of order",
-        breaks="what was written during a sync counts as durable after it",
+        breaks="data written during a sync counts as durable after it",
         edits=(
             Edit(
                 "replog.wal.log",
@@ -78,7 +78,7 @@ LOG: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="stops at the first bad entry in the middle",
-        breaks="damage in the last segment counts as the end of the log",
+        breaks="corruption in the last segment is treated as the end of the log",
         edits=(
             Edit(
                 "replog.wal.recovery.torn_write",
@@ -91,7 +91,7 @@ LOG: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="torn write not zeroed",
-        breaks="what lies behind a cut stays, and may become entries again",
+        breaks="data after a truncation point remains, and may be parsed as entries again",
         edits=(Edit("replog.wal.recovery.apply", "cut_and_zero", "file.truncate(offset)", "pass"),),
         kills=(Scenario(crashes_leave_whole_entries_behind_a_torn_one, (CRASHES,)),),
     ),
@@ -110,7 +110,7 @@ LOG: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="segments released before the hard state is synced",
-        breaks="an installed snapshot's log is adapted without the mark that lets a crash finish it",
+        breaks="the log is adapted to an installed snapshot without the marker that lets recovery finish it",
         edits=(
             Edit(
                 "replog.storage.hard_state",

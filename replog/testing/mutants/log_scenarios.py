@@ -139,7 +139,7 @@ def entry_is_appended_while_a_sync_ends() -> None:
     disk.power_cut(0.0)
     with wal.open(_LOG, options, fs=disk) as found:
         assert found.next_sequence >= durable, (
-            f"S14: everything before {durable} was said to be durable, the log ends before {found.next_sequence}"
+            f"S14: everything before {durable} was reported durable, but the log ends before {found.next_sequence}"
         )
 
 
@@ -205,7 +205,7 @@ def _settle(simulator: Simulator, wanted: NodeId) -> None:
     committed = simulator.ledger.committed_index
     simulator.seconds(10)
     leader = simulator.leader
-    assert leader is not None, "L1: nobody leads, though all are there"
+    assert leader is not None, "L1: no leader, although all nodes are up"
     assert leader.node == wanted, f"L1: {leader.node} leads, {wanted} has the entries"
     for node in simulator.nodes.values():
         assert node.record.log.last_index >= committed, (

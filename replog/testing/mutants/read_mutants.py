@@ -19,13 +19,13 @@ READS: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="outdated mark trusted",
-        breaks="a node that crashed takes its last mark for all that it has served",
+        breaks="after a crash, a node trusts its last mark to cover everything that it has served",
         edits=(Edit(_FLOOR, "ReadFloor.__init__", "if mark.is_final or ", "if True or "),),
         kills=(Scenario(all_crash_before_the_next_mark, ("S18",)),),
     ),
     Mutant(
         name="clock of a frozen leader runs",
-        breaks="time in which nothing could be renewed counts",
+        breaks="the clock counts time in which no lease could be renewed",
         edits=(Edit("replog.replica.clock", "Clock.observe_time", "min(elapsed, self._grace_ms)", "elapsed"),),
         kills=(Scenario(leader_is_frozen, ("S17",)),),
     ),

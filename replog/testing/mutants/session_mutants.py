@@ -24,7 +24,7 @@ def one_batch_has_a_command_twice() -> None:
 SESSIONS: tuple[Mutant, ...] = (
     Mutant(
         name="sessions left out of the snapshot",
-        breaks="a node that starts from a snapshot does not know what was applied for whom",
+        breaks="a node that starts from a snapshot has lost the session table",
         edits=(
             Edit(
                 "replog.replica.application.hooks",
@@ -43,13 +43,13 @@ SESSIONS: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="a duplicate in one batch applied twice",
-        breaks="a batch is compared with what was applied before it, and not with itself",
+        breaks="a batch is deduplicated against earlier commands, but not within itself",
         edits=(Edit(_TABLE, "Sessions.new_upto", "highest.get(session, held.highest)", "held.highest"),),
         kills=(Scenario(one_batch_has_a_command_twice, ("S13",)),),
     ),
     Mutant(
         name="an expired session opened anew",
-        breaks="a request that comes late opens its session again after that has ended",
+        breaks="a late request reopens its expired session",
         edits=(
             Edit(_TABLE, "Sessions._open", " or drawn < self._drawn_min", ""),
             Edit(_TABLE, "Sessions.refusal", "drawn < self._drawn_min", "False"),
@@ -58,7 +58,7 @@ SESSIONS: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="results forgotten before they are settled",
-        breaks="a client says that it has the results for which it still waits",
+        breaks="a client acknowledges results that it is still waiting for",
         edits=(Edit("replog.client.sessions", "Session.take", "self._unsettled[first] = None", "pass"),),
         kills=(Seed(profile="crash-loop", seed=3, breaks=("S13",)),),
     ),
@@ -70,19 +70,19 @@ SESSIONS: tuple[Mutant, ...] = (
     ),
     Mutant(
         name="time of a new leader goes back",
-        breaks="a leader begins its clock with the state that it has applied, and not with its newest entry",
+        breaks="a new leader resumes the clock from its applied state instead of its last entry",
         edits=(Edit(_CLOCK, "Clock.ends_with", "max(time, self._restored)", "self._restored"),),
         kills=(Seed(profile="crash-loop", seed=5, breaks=("S17",)),),
     ),
     Mutant(
         name="clock goes on from replaced entries",
-        breaks="a leader that was cut off brings its own time back with it, and the cluster's jumps",
+        breaks="a leader that was partitioned keeps its own time, so the cluster's clock jumps",
         edits=(Edit(_CLOCK, "Clock.ends_with", "max(time, self._restored)", "max(time, self._newest)"),),
         kills=(Scenario(replaced_leader_leads_again, ("S17",)),),
     ),
     Mutant(
         name="nobody lets the time pass",
-        breaks="what expires waits for the next command",
+        breaks="expiry waits for the next command",
         edits=(Edit("replog.replica.proposals", "Proposals._wake", "wakes_at is None", "True"),),
         kills=(Scenario(lock_expires_in_an_idle_cluster, ("L3",)),),
     ),

@@ -229,7 +229,7 @@ class VirtualCluster:
     def _running(self, name: NodeId) -> VirtualNode:
         self._check_name(name)
         if name not in self.nodes:
-            raise RuntimeError(f"{name} does not run; those that do: {', '.join(sorted(self.nodes)) or 'none'}")
+            raise RuntimeError(f"{name} is not running; running nodes: {', '.join(sorted(self.nodes)) or 'none'}")
         return self.nodes[name]
 
     async def _on_machine(self, name: NodeId, work: Coroutine[Any, Any, None]) -> None:

@@ -176,7 +176,7 @@ class VirtualNetwork:
         else:
             machine, address = self._resolve(host, address)
             if machine != host.name:
-                raise OSError(errno.EADDRNOTAVAIL, f"{address} is no address of {host.name}")
+                raise OSError(errno.EADDRNOTAVAIL, f"{address} is not an address of {host.name}")
             addresses = [address]
         port = port or self._free_port(host)
         keys = [(host.name, each, port) for each in addresses]

@@ -133,7 +133,7 @@ class Scheduler(_Loop):
                     self._turn_back()
             if self._stranger is not None:
                 stranger, self._stranger = self._stranger, None
-                raise RuntimeError(f"the thread {stranger} called the virtual loop: such a run cannot be repeated")
+                raise RuntimeError(f"the thread {stranger} called the virtual loop, so the run is not reproducible")
             if self._stopping:
                 return
             if self.callbacks >= self._next_collection:
@@ -235,7 +235,7 @@ class Scheduler(_Loop):
         """
         host = HOST.get()
         if host is None:
-            raise RuntimeError("only the code of a host can block it")
+            raise RuntimeError("only code running on a host can block it")
         self._now += seconds  # so the rest of this callback sees the time that has gone by
         self._blocking = host
 

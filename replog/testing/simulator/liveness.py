@@ -93,7 +93,7 @@ def unsettled(simulator: Simulator) -> str:
         if replica.applied_index != core.committed_index or leader.replica.applied_index != core.committed_index:
             return f"{name} has applied {replica.applied_index} of {core.committed_index}; {_roles(simulator)}"
         if node.record.log.chain_at(core.last_index) != leader.record.log.chain_at(core.last_index):
-            return f"{name} has another log than {leader.node} at {core.last_index}"
+            return f"{name} has a different log than {leader.node} at {core.last_index}"
         assert node.machine is not None
         assert leader.machine is not None
         if node.machine.snapshot_bytes() != leader.machine.snapshot_bytes():

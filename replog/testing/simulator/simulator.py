@@ -101,8 +101,8 @@ class Report:
         if self.broken is not None:
             if self.plan.weather is None or options:
                 lines.append(
-                    f"  again: python -m replog.testing run --profile {self.plan.profile} --seed {self.plan.seed} "
-                    f"--storm-seconds {self.plan.storm_seconds:g}{options}"
+                    f"  reproduce: python -m replog.testing run --profile {self.plan.profile} --seed {self.plan.seed}"
+                    f" --fault-seconds {self.plan.storm_seconds:g}{options}"
                 )
             lines += ["  last events:", *("    " + line for line in self.trace)]
         return "\n".join(lines)
@@ -322,7 +322,7 @@ class Simulator:
                 elif node.record.is_leader:
                     self.coverage.add("leaders lost")
             elif isinstance(event, StateDiverged):
-                raise PropertyBroken("S15", f"{node.node} finds by their digests that states differ: {event}")
+                raise PropertyBroken("S15", f"{node.node} detects a state divergence by digest: {event}")
             elif isinstance(event, MembershipCommitted):
                 self.coverage.add("membership changes")
                 self.trace(

@@ -103,7 +103,7 @@ class Storm:
     def _mend(self, _: Any) -> None:
         if self._simulator.network.cuts:
             self._simulator.network.cuts.clear()
-            self._simulator.trace("the network is whole again")
+            self._simulator.trace("the partition heals")
 
     # --- Processes
 
@@ -128,7 +128,7 @@ class Storm:
         if node is not None:
             version = VERSION_2 if self._random.random() < 0.15 else NEWEST_VERSION
             self._simulator.coverage.add("rollbacks" if version == VERSION_2 else "upgrades")
-            self._simulator.trace(f"{node.node} gets a release with cluster version {version}")
+            self._simulator.trace(f"{node.node} is upgraded to a release with cluster version {version}")
             node.install(version)
             self._crash_node(node)
 
@@ -187,7 +187,7 @@ class Storm:
         if node is not None:
             node.sync_us_max = self._random.choice((20, 200, 2000)) * MILLISECOND
             self._simulator.coverage.add("slow disks")
-            self._simulator.trace(f"the disk of {node.node} takes up to {node.sync_us_max / SECOND:.3f} s a sync")
+            self._simulator.trace(f"the disk of {node.node} takes up to {node.sync_us_max / SECOND:.3f} s per sync")
             self._later(200 * MILLISECOND, 2 * SECOND, self._quick_disk, node)
 
     def _quick_disk(self, node: SimulatedNode) -> None:
@@ -233,7 +233,7 @@ class Storm:
             if paths:
                 path = self._random.choice(paths)
                 node.disk.rot(path, self._random.randrange(node.disk.size(path)), 1 << self._random.randrange(8))
-                simulator.trace(f"a bit of {path} rots")
+                simulator.trace(f"a bit flips in {path}")
         node.damaged = node.record.rotten = True
         simulator.coverage.add("rot")
         self._later(simulator.weather.restart_us_min, simulator.weather.restart_us_max, self._bring_back, node.node)
@@ -253,7 +253,7 @@ class Storm:
         if others:
             target = self._random.choice(others)
             self._simulator.coverage.add("transfers")
-            self._simulator.trace(f"{leader.node} is asked to hand over to {target}")
+            self._simulator.trace(f"{leader.node} is asked to transfer leadership to {target}")
             leader.request(lambda: core.transfer_leadership(target), AdminRequest("transfer"))
 
     def _snapshot(self) -> None:

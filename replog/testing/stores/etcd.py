@@ -122,7 +122,7 @@ class EtcdStore:
             finally:
                 await talk.close()
         if data is None:
-            raise ChannelFailed(14, "the stream has ended without an answer")
+            raise ChannelFailed(14, "the stream ended without a response")
         return pb.LeaseKeepAliveResponse.FromString(data).TTL
 
     async def compact(self, revision: int, seconds: float) -> None:

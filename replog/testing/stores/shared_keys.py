@@ -64,7 +64,7 @@ class SharedKeys:
             except (Refused, Unclear):
                 await asyncio.sleep(_PAUSE_SECONDS)
                 continue
-            assert not items, f"somebody else writes to {self.prefix}"
+            assert not items, f"another client writes to {self.prefix}"
             self.first, self._newest, self._covered = revision + 1, revision, revision
             return
 

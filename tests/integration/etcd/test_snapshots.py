@@ -101,7 +101,7 @@ async def test_nobody_fills_the_disk_of_the_log_with_copies(
     monkeypatch.chdir(tmp_path)  # these nodes keep their logs in memory
     Path(etcd.api.node.config.directory).mkdir(parents=True)
     monkeypatch.setattr(shutil, "disk_usage", lambda directory: SimpleNamespace(free=25_000_000))
-    with pytest.raises(grpc.RpcError, match="so that the log has room beside a copy"):
+    with pytest.raises(grpc.RpcError, match="a snapshot copy and the log need"):
         await ask(b"", timeout=10).read()
 
     await etcd.put(b"small", b"")

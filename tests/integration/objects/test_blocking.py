@@ -273,7 +273,7 @@ async def test_on_an_event_loop_every_call_is_refused_as_it_would_stop_the_loop(
 
 def test_a_command_that_calls_its_own_node_gets_an_error_and_does_not_hang(node: blocking.Node) -> None:
     running[:] = [node]
-    with pytest.raises(RuntimeError, match="in its own thread, which would wait for itself"):
+    with pytest.raises(RuntimeError, match="in its own thread, which would deadlock"):
         node.call(Slow().call_the_node)
     running.clear()
 

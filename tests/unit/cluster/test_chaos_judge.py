@@ -110,7 +110,7 @@ async def test_a_history_without_an_answer_does_not_pass(checker: HistoryChecker
     await checker.finish()
 
     assert len(checker.failures) == 1
-    assert "there is nothing to judge" in checker.failures[0]
+    assert "there is nothing to check" in checker.failures[0]
 
 
 @pytest.mark.slow

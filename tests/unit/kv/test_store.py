@@ -422,7 +422,7 @@ def test_a_snapshot_that_is_cut_anywhere_is_refused_and_the_old_state_stays() ->
     for cut in range(len(body)):
         with pytest.raises(SnapshotDamaged):
             store.restore(io.BytesIO(body[:cut]))
-    with pytest.raises(SnapshotDamaged, match="goes on behind"):
+    with pytest.raises(SnapshotDamaged, match="has trailing data"):
         store.restore(io.BytesIO(body + b"x"))
     with pytest.raises(SnapshotDamaged, match="begins with"):
         store.restore(io.BytesIO(b"XKV2" + body[4:]))

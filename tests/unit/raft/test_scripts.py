@@ -45,8 +45,8 @@ def test_a_wrong_trace_is_reported_and_rewritten_on_demand(tmp_path: Path, capsy
     [
         ("explode", "unknown command"),
         ("campaign 9", "unknown node"),
-        ("deliver 1", "no link"),
-        ("change 1 x2", "no change"),
+        ("deliver 1", "not a link"),
+        ("change 1 x2", "not a change"),
         ("message Nonsense 1->2", "no message"),
         ("message VoteRequest 1->2 colour=3", "no field"),
     ],

@@ -45,9 +45,11 @@ def test_the_operation_that_breaks_a_history_is_drawn_with_the_reason(tmp_path: 
 
     drawn = picture.read_text()
     assert code == 1
-    assert "no order explains the answer that client b got between 2 and 3: get() -&gt; &#x27;&lt;w&gt;&#x27;" in drawn
+    assert (
+        "no order explains the response that client b got between 2 and 3: get() -&gt; &#x27;&lt;w&gt;&#x27;" in drawn
+    )
     assert "the state could only be &#x27;v&#x27;" in drawn
-    assert "Nobody wrote that value" in drawn
+    assert "No operation wrote that value" in drawn
     assert drawn.index(">b</text>") < drawn.index(">a</text>"), "the client that was told so is on top"
     assert "<w>" not in drawn
 

@@ -191,7 +191,7 @@ def test_a_fault_of_replog_is_not_blamed_on_the_state_machine(name: str) -> None
 
     with (
         planted(mutant),
-        pytest.raises(ReplogFault, match=r"your state machine is not to blame\. Please report this: S"),
+        pytest.raises(ReplogFault, match=r"not a bug in your state machine\. Please report it: S"),
     ):
         check_state_machine(machines.Counter, COUNTS, seeds=2, seed=2, processes=False)
 
@@ -216,7 +216,7 @@ def test_a_machine_that_was_not_given_every_command_is_not_to_blame() -> None:
         wronged.apply_batch(3, 1, 0, [bytes(8) + b"6"])
     with pytest.raises(FaultOfReplog, match="has to apply 2"):
         whole.apply_batch(2, 1, 0, [bytes(8) + b"4"])
-    with pytest.raises(FaultOfReplog, match="none has written"):
+    with pytest.raises(FaultOfReplog, match="never written"):
         whole.restore(BytesIO(bytes(9)))
 
 
@@ -235,12 +235,12 @@ def test_a_state_that_several_machines_of_a_process_share_is_found_in_the_cluste
 @pytest.mark.parametrize(
     ("machine", "words"),
     [
-        (machines.NeedsAnArgument, "cannot be made without arguments"),
+        (machines.NeedsAnArgument, "cannot be created without arguments"),
         (machines.HoldsAState, "durable_index is 7"),
         (Unfinished, "Unfinished does not have: restore, snapshot"),
         (
             machines.counter(__init__=machines.raises(OSError("no disk"))),
-            "cannot be made without arguments: OSError: no disk",
+            "cannot be created without arguments: OSError: no disk",
         ),
         (dict, "makes a dict, not a replog.StateMachine"),
         ("nothing", "'nothing' is not of the form module:Class"),
@@ -262,7 +262,7 @@ def test_a_class_that_no_other_process_can_import_is_refused_or_left_to_one_proc
         check_state_machine(Local, COMMANDS, seeds=0)
     report = check_state_machine(Local, COMMANDS, seeds=0, processes=False)
 
-    assert "determinism was not tried in several processes" in report.notes
+    assert "determinism was not checked across processes" in report.notes
 
 
 @pytest.mark.parametrize("commands", [[], ["text"]])
@@ -274,8 +274,8 @@ def test_commands_are_bytes_and_there_are_some(commands: list[bytes]) -> None:
 def test_a_state_machine_none_of_whose_commands_raises_is_noted() -> None:
     report = check_state_machine(Teams, [b"join red ann"], seeds=0, processes=False, rubbish=False)
 
-    assert "no command raised: whether one that raises changes nothing was not tried" in report.notes
-    assert "it answers queries, and none was given" in report.notes
+    assert "no command raised, so it was not checked that a failing command changes nothing" in report.notes
+    assert "it implements query, but no queries were given" in report.notes
 
 
 @pytest.mark.slow

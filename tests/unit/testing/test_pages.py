@@ -32,4 +32,4 @@ def test_the_history_of_the_page_is_refuted(tmp_path: Path) -> None:
 
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, timeout=50)
 
-    assert "no order explains the answer that client b got" in done.stdout, done.stderr
+    assert "no order explains the response that client b got" in done.stdout, done.stderr

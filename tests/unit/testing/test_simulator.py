@@ -254,7 +254,7 @@ def test_a_sweep_that_finds_something_fails_and_says_how_to_see_it_again(process
 
     assert code == 1
     assert "BROKEN S8" in out.getvalue()
-    assert "again: python -m replog.testing run --profile crash-loop --seed 1 --fault-seconds 1" in out.getvalue()
+    assert "reproduce: python -m replog.testing run --profile crash-loop --seed 1 --fault-seconds 1" in out.getvalue()
     assert "FAILED crash-loop 1 1 S8" in out.getvalue()
 
 
@@ -304,7 +304,7 @@ def test_outcomes_add_up() -> None:
 
     assert totals.failures == [bad]
     assert totals.as_json()["failures"] == [{"profile": "calm", "seed": 2, "broken": "S1"}]
-    assert "15 events, 15 a second of CPU" in totals.lines()
+    assert "15 events, 15 per CPU-second" in totals.lines()
     assert totals.coverage.counts["crashes"] == 3
 
 
@@ -313,5 +313,5 @@ def test_a_report_of_a_clean_run_is_short() -> None:
     report: Report = run(Plan(seed=3, profile="crash-loop", storm_seconds=1.0))
 
     assert report.describe().startswith("seed 3, profile crash-loop: all properties hold\n  weather: ")
-    assert "again:" not in report.describe(), "nothing is to be looked at"
+    assert "reproduce:" not in report.describe(), "nothing is to be looked at"
     assert run_one(Plan(seed=3, profile="crash-loop", storm_seconds=1.0)).text == ""

@@ -152,8 +152,8 @@ def test_nobody_is_told_that_a_lease_has_ended_while_it_lives(missed: Operation)
         ([PUT], "no watch has seen revision 2"),
         ([PUT, MOVED, watch(2, A1)], "no watch has seen revision 3"),
         ([PUT, watch(2, A1), watch(5, since=4)], "no watch has seen the revisions 3 to 3"),
-        ([replace(PUT, kind="get"), SEEN], "kind 'get' is not of the store model"),
-        ([SEEN, op("put", ["a"], 2, 0, 1)], "not as the store model has it"),
+        ([replace(PUT, kind="get"), SEEN], "kind 'get' is not in the store model"),
+        ([SEEN, op("put", ["a"], 2, 0, 1)], "does not match the store model"),
     ],
 )
 def test_a_history_that_cannot_be_judged_is_refused(history: list[Operation], says: str) -> None:

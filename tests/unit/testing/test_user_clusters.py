@@ -157,7 +157,7 @@ def test_a_wrong_argument_is_told_what_is_allowed(servers: Cluster) -> None:
         with pytest.raises(UnknownNode, match="'n9'; the members are n1, n2, n3"):
             use("n9")
     servers.kill("n1")
-    with pytest.raises(RuntimeError, match="n1 does not run; those that do: n2, n3"):
+    with pytest.raises(RuntimeError, match="n1 is not running; running nodes: n2, n3"):
         servers.kill("n1")
 
 

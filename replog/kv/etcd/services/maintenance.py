@@ -224,7 +224,9 @@ class Maintenance:
             making.add_done_callback(_discard_copy)  # the thread cannot be cancelled
             raise
         except OSError as error:
-            raise Refused(streams.RESOURCE_EXHAUSTED, f"{directory}: no copy was made: {error.strerror}") from error
+            raise Refused(
+                streams.RESOURCE_EXHAUSTED, f"{directory}: cannot write the snapshot copy: {error.strerror}"
+            ) from error
         with file:
             while part := await asyncio.to_thread(file.read, _PART_BYTES):
                 size_bytes -= len(part)
@@ -265,8 +267,8 @@ def _check_room(directory: str, store_bytes: int, *, copies: int) -> None:
     if free_bytes < wanted_bytes:
         raise Refused(
             streams.RESOURCE_EXHAUSTED,
-            f"{directory}: has {free_bytes >> 20} MiB free, and {wanted_bytes >> 20} MiB are needed, so that the log"
-            " has room beside a copy. Make room, or ask another node",
+            f"{directory}: has {free_bytes >> 20} MiB free, but a snapshot copy and the log need {wanted_bytes >> 20}"
+            " MiB. Free some space, or use another node",
         )
 
 

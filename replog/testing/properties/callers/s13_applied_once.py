@@ -23,7 +23,7 @@ class AppliedOnce(Property):
 
     def on_reply(self, number: int, result: Result) -> None:
         if isinstance(result, Refusal):
-            self.broken(f"a client waits for operation {number}, and gets no result: {result.message}")
+            self.broken(f"a client is waiting for operation {number}, but gets no result: {result.message}")
         first = self.ledger.operation_result.get(number)
         if first != _comparable(result):
             self.broken(f"the reply to operation {number} is {result!r}; applying it gave {first!r}")

@@ -20,18 +20,18 @@ class AcknowledgedSurvives(Property):
         snapshot = found.snapshot.index if found.snapshot is not None else 0
         if snapshot < record.snapshot_index and not record.rotten:
             self.broken(
-                f"{record.node} comes back with a snapshot at {snapshot}, it had synced one at {record.snapshot_index}"
+                f"{record.node} restarts with a snapshot at {snapshot}, but had synced one at {record.snapshot_index}"
             )
         if mirror.base > snapshot:
             self.broken(
-                f"{record.node} comes back with a log from {mirror.base + 1} on, and a snapshot only up to {snapshot}"
+                f"{record.node} restarts with a log from {mirror.base + 1}, but a snapshot only up to {snapshot}"
             )
         if max(mirror.last_index, snapshot) < before.durable_last:
             self.broken(
-                f"{record.node} comes back with a log up to {mirror.last_index}, it had synced up to"
+                f"{record.node} restarts with a log up to {mirror.last_index}, but had synced up to"
                 f" {before.durable_last}"
             )
         for index in range(max(mirror.base, before.base) + 1, mirror.last_index + 1):
             held = mirror.chain_at(index)
             if held != before.chain_at(index) and held != before.replaced.get(index):
-                self.broken(f"{record.node} comes back with an entry at {index} that it never wrote there")
+                self.broken(f"{record.node} restarts with an entry at {index} that it never wrote there")

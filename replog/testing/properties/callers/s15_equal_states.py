@@ -21,11 +21,11 @@ class EqualStates(Property):
         if first[0] != time:
             self.broken(f"{node} applies {index} at the time {time}, the first node did at {first[0]}")
         if first[1] != digest:
-            self.broken(f"{node} has another state at {index} than the first node that reached it")
+            self.broken(f"{node} has a different state at {index} than the first node that reached it")
 
     def on_advanced(self, node: NodeId, time: Time, digest: int) -> None:
         if self.ledger.digests_by_time.setdefault(time, digest) != digest:
-            self.broken(f"{node} has another state at the time {time} than the first node that reached it")
+            self.broken(f"{node} has a different state at the time {time} than the first node that reached it")
 
     def on_snapshot(self, record: NodeRecord, meta: SnapshotMeta) -> None:
         at, expected = next((index, one) for index, one in reversed(self.ledger.memberships) if index <= meta.index)

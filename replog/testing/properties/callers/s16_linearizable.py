@@ -30,4 +30,4 @@ class Linearizable(Property):
         if result.verdict is Verdict.NOT_LINEARIZABLE:
             self.broken(result.failed[0].explain())
         if result.verdict is Verdict.UNDECIDED:
-            self.broken(f"key {result.failed[0].key!r}: the search's budget is used up; undecided is no pass")
+            self.broken(f"key {result.failed[0].key!r}: the search budget is exhausted; undecided counts as a failure")

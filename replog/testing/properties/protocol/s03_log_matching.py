@@ -29,6 +29,6 @@ class LogMatching(Property):
             entry_id = (log.terms[position], log.base + position + 1)
             if known.setdefault(entry_id, log.chains[position]) != log.chains[position]:
                 self.broken(
-                    f"{record.node} has an entry of term {entry_id[0]} at {entry_id[1]} that differs, or whose past"
-                    " differs, from another's"
+                    f"{record.node} has an entry of term {entry_id[0]} at {entry_id[1]} that differs from another"
+                    " node's, or whose predecessors do"
                 )

@@ -29,7 +29,7 @@ class CommittedOnce(Property):
             if index < len(commitments):
                 if commitments[index].chain != held:
                     self.broken(
-                        f"{record.node} commits another entry at {index} (term {log.term_at(index)}) than was"
+                        f"{record.node} commits a different entry at {index} (term {log.term_at(index)}) than was"
                         " committed there before"
                     )
             else:

@@ -30,7 +30,7 @@ class NeverBack(Property):
         if after < before:
             self.broken(f"{record.node} moved its commit index back from {before} to {after}")
         if after > replica.core.last_index:
-            self.broken(f"{record.node} committed {after} behind its last index {replica.core.last_index}")
+            self.broken(f"{record.node} committed {after} beyond its last index {replica.core.last_index}")
 
     def on_apply(self, record: NodeRecord, replica: Replica, before: Index, after: Index) -> None:
         if after < before:
@@ -46,9 +46,9 @@ class NeverBack(Property):
     def on_restart(self, record: NodeRecord, found: Recovered, mirror: LogMirror) -> None:  # noqa: ARG002
         promised, state = record.durable_state, found.hard_state
         if state.term < promised.term:
-            self.broken(f"{record.node} comes back in term {state.term}, it had synced term {promised.term}")
+            self.broken(f"{record.node} restarts in term {state.term}, but had synced term {promised.term}")
         if state.term == promised.term and promised.vote is not None and state.vote != promised.vote:
             self.broken(
-                f"{record.node} comes back with vote {state.vote} in term {state.term}, it had synced a vote for"
+                f"{record.node} restarts with vote {state.vote} in term {state.term}, but had synced a vote for"
                 f" {promised.vote}"
             )

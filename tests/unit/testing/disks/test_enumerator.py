@@ -164,7 +164,7 @@ def test_a_refusal_is_wrong_in_an_image_that_a_disk_may_leave_and_right_in_one_t
         return image.possible
 
     assert enumerate_crashes(save, check).refused > 0
-    with pytest.raises(CrashFault, match="refused, but a disk may leave this"):
+    with pytest.raises(CrashFault, match="recovery refused a state that a crash can leave"):
         enumerate_crashes(save, lambda image, marks: False)
 
 

@@ -148,7 +148,7 @@ def test_a_history_survives_its_file_format() -> None:
     ("text", "code", "verdict", "reason"),
     [
         (NATIVE.replace("RESULT", '"v"'), 0, "linearizable", ""),
-        (NATIVE.replace("RESULT", '"w"'), 1, "not linearizable", "no order explains the answer that client b got"),
+        (NATIVE.replace("RESULT", '"w"'), 1, "not linearizable", "no order explains the response that client b got"),
         (NATIVE.replace("RESULT", '"w"')[:-9], 2, "refused", "line 2: not JSON"),
         ("", 2, "refused", "empty"),
         ("".join(dump(hard_history("k"))), 3, "undecided", "undecided after 100 configurations"),
@@ -177,7 +177,7 @@ def test_a_history_in_which_nothing_was_changed_holds_with_a_note(tmp_path: Path
     file.write_text("".join(dump([Operation(client="a", key="x", kind="get", start=0, end=1)])))
 
     assert main(["check", str(file)], said) == 0
-    assert "no answered operation changed anything" in said.getvalue()
+    assert "no completed operation changed anything" in said.getvalue()
 
 
 @pytest.mark.slow
@@ -207,19 +207,19 @@ def test_a_used_up_budget_has_its_own_exit_code(tmp_path: Path) -> None:
         ('{"client": "a", "kind": "get", "start": 5, "end": 4}\n', "not after end"),
         ('{"client": "a", "kind": "get", "start": 1, "end": 4, "outcome": "maybe"}\n', "outcome"),
         ('{"client": "a", "kind": "get", "start": "soon"}\n', "start"),
-        ('{"client": "a", "kind": "get", "start": 1, "outcome": "ok"}\n', "outcome is 'ok', and there is no end"),
-        ('{"process": 1, "type": "ok", "f": "read", "value": 1}\n', "answer"),
+        ('{"client": "a", "kind": "get", "start": 1, "outcome": "ok"}\n', "outcome is 'ok', but there is no end"),
+        ('{"process": 1, "type": "ok", "f": "read", "value": 1}\n', "without an invocation"),
         (
             '{"process": 1, "type": "invoke", "f": "read"}\n{"process": 1, "type": "invoke", "f": "read"}\n',
-            "calls again",
+            "invokes again",
         ),
         ("{:process 1, :type :invoke", "EDN"),
         ("[" * 100_000, "EDN"),
         ("[1, 2]", "list of objects"),
-        (NATIVE.replace("RESULT", "1")[:-20], "line 2: not JSON: .* cut off there"),
-        (NATIVE[:30], "line 1: not JSON: .* cut off there"),
-        (KV_EVENTS.strip().replace("RESULT", "1")[:-20], "in what begins in line 6: .* never closed"),
-        (UTIL_LINES.strip().replace("RESULT", "1")[:-3], "line 10: no whole jepsen.util line"),
+        (NATIVE.replace("RESULT", "1")[:-20], "line 2: not JSON: .* Is the file truncated"),
+        (NATIVE[:30], "line 1: not JSON: .* Is the file truncated"),
+        (KV_EVENTS.strip().replace("RESULT", "1")[:-20], "in the value that begins in line 6: .* never closed"),
+        (UTIL_LINES.strip().replace("RESULT", "1")[:-3], "line 10: incomplete jepsen.util line"),
     ],
 )
 def test_what_cannot_be_understood_is_refused_by_name(text: str, says: str) -> None:
@@ -233,7 +233,7 @@ def test_a_register_may_hold_something_before_the_history_begins(tmp_path: Path)
     said = io.StringIO()
 
     assert main(["check", str(file)], said) == 1
-    assert "say so with --initial" in said.getvalue()
+    assert "pass it with --initial" in said.getvalue()
     assert main(["check", str(file), "--initial", "0"], io.StringIO()) == 0
     assert main(["check", str(file), "--initial", "zero"], io.StringIO()) == 2
 

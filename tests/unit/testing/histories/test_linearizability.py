@@ -33,7 +33,7 @@ def op(
     ("outcomes", "says"),
     [
         ([], "the history is empty"),
-        (["refused", "refused"], r"none of the 2 operations was answered \(2 refused, 0 of unknown outcome\)"),
+        (["refused", "refused"], r"none of the 2 operations succeeded \(2 refused, 0 of unknown outcome\)"),
         (["unknown"], r"\(0 refused, 1 of unknown outcome\)"),
     ],
 )
@@ -47,7 +47,7 @@ def test_a_history_without_an_answer_is_refused_and_does_not_pass(outcomes: list
 def test_an_operation_outside_the_model_is_refused_also_where_the_search_needs_it_not() -> None:
     history = [op("a", "get", (), None, 0, 1), op("b", "enqueue", (1,), None, 0, outcome="refused")]
 
-    with pytest.raises(HistoryMalformed, match="client b, start 0: kind 'enqueue' is not of the register model"):
+    with pytest.raises(HistoryMalformed, match="client b, start 0: kind 'enqueue' is not in the register model"):
         check(history)
 
 

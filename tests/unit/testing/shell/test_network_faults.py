@@ -63,7 +63,7 @@ def test_every_host_has_its_own_address_and_ports() -> None:
                 writer.close()
                 if name == "n2":
                     server.close()
-        with net.host("n2"), pytest.raises(OSError, match="is no address of n2") as caught:
+        with net.host("n2"), pytest.raises(OSError, match="is not an address of n2") as caught:
             await asyncio.start_server(echo, "n1", 7001)
         found.append(caught.value.errno)
         with pytest.raises(socket.gaierror):
