@@ -1,13 +1,15 @@
 """Sending and retrying calls.
 
 The first attempt goes straight to an open connection, without a task. Only a call that must wait or
-has failed gets a task, which retries until the deadline as `replog.client.retry` allows.
+has failed gets a task, which retries until the deadline as `replog.client.retry` allows. A node
+that has redirected a call announces the next leader, which ends the backoff.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+from contextlib import suppress
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -72,6 +74,7 @@ class Attempts:
                 call.end(error)
                 return
         call.last_error = error
+        call.leader_announced = self._connections.leader_announced
         if isinstance(error, NotLeader):
             call.hinted = self._tracker.hinted(error.leader, error.address, by=call.sent_to)
             call.hand_on = self._through_others and error.leader is not None and not call.hinted
@@ -125,6 +128,7 @@ class Attempts:
                 connection = await self._connections.to_leader()
             except ReplogError as error:
                 call.last_error = error
+                call.leader_announced = self._connections.leader_announced
                 call.open = False  # a caller who joined now would get only the remaining time
                 raise
             self.retries += call.last_error is not None
@@ -134,12 +138,23 @@ class Attempts:
 
         try:
             await AsyncRetrying(
+                sleep=partial(_back_off, call),
                 wait=_Pause(call),
                 retry=retry_if_exception(lambda error: decide(error) is not Retry.NO),
                 reraise=True,
             )(attempt)
         except ReplogError as error:
             call.end(error)
+
+
+async def _back_off(call: Call, seconds: float) -> None:
+    """Sleep for `seconds`, or until a new leader is announced."""
+    if call.leader_announced is None or not seconds:
+        await asyncio.sleep(seconds)
+        return
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await call.leader_announced.wait()
 
 
 class Deadlines:

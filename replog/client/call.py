@@ -47,6 +47,8 @@ class Call:
     """The last response named a leader that this client cannot reach."""
     hints_followed = 0
     """Consecutive redirects without backoff."""
+    leader_announced: asyncio.Event | None = None
+    """Ends the backoff after the last failure early."""
     retrying: asyncio.Task[None] | None = None
     attempt: asyncio.Future[None] | None = None
     """What `retrying` waits for."""

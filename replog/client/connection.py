@@ -71,9 +71,13 @@ class Connection:
         *,
         on_broken: Callable[[Connection], None],
         may_leave: Callable[[], bool] = lambda: True,
+        on_leader: Callable[[str, str], None] | None = None,
         certificates: Certificates | None = None,
     ) -> None:
-        """`may_leave` tells whether there is another node to try if this one stops responding."""
+        """`may_leave` tells whether there is another node to try if this one stops responding.
+
+        `on_leader` gets the id and address of a new leader that the node announces.
+        """
         self.address = address
         self.broken = False
         self.fell_silent = False
@@ -82,6 +86,7 @@ class Connection:
         self._leader_told = False
         self._on_broken = on_broken
         self._may_leave = may_leave
+        self._on_leader = on_leader
         self._cluster_id = cluster_id
         self._certificates = certificates
         self._queue: deque[Sendable] = deque()
@@ -127,6 +132,7 @@ class Connection:
         except ConnectFailed as error:
             raise (TurnedAway if error.status == _TOO_MANY_REQUESTS else NotSent)(str(error)) from None
         versions = pb.Hello(version=PROTOCOL_VERSION, oldest_version=OLDEST_VERSION, cluster_id=self._cluster_id)
+        versions.wants_leader = self._on_leader is not None
         hello = pb.Request(id=_HELLO_ID, hello=versions)
         self._frames.write((pb.Requests(requests=[hello]).SerializeToString(),))
         try:
@@ -223,7 +229,10 @@ class Connection:
                 return
             for reply in replies:
                 call = awaited.get(reply.id)
-                if call is not None and call.answered(reply):
+                if call is None:
+                    if reply.welcome.leader and self._on_leader is not None:
+                        self._on_leader(reply.welcome.leader, reply.welcome.leader_address)
+                elif call.answered(reply):
                     awaited.pop(reply.id, None)
 
     def _end(self, error: Exception | None) -> None:

@@ -45,6 +45,8 @@ class Connections:
         A connection outlives its first caller, and would keep that caller's context variables
         alive.
         """
+        self.leader_announced = asyncio.Event()
+        """Set, and replaced, when a node announces a new leader."""
         self._greeting_seconds = GREETING_SECONDS_MIN
         self._open: dict[str, Connection] = {}
         self._opening: dict[str, tuple[ConnectPermit, asyncio.Task[Connection]]] = {}
@@ -110,6 +112,7 @@ class Connections:
             MESSAGE_BYTES_MAX,
             on_broken=self._on_broken,
             may_leave=lambda: self._tracker.knows_others,
+            on_leader=self._on_leader if self._follow_leader else None,
             certificates=self._certificates,
         )
 
@@ -133,6 +136,11 @@ class Connections:
             self._tracker.learned(connection.welcome.other_addresses)
         self._open[address] = connection
         return connection
+
+    def _on_leader(self, leader: str, address: str) -> None:
+        self._tracker.announced(leader, address)
+        self.leader_announced.set()
+        self.leader_announced = asyncio.Event()
 
     def _on_refused(self, address: str, error: PeerRefused) -> None:
         """Raise `NotSent` unless all configured addresses refuse: one wrong address is harmless."""

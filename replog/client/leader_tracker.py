@@ -68,6 +68,12 @@ class LeaderTracker:
         self.turn_from(by)
         return False
 
+    def announced(self, leader: NodeId, address: str) -> None:
+        """Move to a newly elected leader, unless it is unreachable from here."""
+        reachable = [each for each in (self._found_at.get(leader), address) if each and not self._fails(each)]
+        if reachable:
+            self.current = reachable[0]
+
     def failed(self, address: str) -> None:
         """Record that `address` is unreachable."""
         now = self._clock()

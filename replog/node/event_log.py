@@ -11,6 +11,7 @@ from replog.raft.events import (
     CampaignStarted,
     ConflictTruncated,
     LeaderChanged,
+    LeaderLost,
     LearnerCaughtUp,
     MembershipCommitted,
     RemovedFromMembership,
@@ -107,6 +108,9 @@ def log_events(node: NodeId) -> Callable[[Observe], None]:
                     logger.info("%s: %s in term %d (%s)", node, role.value, term, reason)
                 case LeaderChanged(leader=leader, term=term) if leader is not None:
                     logger.info("%s: follows %s in term %d", node, leader, term)
+                case LeaderLost(leader=leader, lease_ticks=ticks):
+                    wait = f" in {ticks} ticks, when its lease has expired" if ticks else ""
+                    logger.info("%s: leader %s is unreachable; an election can start%s", node, leader, wait or " now")
                 case ConflictTruncated(first_index=first, last_index=last):
                     logger.warning(
                         "%s: truncated entries %d to %d, which conflict with the leader's log", node, first, last

@@ -30,6 +30,7 @@ from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page import StatusPage
 from replog.objects.versions import are_alike
+from replog.raft.events import LeaderChanged
 from replog.replica.effects import Observe
 from replog.replica.events import MessageRejected
 from replog.replica.replica import Replica
@@ -201,12 +202,14 @@ class Host:
         """`host:port` after `start`, with the actual port if port 0 was requested."""
 
     def observe(self, observed: Observe) -> None:
-        """Record rejected peer messages in the audit log."""
+        """Record rejected peer messages in the audit log, and tell clients of a new leader."""
         for event in observed.events:
             if isinstance(event, MessageRejected):
                 member = self._replica.core.membership.members.get(event.source)
                 address = member.address if member is not None else ""
                 self._audit.refused(address, STRANGER, PEER_PROTOCOL, f"{event.source}: {event.reason}")
+            elif isinstance(event, LeaderChanged) and event.leader is not None:
+                self._client_service.announce_leader()
 
     def peer_errors(self) -> dict[NodeId, str]:
         """The last error of each disconnected peer."""
@@ -239,7 +242,7 @@ class Host:
         if not self.identity.address:
             self.identity.address = at
         await self._listener.start()
-        await self.transport.start(owner.receive, owner.peer_lost)
+        await self.transport.start(owner.receive, owner.peer_lost, owner.peer_down)
         self.ticker.start(owner.on_tick)
         if self._services is not None:
             self._services.start(self._audit)

@@ -51,7 +51,7 @@ snapshot. "Paper" refers to the extended Raft paper, and "thesis" to Ongaro's di
 | `MsgHup` | `campaign` |
 | `MsgProp` | `propose`; the core sees only the count and size of the entries |
 | `MsgBeat`, `MsgCheckQuorum` | `tick` |
-| `MsgUnreachable` | `peer_lost` |
+| `MsgUnreachable` | `peer_lost`; `peer_down` also starts an early election |
 | `MsgSnapStatus` | `snapshot_sent`, `snapshot_failed` |
 | `MsgTransferLeader` | `transfer_leadership`; `TransferEnded` reports the outcome |
 | `MsgReadIndex` | `read_index`; the result is in `Ready.reads` |
@@ -69,6 +69,7 @@ from replog.raft.events import (
     ConflictTruncated,
     Event,
     LeaderChanged,
+    LeaderLost,
     LearnerCaughtUp,
     MembershipChanged,
     MembershipCommitted,
@@ -120,6 +121,7 @@ __all__ = [
     "HeartbeatReply",
     "InstallSnapshot",
     "LeaderChanged",
+    "LeaderLost",
     "LearnerCaughtUp",
     "Member",
     "Membership",

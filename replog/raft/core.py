@@ -28,7 +28,7 @@ from replog.raft.messages import (
 )
 from replog.raft.progress import REPLICATE, SNAPSHOT, Progress
 from replog.raft.ready import EntriesToWrite, ReadReady, Ready
-from replog.raft.rules import election, follower, leader, read_index, replication, thrifty, transfer
+from replog.raft.rules import election, failover, follower, leader, read_index, replication, thrifty, transfer
 from replog.raft.rules.membership import MembershipChange
 from replog.raft.rules.read_index import is_newest, lease_is_valid
 from replog.raft.rules.reconfiguration import change
@@ -241,16 +241,25 @@ class RaftCore:
         behaves like `read_index`.
         """
         s = self._s
+        s.reads.lease_wanted_until = s.ticks + s.config.election_timeout_ticks_max
         if read_index.lease_is_valid(s, s.now_ticks):
             s.reads_ready.append(ReadReady(context=context, index=s.log.committed_index))
         else:
             read_index.ask(s, context)
 
+    def take_leases_on_demand(self) -> None:
+        """From now on, hold a lease only for an election timeout after each lease read.
+
+        Without a lease, followers can react to `peer_down` immediately. Call this once all peers
+        can decode `Heartbeat.waives_lease`.
+        """
+        self._s.leases_on_demand = True
+
     def fresh_tick(self, applied_index: Index) -> int | None:
         """The latest tick at which a state at `applied_index` is known to have been up to date.
 
         Ticks are those of `observe_time`; `None` means unknown. A leader with a lease returns the
-        current time, and other healthy nodes a time two to three heartbeats ago.
+        current time, and other healthy nodes a time up to three heartbeats ago.
         """
         s = self._s
         fresh = s.freshness.at(applied_index)
@@ -387,6 +396,13 @@ class RaftCore:
         Appends in flight may be lost, so the leader probes its log again.
         """
         leader.on_connection_lost(self._s, target)
+
+    def peer_down(self, target: NodeId) -> None:
+        """Report that all connections with `target` have ended, and that a redial has failed.
+
+        If it is the leader, an election starts early. A false report is safe.
+        """
+        failover.on_peer_down(self._s, target)
 
     def _raise_not_leader(self) -> None:
         s = self._s
@@ -594,9 +610,11 @@ class RaftCore:
         """Whether the leader's lease proves that a state at `applied_index` is up to date.
 
         `now_ticks` is the current time, as for `observe_time`. This may be called at any point of
-        the driver's loop.
+        the driver's loop. It counts as a lease read for `take_leases_on_demand`.
         """
-        return is_newest(self._s, applied_index, now_ticks)
+        s = self._s
+        s.reads.lease_wanted_until = s.ticks + s.config.election_timeout_ticks_max
+        return is_newest(s, applied_index, now_ticks)
 
     @property
     def term(self) -> Term:

@@ -29,6 +29,14 @@ class LeaderChanged:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LeaderLost:
+    """`leader` was reported down. The node votes once `lease_ticks` have passed."""
+
+    leader: NodeId
+    lease_ticks: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CampaignStarted:
     """The node started an election or a pre-vote for `term`."""
 
@@ -123,6 +131,7 @@ class RemovedFromMembership:
 Event = (
     RoleChanged
     | LeaderChanged
+    | LeaderLost
     | CampaignStarted
     | ConflictTruncated
     | MembershipChanged

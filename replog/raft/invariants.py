@@ -35,6 +35,8 @@ def check(state: State) -> None:
                 "an append of entries that were replaced"
             )
     assert (state.role is Role.LEADER) == (state.leader == state.node_id)
+    assert state.lease_ticks_left <= state.quiet_ticks_left
+    assert state.failover is None or state.leader is None
     if state.role is Role.LEADER:
         check_leader(state)
     else:

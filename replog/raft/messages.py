@@ -123,7 +123,7 @@ class Heartbeat(PeerMessage, frozen=True, kw_only=True):
     """Maintains leadership, and announces the commit index.
 
     Replies to `round` from a quorum confirm all reads that were pending when it began (thesis 6.4).
-    The last three fields let the follower bound its staleness.
+    `confirmed_round`, `newest_index` and `echo` let the follower bound its staleness.
     """
 
     committed_index: Index
@@ -138,6 +138,8 @@ class Heartbeat(PeerMessage, frozen=True, kw_only=True):
     """
     echo: int = 0
     """The `clock` of the follower's last `HeartbeatReply`, or 0 if there was none."""
+    waives_lease: bool = False
+    """The leader has no lease, and takes none from this round (`replog.raft.rules.lease`)."""
 
 
 class HeartbeatReply(PeerMessage, frozen=True, kw_only=True):

@@ -39,6 +39,7 @@ class Reads:
         "count",
         "forwarded",
         "lease_start",
+        "lease_wanted_until",
         "next_request",
         "quickest",
         "round",
@@ -62,6 +63,8 @@ class Reads:
         """(round, observed time when it was sent) of rounds that are not confirmed."""
         self.lease_start: int | None = None
         """Observed time at which the newest confirmed round was sent."""
+        self.lease_wanted_until = 0
+        """The leader renews its lease until `State.ticks` reaches this."""
         self.rounds_in_tick = 0
         """Leader: rounds with reads that were confirmed since the last tick."""
         self.quickest: list[Progress] = []

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from replog.raft.config import CoreConfig
@@ -32,6 +33,18 @@ PROCESS_RUN_DRAWS: Final = 16
 """The number of random election timeouts that are mixed into `State.process_run`."""
 
 
+class Failover(Struct, kw_only=True):
+    """A follower's early election. See `replog.raft.rules.failover`."""
+
+    turn_ticks: int
+    """The delay of this node's turn after that of the first voter."""
+    wait_ticks: int
+    """Ticks until its next turn."""
+    outranked: set[NodeId]
+    """The nodes whose pre-vote it has refused in favour of its own."""
+    attempts: int = 0
+
+
 class State:
     """Invariants: see `replog.raft.invariants`."""
 
@@ -43,12 +56,14 @@ class State:
         "commits_in_tick",
         "conditional_votes",
         "config",
+        "connection_lost_at",
         "discard_from",
         "draw_timeout",
         "election_elapsed",
         "election_timeout",
         "entries",
         "events",
+        "failover",
         "freshness",
         "hard_state_given",
         "heartbeat_elapsed",
@@ -58,6 +73,9 @@ class State:
         "last_range",
         "leader",
         "leaderless_ticks",
+        "lease_round",
+        "lease_ticks_left",
+        "leases_on_demand",
         "log",
         "membership",
         "node_id",
@@ -148,11 +166,21 @@ class State:
         self.persist_waiting_ticks = 0
         """Leader: ticks during which a pending write has made no progress."""
         self.quiet_ticks_left = config.election_timeout_ticks_min if config.quiet_after_start and hard_state.term else 0
-        """The remaining ticks during which this node refuses to vote.
+        """The remaining ticks during which this node refuses to vote (leader stickiness).
 
         Its last reply to a leader may be part of that leader's lease. The lease outlives a change
         of term, so this is tracked separately from `leader` and `term`.
         """
+        self.lease_ticks_left = self.quiet_ticks_left
+        """The part of `quiet_ticks_left` on which a lease may depend, and which is never cut."""
+        self.lease_round: tuple[Term, int] = (0, 0)
+        """The newest (term, heartbeat round) for which this process has promised a lease."""
+        self.leases_on_demand = False
+        """See `RaftCore.take_leases_on_demand`."""
+        self.failover: Failover | None = None
+        """Set from the report that the leader is down until a leader is known."""
+        self.connection_lost_at: dict[NodeId, int] = {}
+        """The value of `ticks` when the connection to each peer last broke."""
 
         self.wants_commit = False
         """This node has waiters for the next commit."""

@@ -23,6 +23,8 @@ class Inputs(Struct):
 
     messages: list[Message] = field(default_factory=list)
     peers_lost: list[NodeId] = field(default_factory=list)
+    peers_down: tuple[NodeId, ...] = ()
+    """Peers whose process seems to be gone; see `RaftCore.peer_down`."""
     payloads: list[bytes] = field(default_factory=list)
     """Individually proposed commands, parallel to `waiters`."""
     waiters: list[Waiter] = field(default_factory=list)
@@ -73,6 +75,7 @@ class Inputs(Struct):
             or self.requests
             or self.changes
             or self.peers_lost
+            or self.peers_down
             or self.snapshot_requests
             or self.snapshots_done
         )

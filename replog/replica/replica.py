@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     NodeStopped,
@@ -343,6 +344,8 @@ class Replica:
         for peer in inputs.peers_lost:
             core.peer_lost(peer)
             self.snapshots.streams.peer_lost(peer)
+        for peer in inputs.peers_down:
+            core.peer_down(peer)
         for meta, failure in inputs.snapshots_done:
             yield from self.snapshots.on_done(meta, failure)
         if inputs.ticks:
@@ -389,6 +392,8 @@ class Replica:
             self._entries.release(min(self.applied_index, self.core.replicated_index))
         if self.core.is_leader:
             self.announcer.tick()
+            if self.announcer.required_version() >= VERSION_4:
+                self.core.take_leases_on_demand()
             self.incarnations.record()
             self._proposals.tick()
 

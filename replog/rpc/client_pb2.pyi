@@ -47,14 +47,16 @@ class Request(_message.Message):
     def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., follow: _Optional[_Union[Follow, _Mapping]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("version", "cluster_id", "oldest_version")
+    __slots__ = ("version", "cluster_id", "oldest_version", "wants_leader")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     OLDEST_VERSION_FIELD_NUMBER: _ClassVar[int]
+    WANTS_LEADER_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
     oldest_version: int
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ...) -> None: ...
+    wants_leader: bool
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: bool = ...) -> None: ...
 
 class Propose(_message.Message):
     __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn")

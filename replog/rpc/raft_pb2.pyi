@@ -163,18 +163,20 @@ class AppendEntriesReply(_message.Message):
     def __init__(self, match_index: _Optional[int] = ..., rejected_prev_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., last_index: _Optional[int] = ..., wants_commit: bool = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("committed_index", "round", "confirmed_round", "newest_index", "echo")
+    __slots__ = ("committed_index", "round", "confirmed_round", "newest_index", "echo", "waives_lease")
     COMMITTED_INDEX_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_ROUND_FIELD_NUMBER: _ClassVar[int]
     NEWEST_INDEX_FIELD_NUMBER: _ClassVar[int]
     ECHO_FIELD_NUMBER: _ClassVar[int]
+    WAIVES_LEASE_FIELD_NUMBER: _ClassVar[int]
     committed_index: int
     round: int
     confirmed_round: int
     newest_index: int
     echo: int
-    def __init__(self, committed_index: _Optional[int] = ..., round: _Optional[int] = ..., confirmed_round: _Optional[int] = ..., newest_index: _Optional[int] = ..., echo: _Optional[int] = ...) -> None: ...
+    waives_lease: bool
+    def __init__(self, committed_index: _Optional[int] = ..., round: _Optional[int] = ..., confirmed_round: _Optional[int] = ..., newest_index: _Optional[int] = ..., echo: _Optional[int] = ..., waives_lease: bool = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
     __slots__ = ("round", "clock")

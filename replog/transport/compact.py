@@ -5,6 +5,8 @@
     heartbeat         | 3 | term | committed_index | round | confirmed_round | newest_index | echo
     heartbeat reply   | 4 | term | round | clock
 
+A heartbeat that waives the lease has kind 5. It is sent only from cluster version 4 on.
+
 The kind is one byte; numbers are little-endian u64. No protobuf envelope starts with such a byte,
 as it would denote field 0. Peers older than `SHORT_VERSION` receive only envelopes.
 """
@@ -33,7 +35,7 @@ PIECE_BYTES_MIN: Final = 16 * 1024
 """Entries of at least this size are written as a separate buffer. Smaller ones are cheaper to
 copy.
 """
-_APPEND, _ACKNOWLEDGEMENT, _HEARTBEAT, _HEARTBEAT_REPLY = SHORT_KINDS = (1, 2, 3, 4)
+_APPEND, _ACKNOWLEDGEMENT, _HEARTBEAT, _HEARTBEAT_REPLY, _HEARTBEAT_WITHOUT_LEASE = SHORT_KINDS = (1, 2, 3, 4, 5)
 _APPEND_HEAD: Final = struct.Struct("<BQQQQ")
 _ACKNOWLEDGEMENT_FORM: Final = struct.Struct("<BQQQ?")
 _HEARTBEAT_FORM: Final = struct.Struct("<BQQQQQQ")
@@ -56,7 +58,7 @@ def encode_one(message: Message) -> Pieces:
         )
     elif type(message) is Heartbeat:
         data = _HEARTBEAT_FORM.pack(
-            _HEARTBEAT,
+            _HEARTBEAT_WITHOUT_LEASE if message.waives_lease else _HEARTBEAT,
             term,
             message.committed_index,
             message.round,
@@ -110,9 +112,11 @@ class CompactGateway:
             if kind == _ACKNOWLEDGEMENT:
                 _, term, match_index, last_index, wants_commit = _ACKNOWLEDGEMENT_FORM.unpack(data)
                 return self._checked_acknowledgement(term, match_index, last_index, wants_commit)
-            if kind == _HEARTBEAT:
+            if kind != _HEARTBEAT_REPLY:
                 _, term, committed_index, number, confirmed, newest_index, echo = _HEARTBEAT_FORM.unpack(data)
-                return self._checked_heartbeat(term, committed_index, number, confirmed, newest_index, echo)
+                return self._checked_heartbeat(
+                    term, committed_index, number, confirmed, newest_index, echo, waives_lease=kind != _HEARTBEAT
+                )
             _, term, number, clock = _HEARTBEAT_REPLY_FORM.unpack(data)
         except struct.error as error:
             raise MalformedMessage(f"compact message of kind {kind} with {len(data)} bytes: {error}") from None
@@ -168,7 +172,15 @@ class CompactGateway:
         )
 
     def _checked_heartbeat(
-        self, term: Term, committed_index: Index, number: int, confirmed: int, newest_index: Index, echo: int
+        self,
+        term: Term,
+        committed_index: Index,
+        number: int,
+        confirmed: int,
+        newest_index: Index,
+        echo: int,
+        *,
+        waives_lease: bool,
     ) -> Heartbeat:
         kind, reach = "heartbeat", self._reach
         if not (
@@ -191,6 +203,7 @@ class CompactGateway:
             confirmed_round=confirmed,
             newest_index=newest_index,
             echo=echo,
+            waives_lease=waives_lease,
         )
 
     def _checked_heartbeat_reply(self, term: Term, number: int, clock: int) -> HeartbeatReply:

@@ -117,7 +117,13 @@ class Gateway(CompactGateway):
     def _heartbeat(self, message: pb.Message, term: Term) -> Heartbeat:
         beat = message.heartbeat
         return self._checked_heartbeat(
-            term, beat.committed_index, beat.round, beat.confirmed_round, beat.newest_index, beat.echo
+            term,
+            beat.committed_index,
+            beat.round,
+            beat.confirmed_round,
+            beat.newest_index,
+            beat.echo,
+            waives_lease=beat.waives_lease,
         )
 
     def _heartbeat_reply(self, message: pb.Message, term: Term) -> HeartbeatReply:

@@ -88,6 +88,7 @@ def encode_message(message: Message, into: pb.Message) -> None:
             into.heartbeat.confirmed_round = message.confirmed_round
             into.heartbeat.newest_index = message.newest_index
             into.heartbeat.echo = message.echo
+            into.heartbeat.waives_lease = message.waives_lease
         case HeartbeatReply():
             into.heartbeat_reply.SetInParent()
             into.heartbeat_reply.round = message.round

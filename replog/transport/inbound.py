@@ -92,6 +92,9 @@ class InboundConnections:
         self._open[inbound] = None
         return inbound.frames
 
+    def is_connected(self, source: NodeId) -> bool:
+        return source in self._newest
+
     # -- for its connections ----------------------------------------------------------------------
 
     def accept(self, source: NodeId, address: str, inbound: _Inbound) -> None:

@@ -14,6 +14,8 @@ PeerLost = Callable[[NodeId], None]
 """Called when a peer's connection broke or messages to it were dropped, so that its progress must
 be probed again. Further drops are not reported until there is a new connection.
 """
+PeerDown = Callable[[NodeId], None]
+"""Called when a redial has failed, and the peer has no connection to this node either."""
 DecodeFrames = Callable[[bytes, Index], EntryFrames]
 """Verifies the frames of a batch that starts at an index. Raises `MalformedMessage`.
 

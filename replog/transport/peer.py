@@ -8,7 +8,8 @@ The peer's task only opens connections and waits for them to end; writing wakes 
 Reconnection uses exponential backoff up to `BACKOFF_SECONDS_MAX`, so a returning peer is found
 within an election timeout. A peer that connects to us is redialled immediately.
 
-A broken connection is reported to the owner (`on_lost`) once, not for each dropped message.
+A broken connection is reported to the owner (`on_lost`) once, not for each dropped message. Each
+attempt that fails or is overdue is reported too (`on_unreachable`), for fast failover.
 """
 
 from __future__ import annotations
@@ -55,6 +56,10 @@ NUDGED_SECONDS_MAX: Final = 0.5
 """Once the peer has connected to us, an earlier attempt gets only this much longer. It may have
 been sent while the peer was down.
 """
+OVERDUE_SECONDS: Final = 0.25
+"""An attempt is overdue after this long, plus twice the duration of the last handshake. The address
+of a dead container may drop packets instead of refusing them.
+"""
 _TRUST_SECONDS: Final = 1.0
 """How often the certificate of a connected peer is rechecked."""
 _HELD_SECONDS: Final = 1.0
@@ -91,6 +96,7 @@ class Peer:
         counters: Counters,
         certificates: Certificates | None,
         on_lost: Callable[[NodeId], None],
+        on_unreachable: Callable[[NodeId], None],
     ) -> None:
         self.node = node
         self.address = address
@@ -110,11 +116,13 @@ class Peer:
         """The peer supports `replog.transport.compact`."""
         self._certificates = certificates
         self._on_lost = on_lost
+        self._on_unreachable = on_unreachable
+        self._handshake_seconds = 0.0
         self._outbox = Outbox()
         self._frames: Frames | None = None
         """Set while connected, after the handshake."""
         self._nudge = asyncio.Event()
-        """The peer has connected to us since the last attempt began."""
+        """The peer's connection to us has opened or ended since the last attempt began."""
         self._handshake_deadline: asyncio.Timeout | None = None
         self._lost_unconnected = False
         """Messages were dropped while disconnected, and this has not been reported yet."""
@@ -164,6 +172,9 @@ class Peer:
             self._count_dropped()
         self._write_on()
 
+    def skip_backoff(self) -> None:
+        self._nudge.set()
+
     def try_now(self) -> None:
         """The peer is up: skip the backoff, and shorten the timeout of an earlier attempt."""
         self._nudge.set()
@@ -211,12 +222,17 @@ class Peer:
             ended=attempt.end,
             writable=attempt.writable,
         )
+        overdue = loop.call_later(OVERDUE_SECONDS + 2 * self._handshake_seconds, self._on_unreachable, self.node)
         try:
             credential = await self._handshake(frames, attempt)
+            overdue.cancel()
+            self._handshake_seconds = loop.time() - opened_at
             self._begin(frames)
             await self._until_ended(attempt, credential)
         except (ConnectionEnded, PeerError) as error:
             self._tell_failed(error)
+            if not self.connected and isinstance(error, ConnectionEnded):  # a peer that refuses us is alive
+                self._on_unreachable(self.node)
             if loop.time() - opened_at < _HELD_SECONDS:
                 raise
         except Exception as error:
@@ -225,6 +241,7 @@ class Peer:
                 f"{self._where}: {error}"
             ) from error  # retry, so that a bug does not lose the peer permanently
         finally:
+            overdue.cancel()
             frames.close()
             self._end()
 

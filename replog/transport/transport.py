@@ -17,7 +17,7 @@ from replog.security.audit import AuditLog
 from replog.transport.counters import Counters
 from replog.transport.handshake import Identity
 from replog.transport.inbound import InboundConnections
-from replog.transport.interface import DecodeFrames, PeerLost, Receive
+from replog.transport.interface import DecodeFrames, PeerDown, PeerLost, Receive
 from replog.transport.limits import WireLimits
 from replog.transport.peer import Peer
 from replog.types import NodeId
@@ -61,12 +61,13 @@ class PeerTransport:
         self._stopping: set[asyncio.Task[None]] = set()
         self._receive: Receive | None = None
         self._peer_lost: PeerLost | None = None
+        self._peer_down: PeerDown | None = None
 
     # -- Transport --------------------------------------------------------------------------------
 
-    async def start(self, receive: Receive, peer_lost: PeerLost) -> None:
+    async def start(self, receive: Receive, peer_lost: PeerLost, peer_down: PeerDown | None = None) -> None:
         """Deliver to `receive` from now on, and connect to the peers that are set."""
-        self._receive, self._peer_lost = receive, peer_lost
+        self._receive, self._peer_lost, self._peer_down = receive, peer_lost, peer_down
         self._inbound.start(receive)
         self._reconcile(self._members)
 
@@ -163,6 +164,7 @@ class PeerTransport:
             counters=self.counters,
             certificates=self._certificates,
             on_lost=self._report_lost,
+            on_unreachable=self._report_down,
         )
         peer.start()
         return peer
@@ -175,6 +177,11 @@ class PeerTransport:
     def _report_lost(self, node: NodeId) -> None:
         if self._peer_lost is not None and self._receive is not None:
             self._peer_lost(node)
+
+    def _report_down(self, node: NodeId) -> None:
+        """A peer that still sends to us is alive, whatever keeps us from reaching it."""
+        if self._peer_down is not None and self._receive is not None and not self._inbound.is_connected(node):
+            self._peer_down(node)
 
     # -- inbound ----------------------------------------------------------------------------------
 
@@ -190,6 +197,8 @@ class PeerTransport:
     def _forget(self, source: NodeId) -> None:
         self._callers.pop(source, None)
         self.identity.on_disconnected(source)
+        if source in self._peers:
+            self._peers[source].skip_backoff()  # find out whether it is down
         self._end_answers_to(source)
 
     def _end_answers_to(self, node: NodeId) -> None:

@@ -33,6 +33,7 @@ async def answering_time(path: str, request: bytes, *, lease_reads: bool) -> flo
         with cluster.machine(leader):
             client = GrpcClient([leader], PORT)
             await client.call("/etcdserverpb.KV/Put", pb.PutRequest(key=b"k").SerializeToString(), 5.0)
+            await client.call(f"/etcdserverpb.{path}", request, 5.0)  # the leader takes a lease on demand
             await cluster.advance(1.0)
             cluster.cut(leader)
             begun = last = clock()
@@ -64,6 +65,7 @@ async def lease_before_and_after_a_pause() -> tuple[bool, bool]:
     async with VirtualCluster(KeyValueStore) as cluster:
         leader = await cluster.leader()
         await cluster.advance(1.0)
+        await cluster.nodes[leader].lease_read()
         before = cluster.nodes[leader]._has_newest_state()
         virtual_loop().pause(leader)
         await cluster.advance(2.0)

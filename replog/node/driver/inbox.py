@@ -163,7 +163,7 @@ class Inbox:
         taken = self.close()
         stays = self.inputs
         stays.messages, stays.peers_lost, stays.snapshots_done = taken.messages, taken.peers_lost, taken.snapshots_done
-        stays.ticks, stays.now_ticks = taken.ticks, taken.now_ticks
+        stays.ticks, stays.now_ticks, stays.peers_down = taken.ticks, taken.now_ticks, taken.peers_down
         return taken
 
     def close(self) -> Inputs:

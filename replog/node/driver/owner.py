@@ -170,6 +170,12 @@ class Owner:
         self.inbox.inputs.peers_lost.append(peer)
         self.inbox.wake()
 
+    def peer_down(self, peer: NodeId) -> None:
+        inputs = self.inbox.inputs
+        if peer not in inputs.peers_down:
+            inputs.peers_down += (peer,)
+            self.inbox.wake()
+
     def on_tick(self, due: int) -> None:
         """`due` ticks have passed since the last call."""
         if self.has_ended:

@@ -71,6 +71,11 @@ class ClientService:
         for session in self._sessions:
             session.stop_reading()
 
+    def announce_leader(self) -> None:
+        """Tell the clients that this node has redirected of the new leader."""
+        for session in self._sessions:
+            session.announce_leader()
+
     def upgrade(self, request: Request) -> asyncio.Protocol | Response:
         """Take over a connection that requests the client protocol."""
         if self._closing:

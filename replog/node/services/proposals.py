@@ -15,6 +15,7 @@ from replog.errors import (
     Busy,
     CommandFailed,
     MalformedMessage,
+    NotLeader,
     PermissionDenied,
     ProposalTooLarge,
     ReplogError,
@@ -64,6 +65,8 @@ class Proposals:
         self._replies = replies
         self._entry_bytes_max = node.cluster.entry_bytes_max
         self.tasks: set[asyncio.Task[Any]] = set()
+        self.has_redirected = False
+        """A proposal has failed with `NotLeader`, so the client may be looking for the leader."""
 
     def begin(self, request_id: int, propose: pb.Propose) -> None:
         """Pass the commands to the node without waiting. Raises `MalformedMessage`."""
@@ -164,6 +167,7 @@ class Proposals:
         """Release the quota of finished commands, and reply with `error` if there is one."""
         self._budget.add(self._client, -waiter.size_bytes)
         if error is not None and not (self._replies.ended and isinstance(error, asyncio.CancelledError)):
+            self.has_redirected |= isinstance(error, NotLeader)
             self._replies.fail(waiter.request_id, error, waiter.size_bytes)
 
 

@@ -117,6 +117,8 @@ class Session:
         self._is_bound = shared.roles.is_bound(stream.caller)
         self._always_allowed = shared.roles.always_allowed(stream.caller)
         self._is_greeted = False
+        self._announces_to: int | None = None
+        """The id of the hello, if it has asked for announcements of new leaders."""
         self._may_be_of_format_1 = False
         self._begun = 0
         self._reading: asyncio.Task[None] | None = None
@@ -245,6 +247,19 @@ class Session:
             raise MalformedMessage(
                 f"hello.cluster_id: found {hello.cluster_id[:64]!r}, this node belongs to cluster {shared.cluster_id!r}"
             )
+        self._welcome(first.id)
+        self._is_greeted = True
+        self._may_be_of_format_1 = hello.version == 1
+        self._announces_to = first.id if hello.wants_leader else None
+
+    def announce_leader(self) -> None:
+        """Repeat the welcome, which names the leader, if the client was redirected."""
+        if self._proposals.has_redirected and self._announces_to is not None and not self._replies.ended:
+            self._proposals.has_redirected = False
+            self._welcome(self._announces_to)
+
+    def _welcome(self, request_id: int) -> None:
+        shared = self._shared
         leader, address = self._node.leader_hint()
         welcome = pb.Welcome(
             version=PROTOCOL_VERSION,
@@ -259,9 +274,7 @@ class Session:
             time=self._node.cluster_time(),
         )
         self._replies.open(0)
-        self._replies.reply(first.id, partial(replies.fill_welcome, welcome), 0)
-        self._is_greeted = True
-        self._may_be_of_format_1 = hello.version == 1
+        self._replies.reply(request_id, partial(replies.fill_welcome, welcome), 0)
 
     def _is_of_format_1(self, request: pb.Request) -> bool:
         """Whether the state machine would misread it; see `replog.compat.format_1_wire`."""

@@ -3,6 +3,7 @@
 A node first runs a pre-vote, which changes no term or vote, and increments its term only if it
 could win. A node that has heard from a leader within the minimum election timeout refuses both
 kinds of request, unless that leader initiated the election (leader stickiness).
+`replog.raft.rules.failover` shortens both waits when the leader is known to be down.
 
 Learners vote when asked. The candidate's membership may already count one as a voter, by an entry
 that the learner lacks, and without its vote there might never be a leader.
@@ -40,8 +41,17 @@ from collections.abc import Mapping
 from replog.raft.events import CampaignStarted
 from replog.raft.messages import PreVoteReply, PreVoteRequest, VoteReply, VoteRequest
 from replog.raft.quorum import VoteResult, vote_result
-from replog.raft.rules import leader, read_index, reconfiguration, transfer
-from replog.raft.rules.roles import ELECTION_LOST, ELECTION_TIMEOUT, PRE_VOTE_LOST, PRE_VOTE_WON, become, step_down
+from replog.raft.rules import failover, leader, read_index, reconfiguration, transfer
+from replog.raft.rules.roles import (
+    ELECTION_LOST,
+    ELECTION_TIMEOUT,
+    LEADER_DOWN,
+    OUTRANKED,
+    PRE_VOTE_LOST,
+    PRE_VOTE_WON,
+    become,
+    step_down,
+)
 from replog.raft.state import ANYTHING, NOTHING, State
 from replog.types import NodeId, Role
 
@@ -71,12 +81,18 @@ def tick(state: State) -> None:
     state.leaderless_ticks += 1
     if state.quiet_ticks_left:
         state.quiet_ticks_left -= 1
+    if state.lease_ticks_left:
+        state.lease_ticks_left -= 1
     if state.reads.forwarded:
         read_index.tick_follower(state)
     if state.transfer_target is not None and state.election_elapsed >= state.config.election_timeout_ticks_min:
         transfer.end(state, succeeded=False, reason="no leader known after an election timeout")
     if state.election_elapsed >= state.election_timeout and is_promotable(state):
         campaign(state, ELECTION_TIMEOUT, pre_vote=state.config.pre_vote)
+    elif state.failover is not None:
+        failover.tick(state, state.failover)
+        if is_promotable(state) and failover.take_turn(state):
+            become_pre_candidate(state, LEADER_DOWN)
 
 
 def campaign(state: State, reason: str, *, pre_vote: bool) -> None:
@@ -101,6 +117,7 @@ def become_candidate(state: State, reason: str, *, transfer: bool) -> None:
     become(state, Role.CANDIDATE, state.term + 1, None, reason)
     state.events.append(CampaignStarted(term=state.term, pre_vote=False, reason=reason))
     state.vote = state.node_id
+    failover.postpone(state)
     vote_for_oneself(state)
     if count(state) is VoteResult.WON:
         leader.become_leader(state)
@@ -179,7 +196,7 @@ def refuses_by_stickiness(state: State, message: VoteRequest | PreVoteRequest) -
         return False
     if state.role is Role.LEADER:
         return True
-    return state.quiet_ticks_left > 0
+    return state.quiet_ticks_left > 0 or failover.shares_outage(state, message.source)
 
 
 def on_sticky_request(state: State, message: VoteRequest | PreVoteRequest) -> None:
@@ -206,6 +223,7 @@ def on_vote_request(state: State, message: VoteRequest) -> None:
     if granted or conditional:
         state.vote = message.source
         state.election_elapsed = 0
+        failover.postpone(state)
     state.after_sync.append(
         VoteReply(
             source=state.node_id, target=message.source, term=state.term, granted=granted, conditional=conditional
@@ -215,6 +233,10 @@ def on_vote_request(state: State, message: VoteRequest) -> None:
 
 def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     """Reply without changing term or vote. `message.term` is the proposed term."""
+    if state.failover is not None and failover.outranks(state, message):
+        state.failover.outranked.add(message.source)
+        request_votes(state, [message.source])  # it may have been sticky when it was first asked
+        return
     may_vote = (
         message.term > state.term or state.vote == message.source or (state.vote is None and state.leader is None)
     )
@@ -225,6 +247,10 @@ def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
         # Neither node hears a leader, and the requester cannot win, perhaps because thrifty
         # replication skipped it. Shorten our timeout, but keep some jitter against split votes.
         state.election_elapsed += max(0, state.election_timeout - state.election_elapsed) * 7 // 8
+    if granted and state.failover is not None:
+        failover.postpone(state)
+        if state.role is Role.PRE_CANDIDATE:
+            step_down(state, state.term, None, OUTRANKED)
     term = message.term if granted or conditional else state.term
     state.after_sync.append(
         PreVoteReply(source=state.node_id, target=message.source, term=term, granted=granted, conditional=conditional)

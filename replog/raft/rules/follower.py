@@ -24,7 +24,7 @@ from replog.raft.messages import (
     TimeoutNow,
 )
 from replog.raft.ready import EntriesToWrite
-from replog.raft.rules import election, read_index
+from replog.raft.rules import election, lease, read_index
 from replog.raft.rules.roles import LEADER_KNOWN, TRANSFER, follow_membership, step_down
 from replog.raft.state import NOTHING, State
 from replog.types import Index, NodeId, Role, clip_terms
@@ -45,6 +45,7 @@ def follow_leader(state: State, source: NodeId) -> None:
             step_down(state, state.term, source, LEADER_KNOWN)
         else:
             state.leader = source
+            state.failover = None
             state.events.append(LeaderChanged(leader=source, term=state.term))
     state.election_elapsed = 0
     state.leaderless_ticks = 0
@@ -204,13 +205,15 @@ def on_heartbeat(state: State, message: Heartbeat) -> None:
         # Recovery truncated our log below the leader's match index. Its next append will reveal
         # that.
         state.ignore(message, "commit beyond the last entry")
-    clock = 0
+    clock, is_of_this_run = 0, False
     if state.now_ticks is not None:
         began = state.process_run << CLOCK_BITS
         clock = began + state.now_ticks
-        if message.newest_index and began <= message.echo <= clock:
+        is_of_this_run = began <= message.echo <= clock
+        if message.newest_index and is_of_this_run:
             state.freshness.begun(state.term, message.round, message.echo - began, message.newest_index)
             state.freshness.confirmed(state.term, message.confirmed_round)
+    lease.on_heartbeat(state, message, is_of_this_run=is_of_this_run)
     state.before_sync.append(
         HeartbeatReply(source=state.node_id, target=message.source, term=state.term, round=message.round, clock=clock)
     )

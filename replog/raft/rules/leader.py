@@ -41,7 +41,7 @@ def become_leader(state: State) -> None:
         transfer.end(state, succeeded=False, reason="elected again")
     append_own_entry(state, EntryKind.NO_OP, None)
     state.leaderless_ticks = 0
-    state.quiet_ticks_left = 0
+    state.quiet_ticks_left = state.lease_ticks_left = 0
     state.promised = NOTHING  # its voters had nothing that this log lacks
 
 
@@ -220,6 +220,7 @@ def on_snapshot_failed(state: State, target: NodeId) -> None:
 
 def on_connection_lost(state: State, target: NodeId) -> None:
     """See `RaftCore.peer_lost`."""
+    state.connection_lost_at[target] = state.ticks
     peer = state.peers.get(target)
     if peer is None:
         return

@@ -10,9 +10,10 @@ reply to one acknowledges all earlier ones. The next round starts when the previ
 confirmed. A follower batches its reads in the same way, into one request to the leader.
 
 A confirmed round also grants a lease. No node in that quorum votes for the minimum election timeout
-after the round was *sent* (`State.quiet_ticks_left`). For that time, less the clock drift, no other
+after the round was *sent* (`State.lease_ticks_left`). For that time, less the clock drift, no other
 leader can exist, and reads are served immediately. A leadership transfer lets nodes vote earlier,
-so the first `TimeoutNow` ends all leases of the term.
+so the first `TimeoutNow` ends all leases of the term. A leader may also waive its lease
+(`replog.raft.rules.lease`).
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from replog.raft.messages import AppendEntries, EntryRange, Heartbeat, InstallSn
 from replog.raft.progress import PROBE, REPLICATE, Progress
 from replog.raft.quorum import majority_index
 from replog.raft.ready import EntriesToWrite
-from replog.raft.rules import read_index
+from replog.raft.rules import lease, read_index
 from replog.raft.state import State
 from replog.types import INDEX_MAX, EntryKind, Index, Membership
 
@@ -187,6 +187,7 @@ def broadcast_heartbeat(state: State, only: Sequence[Progress] = ()) -> None:
     check.
     """
     number = read_index.begin_round(state)
+    waives_lease = lease.waive_unless_used(state)
     committed = state.log.committed_index
     newest = committed if not only and state.committed_in_term else 0
     freshness = state.freshness
@@ -206,6 +207,7 @@ def broadcast_heartbeat(state: State, only: Sequence[Progress] = ()) -> None:
                 confirmed_round=freshness.confirmed_round if newest else 0,
                 newest_index=newest,
                 echo=peer.clock,
+                waives_lease=waives_lease,
             )
         )
     if not only:

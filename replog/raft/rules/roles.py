@@ -56,6 +56,8 @@ def _rows(
 HIGHER_TERM = "higher term"
 LEADER_KNOWN = "the leader of this term is known"
 ELECTION_TIMEOUT = "election timeout"
+LEADER_DOWN = "the leader is down"
+OUTRANKED = "another candidate takes precedence"
 CAMPAIGN_ASKED = "campaign asked for"
 TRANSFER = "leadership transferred here"
 PRE_VOTE_WON = "pre-vote won"
@@ -78,6 +80,8 @@ TRANSITIONS: tuple[Transition, ...] = (
     *_rows(ELECTION_TIMEOUT, (FOLLOWER, CANDIDATE), (CANDIDATE,), TermRule.NEXT),
     *_rows(CAMPAIGN_ASKED, (FOLLOWER, PRE_CANDIDATE, CANDIDATE), (PRE_CANDIDATE,)),
     *_rows(CAMPAIGN_ASKED, (FOLLOWER, PRE_CANDIDATE, CANDIDATE), (CANDIDATE,), TermRule.NEXT),
+    *_rows(LEADER_DOWN, (FOLLOWER, PRE_CANDIDATE, CANDIDATE), (PRE_CANDIDATE,)),
+    *_rows(OUTRANKED, (PRE_CANDIDATE,), (FOLLOWER,)),
     *_rows(TRANSFER, (FOLLOWER,), (CANDIDATE,), TermRule.NEXT),
     *_rows(PRE_VOTE_WON, (PRE_CANDIDATE,), (CANDIDATE,), TermRule.NEXT),
     *_rows(PRE_VOTE_LOST, (PRE_CANDIDATE,), (FOLLOWER,)),
@@ -124,12 +128,15 @@ def become(state: State, role: Role, term: Term, leader: NodeId | None, reason: 
         state.timeout_now_sent = False
     state.role = role
     state.leader = leader
+    if leader is not None:
+        state.failover = None
     state.votes.clear()
     state.conditional_votes.clear()
-    state.election_elapsed = 0
     state.heartbeat_elapsed = 0
     state.persist_waiting_ticks = 0
-    state.election_timeout = state.draw_timeout()
+    if reason not in (LEADER_DOWN, OUTRANKED):  # an early pre-vote must not delay the ordinary one
+        state.election_elapsed = 0
+        state.election_timeout = state.draw_timeout()
     if was_leader and role is not LEADER:
         state.peers.clear()
         state.voter_peers = []

@@ -25,6 +25,8 @@ N is a node and A->B a link::
     compact N INDEX [FIRST]    take a snapshot at INDEX; the log begins at FIRST (INDEX + 1)
     snapshot-sent A->B INDEX   snapshot-failed A->B
     lost A->B                  say to A that its connection to B broke
+    down A->B                  say to A that B is down
+    leases-on-demand N         as leader, N holds a lease only while it serves lease reads
     limit A->B BYTES           let so much be on its way
 
     ready N ...                take one Ready of each node and do what it says
@@ -198,6 +200,15 @@ class Script:
     def do_lost(self, words: list[str]) -> Iterator[str]:
         source, target = parse_link(words[0])
         self.node(source).core.peer_lost(target)
+        yield from ()
+
+    def do_down(self, words: list[str]) -> Iterator[str]:
+        source, target = parse_link(words[0])
+        self.node(source).core.peer_down(target)
+        yield from ()
+
+    def do_leases_on_demand(self, words: list[str]) -> Iterator[str]:
+        self.node(words[0]).core.take_leases_on_demand()
         yield from ()
 
     def do_limit(self, words: list[str]) -> Iterator[str]:

@@ -71,7 +71,8 @@ def message_line(message: CoreMessage) -> str:
                 f"hint {message.hint_index}/{message.hint_term}, last {message.last_index}"
             )
         case Heartbeat():
-            return f"{head}, commit {message.committed_index}, round {message.round}"
+            line = f"{head}, commit {message.committed_index}, round {message.round}"
+            return line + ", waives the lease" if message.waives_lease else line
         case HeartbeatReply():
             return f"{head}, round {message.round}"
         case InstallSnapshot():
@@ -91,6 +92,8 @@ def event_line(event: events.Event) -> str:
             return f"{event.role.value} in term {event.term}: {event.reason}"
         case events.LeaderChanged():
             return f"leader of term {event.term}: {event.leader or 'unknown'}"
+        case events.LeaderLost():
+            return f"leader {event.leader} is down, lease for {event.lease_ticks} ticks"
         case events.CampaignStarted():
             return f"{'pre-vote' if event.pre_vote else 'vote'} for term {event.term}: {event.reason}"
         case events.ConflictTruncated():

@@ -7,6 +7,7 @@ code, `kills` are the runs that find it, and `judging` checks that they still do
 from __future__ import annotations
 
 from replog.testing.mutants.core_mutants import CORE
+from replog.testing.mutants.failover_mutants import FAILOVER
 from replog.testing.mutants.judging import Verdict, judge
 from replog.testing.mutants.log_mutants import LOG
 from replog.testing.mutants.owner_mutants import OWNER
@@ -15,11 +16,12 @@ from replog.testing.mutants.read_mutants import READS
 from replog.testing.mutants.session_mutants import SESSIONS
 from replog.testing.mutants.version_mutants import VERSIONS
 
-ALL: tuple[Mutant, ...] = (*CORE, *SESSIONS, *READS, *VERSIONS, *OWNER, *LOG)
+ALL: tuple[Mutant, ...] = (*CORE, *FAILOVER, *SESSIONS, *READS, *VERSIONS, *OWNER, *LOG)
 
 __all__ = [
     "ALL",
     "CORE",
+    "FAILOVER",
     "LOG",
     "OWNER",
     "READS",

@@ -50,6 +50,7 @@ from replog.types import CommandError, Index, NodeId, Numbers, Refusal, Snapshot
 OpenStorage = Callable[[VirtualDisk, ReplicaConfig], Storage]
 
 _SYNC_US_MIN = 60
+_LEASE_PHASE_US = 400_000
 _SNAPSHOT_SECONDS_MAX = 0.05
 
 
@@ -409,6 +410,10 @@ class SimulatedNode:
         if self.replica is not None:
             self._loop.call_soon(self._owner.peer_lost, peer, context=self._context)
 
+    def peer_down(self, peer: NodeId) -> None:
+        if self.replica is not None:
+            self._in_process(self._owner.peer_down, peer)
+
     def _in_process(self, function: Callable[..., object], *arguments: Any) -> None:
         """Call `function` in the node's process, as soon as that runs."""
         if self._host.paused or self._host.blocked or not self._loop.is_running():
@@ -432,8 +437,16 @@ class SimulatedNode:
         self._in_process(self._submit, add, waiter, self.world.clients.answered_group)
 
     def read(self, waiter: Any) -> None:
-        """Begin a linearizable read."""
-        self._ask(Owner.read, waiter, self._release_read)
+        """Begin a linearizable read.
+
+        Under `Weather.resets` it uses the lease for a third of the time, so that leases are taken
+        and waived, unless the clocks drift more than a lease allows.
+        """
+        weather, phase = self.world.weather, self.world.clock.now_us // _LEASE_PHASE_US
+        if weather.resets and weather.drift * 200 <= self.config.cluster.lease_drift_percent and phase % 3 == 2:
+            self._ask(lambda owner, future: owner.inbox.inputs.lease_reads.append(future), waiter, self._release_read)
+        else:
+            self._ask(Owner.read, waiter, self._release_read)
 
     def request(self, call: Callable[[], Any], waiter: Any) -> None:
         self._ask(lambda owner, future: owner.inbox.inputs.requests.append((call, future)), waiter)

@@ -21,8 +21,10 @@ from replog.raft.rules.roles import (
     ELECTION_WON,
     HANDED_OVER,
     HIGHER_TERM,
+    LEADER_DOWN,
     LEADER_KNOWN,
     MEMBERSHIP,
+    OUTRANKED,
     PRE_VOTE_LOST,
     PRE_VOTE_WON,
     QUORUM_LOST,
@@ -48,6 +50,7 @@ from tests.unit.raft.support import (
     make,
     only,
     pre_granted,
+    pre_vote_request,
     tick,
     turn,
 )
@@ -139,6 +142,8 @@ WALKS: dict[str, Callable[[RaftCore], None]] = {
     CAMPAIGN_ASKED: lambda core: core.campaign(),
     TRANSFER: lambda core: core.receive(TimeoutNow(source="2", target="1", term=core.term)),
     PRE_VOTE_WON: lambda core: core.receive(pre_granted("2", core)),
+    LEADER_DOWN: lambda core: tick(core, 6),
+    OUTRANKED: lambda core: core.receive(pre_vote_request("3", "1", 2, (5, 1))),
     PRE_VOTE_LOST: lose,
     ELECTION_WON: lambda core: core.receive(granted("2", core)),
     ELECTION_LOST: lose,
@@ -150,7 +155,23 @@ WALKS: dict[str, Callable[[RaftCore], None]] = {
 }
 
 
+def without_its_leader(role: Role) -> RaftCore:
+    """A core in `role` during an early election."""
+    core = make(term=1)
+    core.receive(heartbeat("2", "1", 1))
+    core.peer_down("2")
+    if role is not Role.FOLLOWER:
+        tick(core, 2)
+    if role is Role.CANDIDATE:
+        core.receive(pre_granted("3", core))
+    drain(core)
+    assert core.role is role
+    return core
+
+
 def prepare(row: Transition) -> RaftCore:
+    if row.reason in (LEADER_DOWN, OUTRANKED):
+        return without_its_leader(row.before)
     if row.reason == MEMBERSHIP:
         if row.before is Role.LEARNER:
             return in_role(Role.LEARNER, pre_vote=True)

@@ -32,6 +32,11 @@ class Weather:
     replay: float = 0.0
     delay_us_max: int = 600
     partitions: float = 0.0
+    resets: float = 0.0
+    """Followers are told that their leader is down, which it may not be.
+
+    With this fault, peers also notice a killed process, and clients read by lease at times.
+    """
     losses_noticed: bool = True
     """Whether the transport notices that a peer cannot be reached.
 
@@ -90,7 +95,7 @@ _PROCESS: Final = ("crashes", "blackouts", "pauses", "drift")
 _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "rot")
 _OWN: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_OWN)
-_SHOWN: Final = (*_FAULTS, "upgrades")
+_SHOWN: Final = (*_FAULTS, "upgrades", "resets")
 _CALM: Final = asdict(Weather())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "swarm": _FAULTS,
@@ -168,6 +173,9 @@ DIRECTED: Final[dict[str, Weather]] = {
     "upgrades": Weather(
         operations_per_second=200.0, upgrades=5.0, changes=0.7, snapshots=2.0, partitions=0.7, restart_us_max=200_000
     ),
+    "resets": Weather(
+        clients=6, resets=3.0, crashes=1.5, reorder=0.05, replay=0.1, drop=0.02, drift=0.04, restart_us_max=300_000
+    ),
     "interrupted-installs": Weather(
         operations_per_second=3000.0, snapshots=2.0, crashes=3.0, partitions=1.0, restart_us_max=1_000_000
     ),
@@ -205,6 +213,8 @@ def draw_weather(random: Random, profile: str = "swarm") -> Weather:
         drawn["restart_us_min"], drawn["restart_us_max"], drawn["crashes"] = 1_000, 400_000, random.uniform(3, 10)
     elif random.random() < 0.3:
         drawn["restart_us_min"], drawn["restart_us_max"] = 1_000, 30_000
+    if profile == "swarm" and random.random() < share:
+        drawn["resets"] = _strength(random, "resets")
     return Weather(**drawn)  # type: ignore[arg-type]  # names and types are those of the fields
 
 
