@@ -57,6 +57,8 @@ class Storm:
                 self._again(rate, strike, seed)
         if weather.upgrades:
             self._again(weather.upgrades, self._upgrade)
+        if weather.resets:
+            self._again(weather.resets, self._reset)
 
     def _again(self, rate: float, strike: Callable[[], None], first: float | None = None) -> None:
         drawn = first if first is not None else self._random.random()
@@ -100,6 +102,24 @@ class Storm:
         simulator.trace(f"partition ({kind}): {', '.join(f'{a}->{b}' for a, b in sorted(simulator.network.cuts))}")
         self._later(50 * MILLISECOND, 1500 * MILLISECOND, self._mend)
 
+    def _reset(self) -> None:
+        """Tell followers that the leader is down. It may be cut off, and still serve clients."""
+        simulator, random = self._simulator, self._random
+        leader = simulator.leader
+        if leader is None:
+            return
+        followers = [node for node in self._running() if node is not leader and random.random() < 0.8]
+        simulator.coverage.add("resets")
+        simulator.trace(f"the connections of {leader.node} to {[node.node for node in followers]} are reset")
+        if random.random() < 0.7:
+            simulator.network.part([[leader.node], [node.node for node in followers]])
+            self._later(20 * MILLISECOND, 300 * MILLISECOND, self._mend)
+        self._report_down(leader, followers)
+
+    def _report_down(self, node: SimulatedNode, peers: list[SimulatedNode]) -> None:
+        for peer in peers:
+            self._later(0, 5 * MILLISECOND, peer.peer_down, node.node)
+
     def _mend(self, _: Any) -> None:
         if self._simulator.network.cuts:
             self._simulator.network.cuts.clear()
@@ -138,6 +158,8 @@ class Storm:
             f"{node.node} {'loses power' if power else 'is killed'}{' in the middle of a write' if node.busy else ''}"
         )
         node.stop(power=power)
+        if self._simulator.weather.resets and not power:
+            self._report_down(node, self._running())
 
     def _bring_back(self, name: NodeId) -> None:
         simulator = self._simulator

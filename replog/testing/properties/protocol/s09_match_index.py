@@ -44,7 +44,9 @@ class MatchIndex(Property):
                 f"{record.node} has next index {following} of {reply.source}, not above its match index {match}"
             )
         peer = self.ledger.records.get(reply.source)
-        if peer is not None and match > max(peer.log.durable_last, peer.snapshot_index):
+        if peer is None or (peer.writing_state or peer.durable_state).term > record.term:
+            return  # a later leader may have truncated what it acknowledged to this one
+        if match > max(peer.log.durable_last, peer.snapshot_index):
             self.broken(
                 f"{record.node} has match index {match} of {reply.source}, which has synced only up to"
                 f" {peer.log.durable_last}"
