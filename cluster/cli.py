@@ -280,14 +280,14 @@ def bench(
     ] = None,
     compare: Annotated[
         bool,
-        typer.Option("--compare", help="Run all benchmarks, interleaved with those of --peers, and print Markdown."),
+        typer.Option("--compare", help="Compare replog with openraft, hashicorp/raft and PySyncObj."),
     ] = False,
     rounds: Annotated[
         int, typer.Option("--rounds", min=1, help="With --compare and --beside-etcd: number of rounds.")
     ] = 3,
     peers: Annotated[
         str | None,
-        typer.Option("--peers", parser=values.path, help="With --compare: a script that measures other systems."),
+        typer.Option("--peers", parser=values.path, help="With --compare: a script that measures other peers."),
     ] = None,
     beside_etcd: Annotated[
         bool,

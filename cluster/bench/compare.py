@@ -1,11 +1,8 @@
-"""replog beside the systems that a user could pick instead, on the same machine and disk.
+"""Compares replog with other Raft libraries on the same machine and disk.
 
-One run says little. Another process, a warm disk or the time of day can change a figure by half. So
-every round runs each system once, in turn. The page shows the median of the rounds, the lowest and
-the highest, and the ratio to the best durable peer with as many operations in flight.
-
-The other systems are measured by a script (`--peers`). It prints a JSON line for each run, with the
-keys of `cluster.bench.run`, and says on stderr what it skips.
+A single run can be off by half, so every round runs each system once, and the report shows the
+median and the range. Only like is compared with like: writes to a counter, proposed in the
+leader's process.
 """
 
 from __future__ import annotations
@@ -24,25 +21,23 @@ from importlib import metadata
 from pathlib import Path
 from statistics import median
 
+from cluster.bench.peers import PEERS, Peer
 from cluster.bench.picture import picture
 from cluster.bench.rows import Comparison, Row
 from cluster.bench.run import BenchOptions, run_bench
-from replog.errors import ReplogError
+from replog.errors import OperatorError, ReplogError
 
-PEERS = ("hashicorp", "etcd", "pysyncobj")
 WIDTHS = (1, 64, 1024, 4096)
-_PEERS_SECONDS_MAX = 600
+_SCRIPT_PEERS = ("hashicorp", "etcd", "pysyncobj")
+_SCRIPT_SECONDS_MAX = 600
+_COMPARABLE = "replog (embedded, counter)"
 
 Say = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Series:
-    """One kind of our runs, and its target.
-
-    `factors` are the wanted ratios to the peers, by number in flight. 0 stands for the peers' best
-    at their largest number.
-    """
+    """One workload of replog."""
 
     name: str
     via: str = "embedded"
@@ -50,17 +45,14 @@ class Series:
     batch: int = 1
     operation: str = "write"
     widths: tuple[int, ...] = WIDTHS
-    factors: tuple[float, ...] = ()
-    against: str = ""
-    """Part of a peer's name. Empty: the best durable one."""
 
 
 SERIES = (
-    Series(name="embedded, counter", factors=(1.1, 3, 3.5, 3)),
-    Series(name="embedded, counter, batches of 100", batch=100, widths=(64,), factors=(5,)),
-    Series(name="embedded, kv", app="kv", factors=(1.0, 2.5, 2.5, 2.5)),
-    Series(name="embedded, kv, batches of 100", app="kv", batch=100, widths=(64,), factors=(3,)),
-    Series(name="client, kv", via="client", app="kv", factors=(0, 1, 2, 2), against="etcd"),
+    Series(name="embedded, counter"),
+    Series(name="embedded, counter, batches of 100", batch=100, widths=(64,)),
+    Series(name="embedded, kv", app="kv"),
+    Series(name="embedded, kv, batches of 100", app="kv", batch=100, widths=(64,)),
+    Series(name="client, kv", via="client", app="kv"),
     Series(name="embedded, kv, reads", app="kv", operation="read", widths=(1024,)),
     Series(name="client, kv, reads", via="client", app="kv", operation="read", widths=(1024,)),
 )
@@ -73,25 +65,50 @@ async def compare(
     peers: Path | None,
     say: Say,
     series: Sequence[Series] = SERIES,
+    libraries: Sequence[Peer] = PEERS,
     directory: str | None = None,
 ) -> Comparison:
-    """Run all of `series` and all peers `rounds` times, in turn.
+    """Run `series` and `libraries` in turn, `rounds` times. Failed runs are named in the result.
 
-    A run that fails is left out, and named in the result.
+    `peers` is a script that replaces `libraries`. It prints a JSON line for each run, with the
+    keys of `cluster.bench.run`.
     """
     found = Comparison()
     script = peers if peers is not None and await asyncio.to_thread(peers.exists) else None
-    if script is None:
-        found.notes.append(f"no script for the peers{f' at {peers}' if peers else ''}: replog is measured alone")
+    if peers is not None and script is None:
+        found.notes.append(f"no script for the peers at {peers}: replog is measured alone")
+    commands = {} if peers else await asyncio.to_thread(_build, found, libraries, say)
     for number in range(rounds):
         for kind in series:
             say(f"round {number + 1} of {rounds}: replog, {kind.name}")
             await _ours(found, kind, seconds, directory)
+        for library, command in commands.items():
+            say(f"round {number + 1} of {rounds}: {library.name}")
+            await asyncio.to_thread(_library, found, library, command, seconds, directory)
         if script is not None:
-            for name in PEERS:
+            for name in _SCRIPT_PEERS:
                 say(f"round {number + 1} of {rounds}: {name}")
-                await asyncio.to_thread(_peer, found, script, name, seconds)
+                await asyncio.to_thread(_script, found, script, name, seconds)
     return found
+
+
+def _build(found: Comparison, libraries: Sequence[Peer], say: Say) -> dict[Peer, list[str]]:
+    commands = {}
+    for library in libraries:
+        say(f"building {library.name}")
+        try:
+            commands[library] = library.build()
+        except (OSError, OperatorError) as error:
+            found.failures.append(f"{library.name} needs {library.needs}: {error}")
+    return commands
+
+
+def _library(found: Comparison, library: Peer, command: list[str], seconds: float, directory: str | None) -> None:
+    for width in WIDTHS:
+        try:
+            found.add(library.measure(command, width, seconds, directory))
+        except OperatorError as error:
+            found.failures.append(f"{library.name}, {width:,} in flight: {error}")
 
 
 async def _ours(found: Comparison, kind: Series, seconds: float, directory: str | None) -> None:
@@ -109,7 +126,7 @@ async def _ours(found: Comparison, kind: Series, seconds: float, directory: str 
             found.failures.append(f"replog, {kind.name}: {error}")
 
 
-def _peer(found: Comparison, script: Path, name: str, seconds: float) -> None:
+def _script(found: Comparison, script: Path, name: str, seconds: float) -> None:
     seconds = max(1.0, seconds)  # one of their load generators counts in whole seconds
     command = [
         sys.executable,
@@ -122,9 +139,9 @@ def _peer(found: Comparison, script: Path, name: str, seconds: float) -> None:
         *map(str, WIDTHS),
     ]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=_PEERS_SECONDS_MAX, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=_SCRIPT_SECONDS_MAX, check=False)
     except subprocess.TimeoutExpired:
-        found.failures.append(f"{name}: no end within {_PEERS_SECONDS_MAX} s")
+        found.failures.append(f"{name}: no end within {_SCRIPT_SECONDS_MAX} s")
         return
     for line in done.stdout.splitlines():
         try:
@@ -181,7 +198,7 @@ def machine(directory: str) -> dict[str, str]:
         "libraries": ", ".join(
             f"{name} {version}" for name in ("grpcio", "uvloop", "zlib-ng", "protobuf") if (version := _version(name))
         ),
-        "peers": ", ".join(filter(None, (_first_line("etcd", "--version"), _first_line("go", "version"))))
+        "compilers": ", ".join(filter(None, (_first_line("rustc", "--version"), _first_line("go", "version"))))
         or "none found",
         "data sync": "on, at every node, before a write is acknowledged",
     }
@@ -228,7 +245,7 @@ def _first_line(program: str, argument: str) -> str:
 def report(found: Comparison, environment: dict[str, str]) -> str:
     """The comparison as a page of Markdown."""
     lines = [f"- {name}: {value}" for name, value in environment.items()]
-    lines += ["", *_table(found), "", *_verdicts(found)]
+    lines += ["", *_table(found)]
     lines += ["", *(f"- note: {note}" for note in found.notes), *(f"- failed: {failure}" for failure in found.failures)]
     if not found.failures:
         lines.append("- failures: none")
@@ -236,15 +253,15 @@ def report(found: Comparison, environment: dict[str, str]) -> str:
 
 
 def _table(found: Comparison) -> Iterable[str]:
-    yield "| system | in flight | ops/s, median | lowest - highest | p50 ms | p99 ms | to the best durable peer |"
+    yield "| System | In flight | Operations/s, median | Range | p50, ms | p99, ms | Ratio to the best durable peer |"
     yield "|---|---:|---:|---:|---:|---:|---:|"
     for (system, width), rows in found.rows.items():
         rates = [row["ops_per_second"] for row in rows]
         best = found.best_peer(width)
-        ratio = f"{median(rates) / best:.2f}" if best and " x " not in system else ""
+        ratio = f"{median(rates) / best:.2f}" if best and system == _COMPARABLE else ""
         durable = "" if rows[0]["durable"] else " (not durable)"
         yield (
-            f"| {system}{durable} | {width:,} | {median(rates):,.0f} | {min(rates):,.0f} - {max(rates):,.0f} "
+            f"| {system}{durable} | {width:,} | {median(rates):,.0f} | {min(rates):,.0f}–{max(rates):,.0f} "
             f"| {_middle(rows, 'p50_ms', 'mean_ms')} | {_middle(rows, 'p99_ms')} | {ratio} |"
         )
 
@@ -254,42 +271,3 @@ def _middle(rows: Sequence[Row], key: str, otherwise: str = "") -> str:
         if name and all(name in row for row in rows):
             return f"{median(row[name] for row in rows):.2f}{mark}"
     return ""
-
-
-def _verdicts(found: Comparison) -> Iterable[str]:
-    """Each target of the project, with what was measured."""
-    yield "| what | found | wanted | holds |"
-    yield "|---|---:|---:|---|"
-    for kind in SERIES:
-        system = system_of(kind)
-        for width, factor in zip(kind.widths, kind.factors, strict=False):
-            rates = found.rates(system, width)
-            best = found.best_peer(WIDTHS[-1] if kind.batch > 1 else width, kind.against)
-            if factor and rates and best:
-                of = f"{kind.against or 'the best durable peer'}{' at 4,096' if kind.batch > 1 else ''}"
-                yield _verdict(f"{kind.name}, {width:,} in flight, times {of}", median(rates) / best, factor)
-    for width in WIDTHS[2:]:
-        ours = found.rows.get((system_of(SERIES[0]), width), [])
-        theirs = found.best_peer_p99(width)
-        if ours and theirs:
-            worst = median(row["p99_ms"] for row in ours)
-            yield (
-                f"| p99 at {width:,} in flight, ms | {worst:.1f} | at most {theirs:.1f} |"
-                f" {'yes' if worst <= theirs else 'NO'} |"
-            )
-    for via in ("embedded", "client"):
-        reads, writes = found.rates(f"replog ({via}, kv, reads)", 1024), found.rates(f"replog ({via}, kv)", 1024)
-        if reads and writes:
-            yield _verdict(
-                f"{via}: linearizable reads, 1,024 in flight, times the writes", median(reads) / median(writes), 3
-            )
-
-
-def _verdict(what: str, ratio: float, wanted: float) -> str:
-    return f"| {what} | {ratio:.2f} | {wanted:g} | {'yes' if ratio >= wanted else 'NO'} |"
-
-
-def system_of(kind: Series) -> str:
-    """The name that the rows of `kind` have."""
-    reads = ", reads" if kind.operation == "read" else ""
-    return f"replog ({kind.via}, {kind.app}{reads})" + (f" x {kind.batch}" if kind.batch > 1 else "")

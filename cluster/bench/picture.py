@@ -43,8 +43,8 @@ def picture(found: Comparison, title: str) -> str:
         ),
         f'<rect width="{_WIDTH}" height="{_HEIGHT}" fill="white"/>',
         f'<text x="{_LEFTS[0]}" y="26" font-size="16" font-weight="bold">{escape(title)}</text>',
-        *_panel(_LEFTS[0], "acknowledged commands a second (higher is better)", rates),
-        *_panel(_LEFTS[1], "latency, ms: median, etcd's the mean (lower is better)", latencies),
+        *_panel(_LEFTS[0], "Throughput, writes per second (higher is better)", rates),
+        *_panel(_LEFTS[1], "Median latency, ms (lower is better)", latencies),
         "</svg>",
     ]
     return "\n".join(body) + "\n"

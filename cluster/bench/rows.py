@@ -22,28 +22,14 @@ class Comparison:
         name = row["system"] + (f" x {batch}" if batch > 1 else "")
         self.rows.setdefault((name, row["in_flight"]), []).append(row)
 
-    def rates(self, system: str, in_flight: int) -> list[float]:
-        return [row["ops_per_second"] for row in self.rows.get((system, in_flight), [])]
-
-    def best_peer(self, in_flight: int, part: str = "") -> float | None:
-        """The highest median of a durable peer whose name has `part`. None: there is none."""
+    def best_peer(self, in_flight: int) -> float | None:
+        """The highest median rate of a durable peer, if there is one."""
         medians = [
             median(row["ops_per_second"] for row in rows)
             for (system, width), rows in self.rows.items()
-            if width == in_flight and not is_ours(system) and part in system and rows[0]["durable"]
+            if width == in_flight and not is_ours(system) and rows[0]["durable"]
         ]
         return max(medians, default=None)
-
-    def best_peer_p99(self, in_flight: int) -> float | None:
-        found = [
-            median(row["p99_ms"] for row in rows)
-            for (system, width), rows in self.rows.items()
-            if width == in_flight
-            and not is_ours(system)
-            and rows[0]["durable"]
-            and all("p99_ms" in row for row in rows)
-        ]
-        return min(found, default=None)
 
 
 def is_ours(system: str) -> bool:

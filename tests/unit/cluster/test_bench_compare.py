@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
 import pytest
 
 from cluster.bench.compare import compare, machine, report
+from cluster.bench.peers import Peer
 from cluster.bench.picture import apart, picture
 from cluster.bench.rows import Comparison
 
@@ -43,21 +45,40 @@ def test_the_page_has_medians_spread_and_ratios_to_the_best_durable_peer(found: 
     page = report(found, {"kernel": "K"})
 
     assert "- kernel: K" in page
-    assert "| replog (embedded, counter) | 1 | 1,000 | 900 - 3,000 | 1.00 | 2.00 | 2.00 |" in page
+    assert "| replog (embedded, counter) | 1 | 1,000 | 900–3,000 | 1.00 | 2.00 | 2.00 |" in page
     assert "| loose (not durable) | 1 |" in page
     assert "failures: none" in page
 
 
-def test_targets_are_judged_by_what_was_found(found: Comparison) -> None:
-    page = report(found, {})
+def test_reads_and_other_workloads_get_no_ratio_to_the_writes_of_a_peer(found):
+    for system in ("replog (embedded, kv, reads)", "replog (client, kv)"):
+        found.add(a_row(system, 1024, 300_000))
 
-    assert "| embedded, counter, 1 in flight, times the best durable peer | 2.00 | 1.1 | yes |" in page
-    assert "| embedded, counter, 1,024 in flight, times the best durable peer | 3.00 | 3.5 | NO |" in page
-    assert (
-        "| embedded, counter, batches of 100, 64 in flight, times the best durable peer at 4,096 | 10.00 | 5 | yes |"
-        in page
-    )
-    assert "| p99 at 1,024 in flight, ms | 9.0 | at most 2.0 | NO |" in page
+        assert f"| {system} | 1,024 | 300,000 | 300,000–300,000 | 1.00 | 2.00 |  |" in report(found, {})
+
+
+NODE = """
+import json, os, sys, time
+if sys.argv[3] == "64":
+    sys.exit("out of memory")
+if sys.argv[1] == "1":
+    print(json.dumps({"ops_per_second": int(os.environ["THREADS"]) * int(sys.argv[3])}), flush=True)
+time.sleep(600)
+"""
+
+
+async def test_a_library_counts_with_its_best_tuning_and_failures_are_named():
+    tunings = ({"THREADS": "1"}, {"THREADS": "3"}, {"THREADS": "2"})
+    tuned = Peer(name="tuned", needs="Python", build=lambda: [sys.executable, "-Sc", NODE], tunings=tunings)
+
+    def missing():
+        raise FileNotFoundError("no compiler")
+
+    libraries = [Peer(name="absent", needs="cargo", build=missing), tuned]
+    found = await compare(rounds=1, seconds=0.1, peers=None, say=lambda _: None, series=(), libraries=libraries)
+
+    assert [found.best_peer(width) for width in (1, 64, 1024)] == [3, None, 3072]
+    assert found.failures == ["absent needs cargo: no compiler", "tuned, 64 in flight: no result: out of memory"]
 
 
 def test_the_picture_is_well_formed_and_names_every_system_with_more_than_one_point(found: Comparison) -> None:
