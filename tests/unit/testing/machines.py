@@ -319,7 +319,7 @@ BROKEN: list[tuple[type[Counter], str, str]] = [
     (
         counter(snapshot=lambda _: BytesSnapshot(random.randbytes(8))),
         "snapshot",
-        "two snapshots taken after 0 commands",
+        "two consecutive snapshots taken after 0 commands",
     ),
     (counter(restore=raises(ValueError("\ud800"))), "snapshot", "cannot be restored in a new machine: ValueError"),
     (counter(apply_batch=returns(None)), "batch", "apply_batch returned a NoneType"),

@@ -58,7 +58,7 @@ def test_the_command_line_compares_processes_alone_with_drawn_commands(name: str
 
     assert main(["determinism", f"{HERE}:{name}", f"{HERE}:draw"], out) == code
 
-    words = "another result" if code else "equal results, digests and snapshots in 4 processes after 200 commands"
+    words = "a different result" if code else "equal results, digests and snapshots in 4 processes after 200 commands"
     assert words in out.getvalue()
 
 

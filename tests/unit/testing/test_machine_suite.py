@@ -72,10 +72,10 @@ def test_commands_may_be_drawn_by_a_function_and_the_state_machine_be_named() ->
         [
             (machines.OrderOfASet, "result"),
             (machines.OrderOfASetInItsSnapshot, "commands the snapshots of process"),
-            (machines.Hashes, "command 1, b'join red ann', has another result in process 1 and process 2: b'"),
-            (machines.RandomDigest, "has another state_digest in process"),
-            (machines.RandomAnswers, "query b'red' has another answer in process 1 and process 2"),
-            (machines.ReadsTheDate, "has another result"),
+            (machines.Hashes, "command 1, b'join red ann', has a different result in process 1 and process 2: b'"),
+            (machines.RandomDigest, "has a different state_digest in process"),
+            (machines.RandomAnswers, "query b'red' has a different result in process 1 and process 2"),
+            (machines.ReadsTheDate, "has a different result"),
         ]
     ),
 )
@@ -199,7 +199,7 @@ def test_a_fault_of_replog_is_not_blamed_on_the_state_machine(name: str) -> None
 def test_an_exception_out_of_replog_is_not_blamed_on_the_state_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Applier, "add", machines.raises(ValueError("a mistake")))
 
-    with pytest.raises(ReplogFault, match=r"Please report this: ValueError: a mistake"):
+    with pytest.raises(ReplogFault, match=r"Please report it: ValueError: a mistake"):
         check_state_machine(machines.Counter, COUNTS, seeds=1, processes=False)
 
 
@@ -242,7 +242,7 @@ def test_a_state_that_several_machines_of_a_process_share_is_found_in_the_cluste
             machines.counter(__init__=machines.raises(OSError("no disk"))),
             "cannot be created without arguments: OSError: no disk",
         ),
-        (dict, "makes a dict, not a replog.StateMachine"),
+        (dict, "returns a dict, not a replog.StateMachine"),
         ("nothing", "'nothing' is not of the form module:Class"),
         ("no.such.module:Class", "cannot be imported: No module named 'no'"),
         (f"{HERE}:Nobody", "has no attribute 'Nobody'"),

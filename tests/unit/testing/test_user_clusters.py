@@ -264,7 +264,7 @@ def test_a_test_fails_whose_nodes_have_different_states_in_the_end() -> None:
 def test_a_replicated_class_that_depends_on_the_order_of_a_set_is_found_and_the_call_is_named() -> None:
     names = [encode_call(Draws().enter, name) for name in ("ann", "bob", "carl", "dora")]
 
-    with pytest.raises(StateMachineFault, match=r"determinism: command \d+, Draws\.draw\(\), has another result"):
+    with pytest.raises(StateMachineFault, match=r"determinism: command \d+, Draws\.draw\(\), has a different result"):
         check_state_machine(Draws, [*names, encode_call(Draws().draw)], seeds=0)
 
 
