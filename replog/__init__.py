@@ -65,6 +65,7 @@ if TYPE_CHECKING:
     from replog.node.status import NodeStatus
     from replog.objects.binding import named
     from replog.objects.changes import Change
+    from replog.objects.declarations import migration, removed, renamed_from
     from replog.objects.replicated import Replicated, command, query
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
     from replog.statemachine import BytesSnapshot, CommandError, SnapshotWriter, StateMachine
@@ -80,6 +81,7 @@ else:
             "node.status": ["NodeStatus"],
             "objects.binding": ["named"],
             "objects.changes": ["Change"],
+            "objects.declarations": ["migration", "removed", "renamed_from"],
             "objects.replicated": ["Replicated", "command", "query"],
             "raft.rules.membership": ["AddLearner", "AddVoter", "RemoveNode", "UpdateMember"],
             "statemachine": ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine"],
@@ -129,10 +131,13 @@ __all__ = [
     "command",
     "errors",
     "kv",
+    "migration",
     "named",
     "objects",
     "query",
     "raft",
+    "removed",
+    "renamed_from",
     "testing",
     "wal",
 ]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import BinaryIO, Protocol
 
 from replog.compat import apply_batch as old_apply_batch
@@ -290,13 +290,29 @@ class VersionedStateMachine(BuiltInStateMachine):
     def known_commands(self) -> bytes:
         """The commands that this node supports, as advertised to its peers."""
 
-    def announcement(self, members: Sequence[NodeId], known: Mapping[NodeId, bytes]) -> bytes | None:  # noqa: ARG002
+    @abstractmethod
+    def announcement(
+        self, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int
+    ) -> bytes | None:
         """On the leader: the payload to log for `announce`, or None if the state is up to date.
 
-        `known` holds the `known_commands` of the members that have connected.
+        `known` holds the `known_commands` of the members that have connected. `cluster_version` is
+        logged, but may not be applied yet.
         """
-        return None
 
     @abstractmethod
-    def announce(self, news: bytes) -> None:
+    def announce(self, news: bytes, time: Time) -> None:
         """Apply the leader's announcement of the members' versions. Called in log order."""
+
+    @abstractmethod
+    def preview(
+        self, announcements: Sequence[tuple[Index, bytes]], commands: Callable[[Index, Index | None], Iterable[bytes]]
+    ) -> None:
+        """At startup: raise `ApplicationOutdated` if the log after the snapshot cannot be replayed.
+
+        `commands` reads the commands from one index up to another, or to the end of the log.
+        """
+
+    @abstractmethod
+    def has_comparable_results(self) -> bool:
+        """Whether all members' code has given the same results since the last call."""

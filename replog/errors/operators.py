@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from replog.errors.root import ReplogError
 from replog.text.escaping import quote
 
@@ -27,6 +29,18 @@ class ApplicationOutdated(OperatorError):
     The node stops, because skipping the command would make its state diverge. Restart it with the
     newer version; it resumes at that command.
     """
+
+
+class IncompatibleSchema(ApplicationOutdated):
+    """The code of a replicated object has no place for stored state or for a logged command.
+
+    The node refuses to start, or stops, and nothing is lost. Each of the `problems` says what to
+    declare: a rename, a removal or a migration.
+    """
+
+    def __init__(self, problems: Sequence[str]) -> None:
+        self.problems = tuple(problems)
+        super().__init__(". ".join(problems))
 
 
 class StorageError(OperatorError):

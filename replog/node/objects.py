@@ -89,7 +89,7 @@ class NodeObjects:
         try:
             while not group.ended.is_set():
                 self._news.clear()
-                if self.machine.versions.announced.get(self._node_id) == self.machine.commands:
+                if self.machine.is_announced(self._node_id):
                     self.announced.set()
                 await self._news.wait()
         finally:
@@ -106,7 +106,14 @@ class NodeObjects:
         await self._beginning.wait()  # thousands may arrive together
         hosted, method, arguments = self.machine.read_query(request)
         future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-        self._waiting[future] = lambda: hosted.query(method, arguments)
+
+        def query() -> object:
+            if self.machine.hosted[hosted.name] is hosted:
+                return hosted.query(method, arguments)
+            migrated, new_method, new_arguments = self.machine.read_query(request)
+            return migrated.query(new_method, new_arguments)
+
+        self._waiting[future] = query
         is_worker = method.run is Queue._has_job_for_worker
         key = key_of(hosted.name, method.run, arguments)
         peers = self._workers[hosted.name].waiting if is_worker else self._by_key.setdefault(key, {})

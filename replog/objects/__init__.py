@@ -4,14 +4,15 @@ Subclass `Replicated` and mark its methods with `command` and `query`, or use th
 dicts, sets, queues, locks, elections and barriers.
 
 Internally, `access` is the API of nodes and clients, `machine` is the state machine, `calls` and
-`state` encode calls and state, and `versions` keeps different versions of an application from
-diverging.
+`state` encode calls and state, and `versions` and `lineage` keep different versions of an
+application from diverging.
 """
 
 from typing import TYPE_CHECKING
 
 from replog._exports import lazy
 from replog.objects.binding import named
+from replog.objects.declarations import migration, removed, renamed_from
 from replog.objects.recipes import Counter, Dict, Job, Queue, Set
 from replog.objects.replicated import Replicated, command, query
 
@@ -48,6 +49,9 @@ __all__ = [
     "Replicated",
     "Set",
     "command",
+    "migration",
     "named",
     "query",
+    "removed",
+    "renamed_from",
 ]

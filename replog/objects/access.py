@@ -210,7 +210,7 @@ class ObjectAccess(ABC):
         - `Unavailable` if a client cannot reach any node within its `timeout`.
         """
         begin = since if since is not None else self._newest_index()
-        return Changes(self.follow, begin, objects or self._own_objects())
+        return Changes(self.follow, begin, objects or self._own_objects(), self.query)
 
     def _own_objects(self) -> Sequence[Replicated] | None:
         """The objects to follow by default; None for all commands."""

@@ -7,7 +7,7 @@ other instance is a stub for the hosted object of the same name, which lets a cl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from threading import get_ident
 from typing import Any, Protocol, TypeVar
 
@@ -29,11 +29,13 @@ class Applying(Protocol):
 class Binding:
     """The name of an object, and its methods."""
 
-    __slots__ = ("_by", "methods", "name", "on_notify")
+    __slots__ = ("_by", "former", "methods", "name", "on_notify")
 
     def __init__(self, name: str, methods: Mapping[Any, Method], by: Applying | None) -> None:
         """`by` applies the object's commands; None for a stub."""
         self.name = name
+        self.former: tuple[str, ...] = ()
+        """The earlier names that were given to `named`."""
         self.methods = methods
         self.on_notify: Callable[[tuple[str, ...]], None] | None = None
         """Set by the node; see `replog.objects.recipes.wakeups`."""
@@ -49,23 +51,27 @@ class Binding:
         return self._by.thread if self._by is not None else get_ident()
 
 
-def named(name: str, instance: _T) -> _T:
+def named(name: str, instance: _T, *, renamed_from: str | Sequence[str] = ()) -> _T:
     """Set the object's name in the cluster, which defaults to its class name, and return it.
 
-    Nodes and clients must use the same name.
+    Nodes and clients must use the same name. `renamed_from` lists the names under which earlier
+    versions of the application stored the object.
     """
-    if type(name) is not str or not name.isidentifier():
-        raise WrongArgument("name", name, "a word, as for a variable")
+    former = tuple(renamed_from) if isinstance(renamed_from, list | tuple) else (renamed_from,)
+    for argument, value in (("name", name), *(("renamed_from", each) for each in former)):
+        if type(value) is not str or not value.isidentifier():
+            raise WrongArgument(argument, value, "a Python identifier")
     if instance._replog is not None and instance._replog.is_hosted:
-        raise WrongClass(f"{instance._replog.name}: this object belongs to a node, and keeps its name")
-    instance._replog = Binding(name, methods_of(name, instance), None)
+        raise WrongClass(f"{instance._replog.name}: this object is hosted by a node, so it cannot be renamed")
+    instance._replog = binding = Binding(name, methods_of(name, instance), None)
+    binding.former = tuple(map(str, former))
     return instance
 
 
 def check_object(name: str, value: object) -> None:
     """Raise `WrongArgument` unless `value` is an instance of `Replicated`."""
     if not isinstance(value, Replicated):
-        hint = f", as {value.__name__}() makes one" if isinstance(value, type) else ""
+        hint = f", such as {value.__name__}()" if isinstance(value, type) else ""
         raise WrongArgument(name, value, f"an object of a subclass of Replicated{hint}")
 
 

@@ -66,12 +66,14 @@ class Method:
         parameters = list(self._signature.parameters.values())[1:]
         fields: list[tuple[str, Any]] = []
         command = Command(noted.since)
+        self.infos: dict[str, msgspec.inspect.Type] = {}
+        """The type of each parameter."""
         for parameter in parameters:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise WrongClass(f"{where}: `*{parameter.name}` cannot be encoded; name each parameter, or take a list")
             hint = hints.get(parameter.name, Any)
             of_parameter = f"{where}: parameter `{parameter.name}`"
-            known = check_encodable(of_parameter, hint)
+            known = self.infos[parameter.name] = check_encodable(of_parameter, hint)
             if noted.kind == "command":
                 check_keys(of_parameter, known)
             shape = shape_of(known)
@@ -101,7 +103,7 @@ class Method:
         self.run = _by_name(function, keywords) if keywords else function
         """Takes the object, then the values of `parameters` positionally."""
         result = hints.get("return", Any)
-        known = check_encodable(f"{where}: the result", result)
+        known = self.result_info = check_encodable(f"{where}: the result", result)
         self.encode_result = encode
         """A command's result must encode identically on all nodes, which compare them."""
         if noted.kind == "command" and (has_sets(known) or has_floats(known)):
@@ -162,12 +164,12 @@ class Method:
     def read_foreign(self, arguments: list[Any], names: Sequence[str] = ()) -> msgspec.Struct | None:
         """Decode a call that another version of this method encoded.
 
-        `names` are the names of the trailing keyword-only arguments. Returns None unless the call
-        can be read in full.
+        `names` are the names of the trailing arguments. Returns None unless the call can be read in
+        full.
         """
         count = len(arguments) - len(names)
         named = dict(zip(names, arguments[count:], strict=True))
-        if count > len(self.command.positional) or named.keys() - self.command.named.keys():
+        if count > len(self.command.positional) or named.keys() - self.parameters[count:]:
             return None
         values = arguments[:count]
         try:

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final, Self
 
 import msgspec
 
-from replog.errors import IndexUnknown
+from replog.errors import IndexUnknown, QueryFailed
 from replog.objects.binding import name_in_cluster
 from replog.objects.calls import Method, decoder, methods_of
+from replog.objects.compatibility import decode_call
+from replog.objects.lineage import CallReader, former_names
 from replog.objects.replicated import Replicated
-from replog.objects.versions import name_of, object_of
+from replog.objects.schema import names_in, split
+from replog.objects.versions import VERSIONS_QUERY, Tag, Versions, name_of, object_of
 from replog.types import INDEX_MAX, Applied, Index, Page, PageOfEpoch, Time
 from replog.validation.arguments import WrongArgument, check_number
 
@@ -54,8 +58,9 @@ class Changes:
         follow: Callable[[Index, Sequence[str]], Awaitable[Page]],
         since: Index | asyncio.Future[Index],
         objects: Sequence[Replicated] | None,
+        query: Callable[[bytes], Awaitable[bytes]] | None = None,
     ) -> None:
-        """`follow` is `ObjectAccess.follow`. `since` is a future if it has to be fetched first.
+        """`follow` and `query` are those of `ObjectAccess`. `since` may have to be fetched first.
 
         `objects` selects whose calls to report; None reports every command as bytes.
         """
@@ -68,7 +73,7 @@ class Changes:
             check_number("since", since, 0, INDEX_MAX)
             self.index = since
         self._follow = follow
-        self._calls = _Calls(objects) if objects is not None else None
+        self._calls = _Calls(objects, query) if objects is not None else None
         self._names = tuple(self._calls.names) if self._calls is not None else ()
         self._page: Iterator[Applied] = iter(())
         self._upto = self.index or 0
@@ -87,7 +92,7 @@ class Changes:
 
     async def __anext__(self) -> Change:
         if self._is_waiting:
-            raise RuntimeError("another task waits for the next of these changes; call `changes` for each task")
+            raise RuntimeError("another task is iterating over these changes; call `changes` once per task")
         self._is_waiting = True
         try:
             if self._begin is not None:
@@ -95,14 +100,21 @@ class Changes:
                 self._begin = None
             while True:
                 for command in self._page:
+                    try:
+                        change = _plain(command) if self._calls is None else self._calls.read(command)
+                    except _UnknownSignature as unknown:
+                        assert self._calls is not None
+                        self._page = iter([command, *self._page])  # the wait may be cancelled
+                        await self._calls.learn(unknown.args[0])
+                        break
                     self.index = command.index
-                    change = _plain(command) if self._calls is None else self._calls.read(command)
                     if change is not None:
                         return change
-                self.index = self._upto
-                page = await self._follow(self._upto, self._names)
-                self._check_epoch(page)
-                self._page, self._upto = iter(page.commands), page.upto
+                else:
+                    self.index = self._upto
+                    page = await self._follow(self._upto, self._names)
+                    self._check_epoch(page)
+                    self._page, self._upto = iter(page.commands), page.upto
         finally:
             self._is_waiting = False
 
@@ -117,23 +129,20 @@ _NO_ARGUMENTS: Final[Mapping[str, Any]] = MappingProxyType({})
 class _Calls:
     """Decodes calls to the commands of some objects."""
 
-    def __init__(self, objects: Sequence[Replicated]) -> None:
+    def __init__(self, objects: Sequence[Replicated], query: Callable[[bytes], Awaitable[bytes]] | None) -> None:
         for each in objects:
             if not isinstance(each, Replicated):
                 raise WrongArgument("objects", each, "replicated objects, as in `node.changes(flags)`")
         self.names = {name_in_cluster(each) for each in objects}
-        methods = [
-            method
-            for each in objects
-            for method in methods_of(name_in_cluster(each), each).values()
-            if method.kind == "command"
-        ]
-        self._methods = {method.arguments: method for method in methods}
-        self._by_name = {method.name: method for method in methods}
-        self._decode = decoder(methods)
+        self._objects = {name: each for each in objects for name in _all_names(each)}
+        self._methods = {method.arguments: method for each in objects for method in _commands_of(each)}
+        self._decode = decoder(self._methods.values())
+        self._query = query
+        self._foreign: dict[Tag, tuple[CallReader | None, list[str] | None]] = {}
+        """For each tag of another version: the method that reads it, and its parameter names."""
 
     def read(self, command: Applied) -> Change | None:
-        """Returns None for a call to another object."""
+        """Returns None for a call to another object. Raises `_UnknownSignature`."""
         try:
             call = self._decode(command.payload)
         except msgspec.DecodeError:
@@ -142,18 +151,47 @@ class _Calls:
 
     def _read_foreign(self, command: Applied) -> Change | None:
         """A call of another object, or of another version of the application."""
-        try:
-            tag, *arguments = msgspec.msgpack.decode(command.payload, type=list[Any])
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        tag, arguments = decode_call(command.payload)
+        if tag is None or object_of(tag) not in self._objects:
             return None
-        if type(tag) is not str or object_of(tag) not in self.names:
-            return None
-        method = self._by_name.get(name_of(tag))
-        call = method.read_foreign(arguments) if method is not None else None
-        if method is not None and call is not None:
-            return _change(command, method, call)
+        if tag not in self._foreign:
+            raise _UnknownSignature(tag)
+        reader, names = self._foreign[tag]
+        if reader is not None:
+            if names is None or len(names) != len(arguments):
+                call = reader.method.read_foreign(arguments)
+            else:
+                call = reader.read(dict(zip(names, arguments, strict=True)))
+            if call is not None:
+                return _change(command, reader.method, call)
         numbered = {str(number): value for number, value in enumerate(arguments, 1)}
         return Change(command.index, command.time, command.payload, name_of(tag), numbered)
+
+    async def learn(self, tag: Tag) -> None:
+        """Find the method for `tag`, and fetch its recorded parameter names."""
+        instance, name = self._objects[object_of(tag)], split(tag)[1]
+        readers = (CallReader(type(instance), method) for method in _commands_of(instance))
+        reader = next((each for each in readers if name in (split(each.method.tag)[1], *each.schema.former)), None)
+        parameters = None
+        if reader is not None and self._query is not None:
+            with suppress(QueryFailed):  # an earlier release records none
+                parameters = msgspec.msgpack.decode(await self._query(VERSIONS_QUERY), type=Versions).parameters.get(
+                    tag
+                )
+        self._foreign[tag] = (reader, names_in(parameters) if parameters is not None else None)
+
+
+class _UnknownSignature(Exception):
+    """`_Calls.learn` must be called with the argument, a tag."""
+
+
+def _all_names(instance: Replicated) -> list[str]:
+    name = name_in_cluster(instance)
+    return [name, *former_names(name, instance)]
+
+
+def _commands_of(instance: Replicated) -> list[Method]:
+    return [method for method in methods_of(name_in_cluster(instance), instance).values() if method.kind == "command"]
 
 
 def _change(command: Applied, method: Method, call: msgspec.Struct) -> Change:

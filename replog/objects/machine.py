@@ -7,7 +7,7 @@ write a `StateMachine`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from threading import get_ident
@@ -15,17 +15,29 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from replog.cluster_version import VERSION_2
-from replog.errors import ApplicationOutdated, SnapshotDamaged, UnknownCall, WrongClass
+from replog.cluster_version import VERSION_2, VERSION_4
+from replog.errors import IncompatibleSchema, UnknownCall, UpgradePending, WrongClass
+from replog.objects.announcements import Announcements, advertisement
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import Method, decoder, encode, is_of_result
+from replog.objects.compatibility import Code, decode_call
+from replog.objects.declarations import Declaration
 from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
+from replog.objects.lineage import Lineage
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
-from replog.objects.snapshot import FORMAT, Snapshot, Writer, check_format
-from replog.objects.versions import Announcement, Commands, Versions, describe_objects, name_of, object_of
+from replog.objects.snapshot import Writer, check_format, decode_snapshot, prepare_restore
+from replog.objects.versions import (
+    VERSIONS_QUERY,
+    Announcement,
+    Versions,
+    describe_objects,
+    name_of,
+    object_of,
+    targets_of,
+)
 from replog.statemachine import CommandError, SnapshotWriter, VersionedStateMachine, beyond_loss
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.types import Declined, Entry, Index, NodeId, Term, Time
@@ -39,7 +51,7 @@ _PAUSE_MS: Final = 1_000
 _STEP_BYTES: Final = 64
 """The minimum size charged per step. Shadow copies catch up after `_STEPS_BYTES_MAX` of steps."""
 _EVERYWHERE: Final = (LOCKS_NAME, BARRIERS_NAME)  # objects that every cluster has
-Objects = Replicated | Sequence[Replicated] | Mapping[str, Replicated]
+Objects = Replicated | Sequence[Replicated | Declaration] | Mapping[str, Replicated | Declaration]
 _MISTAKES: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionError, MemoryError)
 """Exceptions that indicate a bug, and are logged with a traceback. Any other `Exception`, such as
 `ValueError("sold out")`, is a regular outcome.
@@ -81,30 +93,41 @@ class ObjectMachine(VersionedStateMachine):
         self.cluster_version = VERSION_2
         """Selects the rules of replog's own objects (`replog.cluster_version`)."""
         self.versions = Versions()
-        everything = {**dict(_named(objects)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
-        self.hosted = {name: Hosted(name, instance, self) for name, instance in everything.items()}
-        self.own_hosted = [each for name, each in self.hosted.items() if name not in _EVERYWHERE]
-        self.own_objects = [each.instance for each in self.own_hosted]
+        removed: list[str] = []
+        everything = {**dict(_named(objects, removed)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
+        self.code = Code([Lineage(name, instance, self) for name, instance in everything.items()], removed)
+        self.own_objects = [instance for name, instance in everything.items() if name not in _EVERYWHERE]
         """The application's objects, without the built-in ones."""
-        self._methods = {
-            method.arguments: (each, method) for each in self.hosted.values() for method in each.methods.values()
-        }
-        commands = [method for _, method in self._methods.values() if method.kind == "command"]
-        self.commands = {method.tag: method.command for method in commands}
+        self.hosted: dict[str, Hosted] = {}
+        """The objects that hold the state. Before a migration, one may be of a previous class."""
+        self._host_active()
+        self.commands = {method.tag: method.command for _, method in self._methods.values() if method.kind == "command"}
         """The commands of this application version, by tag."""
-        self._by_name = {method.name: method for method in commands}
-        self._decode = decoder(commands)
-        self._decode_query = decoder(method for _, method in self._methods.values() if method.kind == "query")
+        self._decode_newest, self._newest_methods = self._decode, self._methods
+        self._announcements = Announcements(self.code)
         self._runners: dict[type[msgspec.Struct], Runner] = {}
         """The runners of the admitted commands."""
         self._checked: dict[str, int] = {}
         """How many calls of each command have been checked. Part of the replicated state."""
-        self._foreign: dict[str, dict[str, msgspec.Raw]] = {}
-        """Objects and attributes that only other versions of the application have."""
+        self._results_may_differ = False
+        """Another member has encoded results differently since `has_comparable_results`."""
         self._steps_bytes = 0
         self._time: Time = 0
         if announced:
-            self._announce(Announcement([""], {"": self.commands}))
+            self._announce(Announcement([""], {"": self.commands}, targets=targets_of([self.code.schema])), 0)
+
+    def _host_active(self) -> None:
+        """Direct calls to the classes that hold the state now."""
+        hosted = {name: each.active.hosted for name, each in self.code.lineages.items()}
+        if hosted == self.hosted:
+            return
+        self.hosted = hosted
+        self.own_hosted = [each for name, each in hosted.items() if name not in _EVERYWHERE]
+        self._methods = {
+            method.arguments: (each, method) for each in hosted.values() for method in each.methods.values()
+        }
+        self._decode = decoder(method for _, method in self._methods.values() if method.kind == "command")
+        self._decode_query = decoder(method for _, method in self._methods.values() if method.kind == "query")
 
     # -- commands ---------------------------------------------------------------------------------
 
@@ -177,6 +200,8 @@ class ObjectMachine(VersionedStateMachine):
         """
         if not self.versions.admitted:
             return Declined(NOT_ANNOUNCED, "no node has announced its commands yet; try again in a moment")
+        if self.versions.schemas:
+            return _schema_refusal(self.versions, tag)
         objects = self.versions.objects()
         if object_of(tag) not in objects:
             return CommandError(UnknownCall.__name__, str(no_object(object_of(tag), objects)))
@@ -195,37 +220,26 @@ class ObjectMachine(VersionedStateMachine):
         Raises `ApplicationOutdated` for a command that other nodes apply but this one cannot. A
         malformed call cannot trigger that, because all nodes validate against the same shapes.
         """
-        try:
-            tag, *arguments = msgspec.msgpack.decode(payload, type=list[Any])
-        except (msgspec.DecodeError, ValueError, RecursionError):
-            tag, arguments = None, []
-        if type(tag) is not str:
+        tag, arguments = decode_call(payload)
+        if tag is None:
             return CommandError(UnknownCall.__name__, "not a call of a command")
         if not self.versions.admits(tag):
             return self._refusal(tag)
         name = name_of(tag)
-        theirs = self.versions.admitted[name][tag]
-        given = theirs.read(arguments) if tag not in self.commands else None
+        is_own = any(method.tag == tag for _, method in self._methods.values())
+        given = None if is_own else self.versions.admitted[name][tag].read(arguments)
         if given is None:
             return CommandError(UnknownCall.__name__, f"the arguments are none of {name}")
-        own = self._by_name.get(name)
-        if own is None:
-            raise ApplicationOutdated(
-                f"the cluster uses {name}, which this version of the application does not have. Start this node with"
-                " the version that the others run"
-            )
-        call = own.read_foreign(given, list(theirs.named))
+        call = self.code.read_command(self.versions, tag, given)
         if call is None:
-            raise ApplicationOutdated(
-                f"the log has a call of {name} with other parameters than in this version of the application. If the"
-                " others run a newer version, start this node with it. Otherwise give the changed command a new name,"
-                " and keep the old one"
-            )
+            self._results_may_differ = True
+            return Declined(UnknownCall.__name__, f"the object {object_of(tag)} was removed")
         today = encode(call)
         # The old signature is admitted, so the new one may run even if it is not admitted itself.
         self._runners.setdefault(type(call), self._runner(type(call)))
         (result,) = self._apply([today])
-        self._admit()
+        if not self.versions.admits(self._methods[type(call)][1].tag):
+            del self._runners[type(call)]
         return result
 
     def in_older_words(self, payload: bytes) -> bytes | None:
@@ -234,51 +248,72 @@ class ObjectMachine(VersionedStateMachine):
         Returns None if no older signature can express it without loss.
         """
         try:
-            meant = self._decode(payload)
+            meant = self._decode_newest(payload)
         except msgspec.DecodeError:
             return None  # the caller's class differs from this node's
-        _, method = self._methods[type(meant)]
         _, *arguments = msgspec.msgpack.decode(payload, type=list[Any])
-        for old_tag, old in reversed(self.versions.admitted.get(method.name, {}).items()):
-            named = dict(zip(method.parameters, arguments, strict=True))
-            if old.named.keys() <= named.keys():
-                given = old.read([*arguments[: len(old.positional)], *(named[name] for name in old.named)])
-                call = method.read_foreign(given, list(old.named)) if given is not None else None
-                # Compare calls, not bytes: msgspec omits a default that was not passed.
-                if given is not None and call == meant:
-                    return encode([old_tag, *given])
-        return None
+        return self.code.older_call(self.versions, self._newest_methods[type(meant)][1], arguments, meant)
 
     # -- versions ---------------------------------------------------------------------------------
 
     @property
     def description(self) -> str:
-        return describe_objects({each.name: type(each.instance).__name__ for each in self.own_hosted})
+        classes = {name: type(each.newest.hosted.instance) for name, each in self.code.lineages.items()}
+        return describe_objects({name: cls.__name__ for name, cls in classes.items() if name not in _EVERYWHERE})
 
     def set_cluster_version(self, version: int) -> None:
         self.cluster_version = version
 
     def known_commands(self) -> bytes:
-        return encode(self.commands)
+        return advertisement(self.commands, self.code.schema)
 
-    def announcement(self, members: Sequence[NodeId], known: Mapping[NodeId, bytes]) -> bytes | None:
-        commands: dict[NodeId, Commands] = {}
-        for node, encoded in known.items():
-            with suppress(msgspec.DecodeError):  # no replicated objects, or those of another replog
-                commands[node] = msgspec.msgpack.decode(encoded, type=Commands)
-        if self.versions.members == list(members) and commands.items() <= self.versions.announced.items():
-            return None
-        return encode(Announcement(list(members), commands))
+    def is_announced(self, node: NodeId) -> bool:
+        """Whether the cluster knows that `node` runs this version of the application."""
+        if self.cluster_version >= VERSION_4:
+            return self.versions.schemas.get(node) == self.code.schema
+        return self.commands.items() <= self.versions.announced.get(node, {}).items()
 
-    def announce(self, news: bytes) -> None:
-        self._announce(msgspec.msgpack.decode(news, type=Announcement))
+    def announcement(
+        self, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int = VERSION_2
+    ) -> bytes | None:
+        with_schemas = max(cluster_version, self.cluster_version) >= VERSION_4
+        news = self._announcements.next(self.versions, members, known, with_schemas=with_schemas)
+        return encode(news) if news is not None else None
 
-    def _announce(self, news: Announcement) -> None:
+    def announce(self, news: bytes, time: Time = 0) -> None:
+        """Raises `IncompatibleSchema` if this code cannot hold the state from here on."""
+        self._announce(msgspec.msgpack.decode(news, type=Announcement), time)
+
+    def _announce(self, news: Announcement, time: Time) -> None:
+        before = self.versions.copy()
+        self._results_may_differ |= self.code.changes_results(before)
         self.versions.announce(news)
+        if problems := self.code.refusals(self.versions, before):
+            raise IncompatibleSchema(problems)
+        self.thread = get_ident()
+        try:
+            for each in self.code.lineages.values():
+                old, new = before.stored(each.names), self.versions.stored(each.names)
+                if each.follow(old, new, is_first=not before.admitted) and time and each.active.hosted.advances:
+                    with suppress(Exception):  # it is rolled back, and the next `advance` reports it
+                        each.active.hosted.advance(time)
+        finally:
+            self.thread = 0
         self._admit()
         self.announced()
+        self.changed()
+
+    def preview(
+        self, announcements: Sequence[tuple[Index, bytes]], commands: Callable[[Index, Index | None], Iterable[bytes]]
+    ) -> None:
+        self.code.preview(self.versions, announcements, commands)
+
+    def has_comparable_results(self) -> bool:
+        may_differ, self._results_may_differ = self._results_may_differ, False
+        return not (may_differ or self.code.changes_results(self.versions))
 
     def _admit(self) -> None:
+        self._host_active()
         self._runners.clear()  # `apply_batch` may hold this very dict
         for arguments, (_, method) in self._methods.items():
             if self.versions.admits(method.tag):
@@ -341,68 +376,91 @@ class ObjectMachine(VersionedStateMachine):
     # -- queries ----------------------------------------------------------------------------------
 
     def query(self, request: bytes) -> bytes:
+        if request == VERSIONS_QUERY:
+            return encode(self._described())
         hosted, method, arguments = self.read_query(request)
         return method.encode_result(hosted.query(method, arguments))
 
+    def _described(self) -> Versions:
+        """`versions`, with this node's own schema if the cluster has not recorded any."""
+        if self.versions.schemas:
+            return self.versions
+        found = self.versions.copy()
+        found.announce(Announcement([""], {"": self.commands}, {"": self.code.schema}))
+        return found
+
     def read_query(self, request: bytes) -> tuple[Hosted, Method, tuple[Any, ...]]:
-        """Raises `UnknownCall`."""
+        """Raises `UnknownCall`, or `UpgradePending` if the query needs a pending migration."""
         try:
             call = self._decode_query(request)
         except (msgspec.DecodeError, RecursionError) as error:
-            raise self._unknown_query(request, error) from None
+            call = self._foreign_query(request, error)
         hosted, method = self._methods[type(call)]
         return hosted, method, _as_tuple(call)
 
-    def _unknown_query(self, request: bytes, error: Exception) -> UnknownCall:
+    def _foreign_query(self, request: bytes, error: Exception) -> msgspec.Struct:
+        """Decode a query from another version of the application."""
         try:
             name = msgspec.msgpack.decode(request, type=_AnyCall).name
         except (msgspec.DecodeError, RecursionError):
-            return UnknownCall("not a call of a query")
-        if object_of(name) not in self.hosted:
-            return no_object(object_of(name), self.hosted)
-        if any(method.name == name for _, method in self._methods.values()):
-            return UnknownCall(f"{name:.100} has other parameters on the node that was asked: {error}")
-        return UnknownCall(f"the node that was asked has no query {name:.100}; upgrade it, and then this program")
+            raise UnknownCall("not a call of a query") from None
+        lineage = self.code.by_any_name.get(object_of(name))
+        if lineage is None:
+            raise no_object(object_of(name), self.hosted) from None
+        call = self.code.read_query(self.versions, lineage.active, name, request)
+        if call is not None:
+            return call
+        if lineage.active is not lineage.newest and lineage.newest.method(name):
+            raise UpgradePending(
+                f"{name} is available once every member is upgraded and the migration has run"
+            ) from None
+        if lineage.active.method(name):
+            raise UnknownCall(f"{name:.100} has other parameters on the node that was queried: {error}") from None
+        raise UnknownCall(f"the node has no query {name:.100}; upgrade the nodes before their clients") from None
 
     # -- snapshots --------------------------------------------------------------------------------
 
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
-        surveys = {name: each.state.survey(each.instance) for name, each in self.hosted.items()}
-        objects = {name: dict(attributes) for name, attributes in self._foreign.items()}
-        for name, each in self.hosted.items():
-            objects[name] = {**objects.get(name, {}), **each.state.encode(each.instance)}
-        return Writer(self.hosted, surveys, objects, encode(Snapshot(FORMAT, self.versions, objects, self._checked)))
+        return Writer(self.code, self.versions, self._checked)
 
     def check_snapshot(self, source: BinaryIO) -> None:
         check_format(source.read())
 
     def restore(self, source: BinaryIO) -> None:
-        """Raises `SnapshotDamaged` or `FormatUnknown`, leaving the state unchanged."""
-        body = source.read()
-        check_format(body)
-        try:
-            found = msgspec.msgpack.decode(body, type=Snapshot)
-        except msgspec.DecodeError as error:
-            raise SnapshotDamaged(f"this is no snapshot of replicated objects: {error}") from error
-        if found.format != FORMAT:
-            raise SnapshotDamaged(f"the snapshot of the objects has format {found.format}, this replog reads {FORMAT}")
-        puts = [each.replace(found.objects.get(name, {})) for name, each in self.hosted.items()]
-        self._foreign = {}
-        for name, attributes in found.objects.items():
-            known = self.hosted.get(name)
-            foreign = known.state.foreign(attributes) if known is not None else attributes
-            if foreign:
-                self._foreign[name] = {attribute: msgspec.Raw(bytes(raw)) for attribute, raw in foreign.items()}
-        for put in puts:
-            put()
+        """Raises `SnapshotDamaged`, `FormatUnknown` or `IncompatibleSchema`, changing nothing."""
+        found = decode_snapshot(source.read())
+        for install in prepare_restore(self.code, found):
+            install()
         self.versions = found.versions
-        self._checked = found.checked
+        self._checked = {self.code.command_name(name): count for name, count in found.checked.items()}
         self._admit()
 
 
-def _named(objects: Any) -> Iterator[tuple[str, Replicated]]:
-    """Each object with its name. Raises `WrongClass`, `WrongArgument`."""
+def _schema_refusal(versions: Versions, tag: str) -> CommandError:
+    """Like `ObjectMachine._refusal`, from cluster version 4 on."""
+    name, schemas = name_of(tag), versions.schemas.values()
+    if any(each.removes(tag) for each in schemas):
+        return Declined(UnknownCall.__name__, f"{name} was removed from the application")
+    if not any(each.object_name(object_of(tag)) for each in schemas):
+        return CommandError(UnknownCall.__name__, str(no_object(object_of(tag), versions.objects())))
+    lacking = ", ".join(versions.without(tag))
+    if not lacking:
+        reason = f"the members disagree on the state of {object_of(tag)}, or the leader's log shows a failed migration"
+    elif versions.admitted.get(name):
+        reason = f"still to be upgraded: {lacking} (or the caller: they have it with other parameters)"
+    else:
+        reason = f"still to be upgraded: {lacking}"
+    return Declined(
+        UPGRADE_PENDING, f"{name} can be used when every member runs a version of the application that has it; {reason}"
+    )
+
+
+def _named(objects: Any, removed: list[str]) -> Iterator[tuple[str, Replicated]]:
+    """Each object with its name; those declared as removed are added to `removed`.
+
+    Raises `WrongClass` or `WrongArgument`.
+    """
     if isinstance(objects, Replicated):
         objects = [objects]
     elif isinstance(objects, type):
@@ -410,12 +468,15 @@ def _named(objects: Any) -> Iterator[tuple[str, Replicated]]:
     elif isinstance(objects, str) or not isinstance(objects, Sequence | Mapping):
         raise WrongArgument("state_machine", objects, "a StateMachine, a Replicated, or a list or dict of these")
     by_name = isinstance(objects, Mapping)
-    pairs = list(objects.items()) if by_name else [(name_in_cluster(each), each) for each in objects]
     seen = set()
-    for name, instance in pairs:
+    for key, instance in objects.items() if by_name else (("", each) for each in objects):
+        if isinstance(instance, Declaration) and not (instance.former or instance.renamed):
+            removed += [*instance.removed, key] if by_name else instance.removed
+            continue
+        name = key if by_name else name_in_cluster(instance)
         check_object(name, instance)
         if type(name) is not str or not name.isidentifier() or name.startswith("replog"):
-            raise WrongClass(f"{name!r:.80} is no name for an object; use another word, as for a variable")
+            raise WrongClass(f"invalid object name {name!r:.80}: use an identifier that does not start with 'replog'")
         if name in seen:
             raise WrongClass(
                 f"there are two objects {name}; give them names: {{'first': {name}(), 'second': {name}()}}"

@@ -14,13 +14,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import partial
 from typing import Annotated, Any, Final, Literal, Union
 from uuid import UUID
 
 import msgspec
 from msgspec import inspect as types
 
+from replog.objects.declarations import declared
+
 Shape = list[Any]
+RECORDS: Final = ("Map", "Fields")
+"""The shapes with named fields, which are encoded as a map and as an array."""
 
 
 class Command(msgspec.Struct, array_like=True):
@@ -46,6 +51,12 @@ class Command(msgspec.Struct, array_like=True):
             and all(map(extends, self.positional, old.positional))
             and all(extends(self.named[name], shape) for name, shape in old.named.items())
         )
+
+    def with_names(self, positional: Sequence[str]) -> Shape:
+        """The parameters as a record. Those beyond the names `positional` are numbered."""
+        names = [positional[at] if at < len(positional) else f"#{at + 1}" for at in range(len(self.positional))]
+        fields = zip((*names, *self.named), (*self.positional, *self.named.values()), strict=True)
+        return ["Map", {}, *([name, at not in self.optional, shape] for at, (name, shape) in enumerate(fields))]
 
     def read(self, arguments: Sequence[Any]) -> list[Any] | None:
         """Validate a call's arguments and drop what this signature ignores; None if invalid."""
@@ -81,34 +92,39 @@ _OF_MANY: Final = ("VarTuple", "Set", "FrozenSet")
 """These share one encoding. All are read as tuples, which can also hold unhashable items."""
 
 
-def shape_of(hint: types.Type, inside: tuple[type, ...] = ()) -> Shape:
-    """The shape of `hint`. Types with equal encodings have equal shapes, in any Python process."""
+def shape_of(hint: types.Type, inside: tuple[type, ...] = (), *, with_declarations: bool = False) -> Shape:
+    """The shape of `hint`. Types with equal encodings have equal shapes, in any Python process.
+
+    `with_declarations` adds the renamed and removed fields of each record to its constraints.
+    """
+    nested = partial(shape_of, with_declarations=with_declarations)
     limits = {name: value for name in _LIMITS if (value := getattr(hint, name, None)) is not None}
     word = type(hint).__name__.removesuffix("Type")
     match hint:
         case types.Metadata():
-            return shape_of(hint.type, inside)
+            return nested(hint.type, inside)
         case types.StructType() | types.DataclassType() | types.TypedDictType() | types.NamedTupleType():
             if hint.cls in inside:
                 return ["Same", {}, len(inside) - inside.index(hint.cls)]
-            fields = [
-                [each.encode_name, each.required, shape_of(each.type, (*inside, hint.cls))] for each in hint.fields
-            ]
+            fields = [[each.encode_name, each.required, nested(each.type, (*inside, hint.cls))] for each in hint.fields]
             if isinstance(hint, types.StructType):
                 limits = {"tag_field": hint.tag_field, "tag": hint.tag, "forbids": hint.forbid_unknown_fields}
                 limits = {name: value for name, value in limits.items() if value}
             elif isinstance(hint, types.NamedTupleType):
                 limits = {"forbids": True}
+            if with_declarations:
+                names = {each.name: each.encode_name for each in hint.fields}
+                limits |= declared(hint.cls).limits(getattr(hint.cls, "__name__", "a class"), names)
             is_list = getattr(hint, "array_like", isinstance(hint, types.NamedTupleType))
             return ["Fields" if is_list else "Map", limits, *fields]
         case types.UnionType():
-            return ["Union", {}, *sorted((shape_of(each, inside) for each in hint.types), key=repr)]
+            return ["Union", {}, *sorted((nested(each, inside) for each in hint.types), key=repr)]
         case types.TupleType():
-            return ["Tuple", {}, *(shape_of(each, inside) for each in hint.item_types)]
+            return ["Tuple", {}, *(nested(each, inside) for each in hint.item_types)]
         case types.DictType():
-            return ["Dict", limits, shape_of(hint.key_type, inside), shape_of(hint.value_type, inside)]
+            return ["Dict", limits, nested(hint.key_type, inside), nested(hint.value_type, inside)]
         case types.CollectionType():
-            return [word, limits, shape_of(hint.item_type, inside)]
+            return [word, limits, nested(hint.item_type, inside)]
         case types.EnumType():
             return ["Literal", {}, *sorted((each.value for each in hint.cls), key=repr)]
         case types.LiteralType():
@@ -127,7 +143,7 @@ def extends(new: Shape, old: Shape) -> bool:
         return False
     if word == "Literal":
         return all(value in parts for value in old_parts)
-    if word in ("Map", "Fields"):  # array-like fields match by position
+    if word in RECORDS:  # array-like fields match by position
         fields = {name if word == "Map" else at: field for at, (name, *field) in enumerate(parts)}
         before = {name if word == "Map" else at: field for at, (name, *field) in enumerate(old_parts)}
         return before.keys() <= fields.keys() and all(
@@ -142,7 +158,7 @@ def extends(new: Shape, old: Shape) -> bool:
 def type_of(shape: Shape) -> Any:
     """Build a type that accepts the encodings of `shape`. Recursive references accept anything."""
     word, limits, *parts = shape
-    if word in ("Map", "Fields"):
+    if word in RECORDS:
         return _structure(word == "Fields", limits, parts)
     found: Any
     if word in _SIMPLE:

@@ -1,26 +1,36 @@
-"""The snapshot of a node's objects."""
+"""The snapshot of a node's objects.
+
+Format 3 holds a recorded schema, and is written once cluster version 4 has recorded one. The state
+is stored in that schema, whichever version of the application wrote it (`replog.objects.lineage`).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator
 from typing import BinaryIO, Final
 
 import msgspec
 
-from replog.errors import FormatUnknown
-from replog.objects.hosted import Hosted
-from replog.objects.survey import Survey
+from replog.errors import FormatUnknown, IncompatibleSchema, SnapshotDamaged
+from replog.objects import remedies
+from replog.objects.calls import encode
+from replog.objects.compatibility import Code
+from replog.objects.schema import differences
+from replog.objects.state import Attributes
 from replog.objects.versions import Versions
 
-FORMAT: Final = 2
+FORMAT: Final = 3
+_WITHOUT_SCHEMA: Final = 2
 
 
-class Snapshot(msgspec.Struct):
+class Snapshot(msgspec.Struct, omit_defaults=True):
     format: int
     versions: Versions
     objects: dict[str, dict[str, msgspec.Raw]]
     checked: dict[str, int] = {}
     """How many calls of each command were checked."""
+    discarded: list[str] = []
+    """The objects and fields that the cluster still has, but that the writer's code has removed."""
 
 
 class _AnySnapshot(msgspec.Struct):
@@ -39,26 +49,86 @@ def check_format(body: bytes) -> None:
         raise FormatUnknown("snapshot", found, FORMAT, "object snapshot format")
 
 
-class Writer:
-    """Writes a snapshot after verifying that it can be restored."""
+def decode_snapshot(body: bytes) -> Snapshot:
+    """Raises `SnapshotDamaged` or `FormatUnknown`."""
+    check_format(body)
+    try:
+        found = msgspec.msgpack.decode(body, type=Snapshot)
+    except msgspec.DecodeError as error:
+        raise SnapshotDamaged(f"not a snapshot of replicated objects: {error}") from error
+    if found.format < _WITHOUT_SCHEMA:
+        raise SnapshotDamaged(f"the snapshot of the objects has format {found.format}, this replog reads {FORMAT}")
+    return found
 
-    def __init__(
-        self,
-        hosted: Mapping[str, Hosted],
-        surveys: Mapping[str, Survey],
-        objects: Mapping[str, Mapping[str, msgspec.Raw]],
-        body: bytes,
-    ) -> None:
-        self._hosted = hosted
-        self._surveys = surveys
-        self._objects = objects
-        self._body = body
+
+def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
+    """Decode all objects; return the functions that install them. Raises `IncompatibleSchema`."""
+    versions = found.versions
+    problems = code.refusals(versions)
+    for name in found.objects.keys() - code.by_any_name.keys() - set(code.schema.removed):
+        # An object that only upgraded members have is still unused.
+        if versions.stored([name]) is not None or name not in versions.objects():
+            problems.append(remedies.missing_object(name))
+    if not problems:
+        problems += (
+            f"the snapshot lacks {path}, because a newer version of the application has removed it; start that version"
+            for path in sorted(set(found.discarded) - set(_discarded(code, versions)))
+        )
+    if problems:
+        raise IncompatibleSchema(problems)
+    installs = []
+    for lineage in code.lineages.values():
+        stored = versions.stored(lineage.names)
+        generation = lineage.holding(stored)
+        first, *others = [name for name in lineage.names if name in found.objects] or [""]
+        if others:
+            problems.append(f"{first} and {others[0]} are both stored, so one is not a former name of the other")
+        try:
+            attributes = generation.upgraded(found.objects.get(first, {}), stored.state if stored else None)
+            installs.append(lineage.replace(generation, attributes))
+        except IncompatibleSchema as error:
+            problems += error.problems
+    if problems:
+        raise IncompatibleSchema(problems)
+    return installs
+
+
+def _discarded(code: Code, versions: Versions) -> Iterator[str]:
+    yield from (name for name in code.schema.removed if versions.stored([name]) is not None)
+    for lineage in code.lineages.values():
+        stored = versions.stored(lineage.names)
+        if stored is not None and stored.state is not None:
+            found = differences(stored.state, lineage.holding(stored).schema.state, stored.name)
+            yield from (each.path for each in found if each.kind == "removed")
+
+
+class Writer:
+    """Captures the state immediately, and writes it after verifying that it can be restored."""
+
+    def __init__(self, code: Code, versions: Versions, checked: dict[str, int]) -> None:
+        """Raises `TypeError`, which names the attribute that cannot be encoded."""
+        self._code = code
+        self._versions = versions.copy()
+        self._checked = dict(checked)
+        self._states = []
+        for lineage in code.lineages.values():
+            codec, instance = lineage.active.hosted.state, lineage.active.hosted.instance
+            self._states.append((lineage.names, lineage.active, codec.survey(instance), codec.encode(instance)))
 
     def write(self, sink: BinaryIO) -> None:
         """Raises `SnapshotDamaged` or `TypeError` if the snapshot would restore a different state.
 
         The log is not compacted in that case, so nothing is lost.
         """
-        for name, each in self._hosted.items():
-            each.state.check_restored(self._surveys[name], self._objects[name])
-        sink.write(self._body)
+        versions = self._versions
+        objects: dict[str, Attributes] = {}
+        for names, generation, survey, attributes in self._states:
+            generation.hosted.state.check_restored(survey, attributes)
+            stored = versions.stored(names)
+            if stored is not None:
+                objects[stored.name] = generation.downgraded(attributes, stored.state)
+            elif not versions.schemas:
+                objects[names[0]] = attributes
+        layout = FORMAT if versions.schemas else _WITHOUT_SCHEMA
+        plain = {name: dict(attributes) for name, attributes in objects.items()}
+        sink.write(encode(Snapshot(layout, versions, plain, self._checked, list(_discarded(self._code, versions)))))

@@ -4,8 +4,8 @@ The state is every attribute that `__init__` sets. Attributes are decoded by the
 (`replog.objects.annotations`), so dataclasses and tuples round-trip. An attribute of type `Any` is
 restored as JSON types and bytes.
 
-Attributes may differ between application versions. One that is missing from a snapshot gets its
-initial value. One that only the snapshot has is carried over unchanged into the next snapshot.
+An attribute that is missing from a snapshot gets its initial value. `replog.objects.lineage`
+handles the other differences between application versions.
 """
 
 from __future__ import annotations
@@ -42,9 +42,10 @@ class StateCodec:
         variables = type_variables(instance)
         vars(instance).pop("__orig_class__", None)  # set by `typing`, and not part of the state
         hints = attribute_types(instance, variables)
-        for name, hint in hints.items():
-            where = f"{self._class}.{name}"
-            check_no_cache(where, check_encodable(where, hint))
+        self.infos = {name: check_encodable(f"{self._class}.{name}", hint) for name, hint in hints.items()}
+        """The type of each attribute."""
+        for name, info in self.infos.items():
+            check_no_cache(f"{self._class}.{name}", info)
         self.names = frozenset(hints)
         self._decoders = {name: msgspec.msgpack.Decoder(hint) for name, hint in hints.items()}
         self._in_order = dict.fromkeys(vars(instance), msgspec.Raw())
@@ -85,10 +86,6 @@ class StateCodec:
                 except msgspec.DecodeError as error:
                     raise SnapshotDamaged(f"{self._class}.{name} is not what its annotation says: {error}") from error
         return attributes
-
-    def foreign(self, encoded: Attributes) -> dict[str, msgspec.Raw]:
-        """Attributes that only other versions of the application have."""
-        return {name: msgspec.Raw(bytes(raw)) for name, raw in encoded.items() if name not in self.names}
 
     def survey(self, instance: Replicated) -> Survey:
         """The input of `check_restored`. Raises `TypeError` if a value is aliased."""

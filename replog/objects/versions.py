@@ -1,4 +1,4 @@
-"""Admission of commands while different versions of an application run in one cluster.
+"""Admission of commands and schemas while different versions of an application run in one cluster.
 
 A node that applied a command unknown to another would diverge from it permanently. So each node
 sends its list of commands when it connects to a peer, and the leader announces the lists in the
@@ -16,34 +16,74 @@ A command stays admitted until no member can read it any more. A node can still 
 command, if its application was downgraded or it joined late with an old version. It then stops with
 `ApplicationOutdated` rather than diverge.
 
-A command is identified by its tag: its name and a fingerprint of its parameters
-(`replog.objects.calls`). Parameters, and fields of their types, may be added if they have defaults.
-New nodes can then read old calls. An old node stops at a new call, because it would drop part of
-it.
+A command is identified by its tag: its name and a fingerprint of its parameter types
+(`replog.objects.calls`).
+
+From cluster version 4 on, announcements also contain each member's schema:
+
+- The parameter names of each tag are recorded, so other versions match its arguments by name.
+- A command is admitted once every member can read it, also through a declared rename. It is
+  withdrawn as soon as one member declares it as removed.
+- An object's state schema and version are recorded when all members agree on them. That is the
+  index at which migrations run (`replog.objects.lineage`). Until then the object gets no new
+  commands.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 import msgspec
 
-from replog.objects.shapes import Command
+from replog.objects.schema import ObjectSchema, Schema, accepts, bare, names_in
+from replog.objects.shapes import Command, Shape
 
 Tag = str
 Commands = dict[Tag, Command]
+VERSIONS_QUERY: Final = msgspec.msgpack.encode(["replog.versions"])
+"""The query to which a node responds with its `Versions`."""
 
 
-class Announcement(msgspec.Struct):
+class Target(msgspec.Struct):
+    """The state version of an object that all members can reach, and the object's former names."""
+
+    version: int
+    former: list[str]
+
+
+class Announcement(msgspec.Struct, omit_defaults=True):
     """The log entry in which a leader lists the members and the commands that they know."""
 
     members: list[str]
     commands: dict[str, Commands]
     """By member, for those that the leader has heard from."""
+    schemas: dict[str, Schema] = {}
+    """By member, from cluster version 4 on."""
+    migrate: list[str] = []
+    """The objects to migrate. The leader has tried their migrations on a copy."""
+    targets: dict[str, Target] = {}
+    """Before cluster version 4, for objects with migrations. A new object starts at its target."""
 
 
-class Versions(msgspec.Struct):
-    """The announcements so far and the commands that they admit. Part of every snapshot."""
+class Record(msgspec.Struct):
+    """The state of an object as all members last agreed on it. See `ObjectSchema`."""
+
+    state: Shape
+    initial: dict[str, bytes]
+
+
+class Stored(NamedTuple):
+    """What the cluster knows about the state of an object."""
+
+    name: str
+    version: int
+    state: Shape | None
+    """None if no schema is recorded."""
+
+
+class Versions(msgspec.Struct, omit_defaults=True):
+    """The announcements so far and what they admit. Part of every snapshot."""
 
     announced: dict[str, Commands] = {}
     """By member."""
@@ -51,31 +91,58 @@ class Versions(msgspec.Struct):
     """The members in the last announcement; empty before the first."""
     admitted: dict[str, Commands] = {}
     """By command name. A command has several tags if its parameters changed, the newest last."""
+    schemas: dict[str, Schema] = {}
+    """By member; empty before cluster version 4."""
+    parameters: dict[str, Shape] = {}
+    """The parameters of each signature (`MethodSchema.key`) that a member has ever had."""
+    recorded: dict[str, Record] = {}
+    """By object."""
+    state_versions: dict[str, int] = {}
+    """By object; 1 if absent."""
+
+    def copy(self) -> Versions:
+        """A copy that later announcements do not change."""
+        admitted = {name: dict(tags) for name, tags in self.admitted.items()}
+        parts = (self.schemas, self.parameters, self.recorded, self.state_versions)
+        return Versions(self.announced, self.members, admitted, *(each.copy() for each in parts))  # type: ignore[arg-type]  # in field order
 
     def announce(self, news: Announcement) -> None:
-        known = {**self.announced, **news.commands}
+        if self.schemas and not news.schemas:
+            return  # its leader had not applied the cluster version yet, and announces again
+        known, schemas = {**self.announced, **news.commands}, {**self.schemas, **news.schemas}
         self.members = news.members
         self.announced = {node: known[node] for node in news.members if node in known}
-        everywhere = self._known_everywhere()
-        if not self.admitted:
-            self._admit((tag, command) for tag, command in everywhere if command.since == 1)
-        if len(self.announced) == len(self.members):
-            self._admit(everywhere)
+        self.schemas = {node: schemas[node] for node in news.members if node in schemas}
+        if self.schemas:
+            self._announce_schemas(news.migrate)
+        else:
+            self._announce_commands(news.targets)
+
+    def _announce_commands(self, targets: Mapping[str, Target]) -> None:
+        """The rules of cluster versions 2 and 3."""
+        first, *others = self.announced.values() or [{}]
+        everywhere = [(tag, command) for tag, command in sorted(first.items()) if all(tag in each for each in others)]
+        is_complete = len(self.announced) == len(self.members)
+        if not is_complete:
+            everywhere = [(tag, command) for tag, command in everywhere if command.since == 1 and not self.admitted]
+        self._admit(everywhere, targets)
+        if is_complete:
             for tags in self.admitted.values():
                 for tag in [tag for tag, command in tags.items() if not self._is_read(tag, command)]:
                     del tags[tag]
 
-    def _known_everywhere(self) -> list[tuple[Tag, Command]]:
-        """The commands common to all members that have announced theirs."""
-        first, *others = self.announced.values() or [{}]
-        return [(tag, command) for tag, command in sorted(first.items()) if all(tag in each for each in others)]
-
-    def _admit(self, commands: Iterable[tuple[Tag, Command]]) -> None:
+    def _admit(self, commands: Sequence[tuple[Tag, Command]], targets: Mapping[str, Target]) -> None:
+        """Admit `commands`, except those of objects with a pending migration."""
+        pending = set()
+        for name in sorted(targets.keys() & {object_of(tag) for tag, _ in commands}):
+            stored = self.stored([name, *targets[name].former])
+            if stored is not None and stored.version < targets[name].version:
+                pending.add(name)
+            elif (version := (stored or targets[name]).version) > 1:
+                self.state_versions[name] = version
         for tag, command in commands:
-            self.admitted.setdefault(name_of(tag), {}).setdefault(tag, command)
-
-    def admits(self, tag: Tag) -> bool:
-        return tag in self.admitted.get(name_of(tag), ())
+            if object_of(tag) not in pending:
+                self.admitted.setdefault(name_of(tag), {}).setdefault(tag, command)
 
     def _is_read(self, tag: Tag, command: Command) -> bool:
         """Whether a member has `tag`, or all have a newer version of that command."""
@@ -85,6 +152,92 @@ class Versions(msgspec.Struct):
             for each in known
         )
 
+    # -- cluster version 4 ------------------------------------------------------------------------
+
+    def _announce_schemas(self, migrate: Sequence[str]) -> None:
+        schemas = list(self.schemas.values())
+        is_complete = len(schemas) == len(self.members)
+        self._record_parameters()
+        agreed = agreed_objects(schemas) if is_complete else {}
+        settled = {name for name, each in agreed.items() if self._record(name, each, may_migrate=name in migrate)}
+        offered = {tag: command for known in self.announced.values() for tag, command in known.items()}
+        commands = [
+            (tag, command)
+            for tag, command in sorted(offered.items())
+            if (is_complete or (command.since == 1 and not self.admitted))
+            and (object_of(tag) in settled or not self._is_recorded(object_of(tag)))
+            and self._all_read(tag)
+        ]
+        self._admit(commands, targets_of(schemas))
+        for name, tags in list(self.admitted.items()):
+            for tag in list(tags):
+                is_needed = not is_complete or tag in offered or self._all_read(tag)
+                if not is_needed or any(each.removes(tag) for each in schemas):
+                    del tags[tag]
+            if is_complete and not any(each.object_name(object_of(name)) for each in schemas):
+                del self.admitted[name]
+        for name in sorted({*self.recorded, *self.state_versions}) if is_complete else ():
+            if not any(each.object_name(name) for each in schemas):
+                self.recorded.pop(name, None)
+                self.state_versions.pop(name, None)
+
+    def _record_parameters(self) -> None:
+        offered: dict[str, list[Shape]] = {}
+        for schema in self.schemas.values():
+            for method in schema.methods():
+                offered.setdefault(method.key, []).append(bare(method.parameters))
+        self.parameters |= {key: one for key, (one, *rest) in offered.items() if all(one == each for each in rest)}
+        for tag, command in self.commands():
+            # It predates the schemas, so its arguments have always been matched by position.
+            for node, schema in self.schemas.items() if tag not in self.parameters and tag not in offered else ():
+                if (successor := schema.method(tag)) is not None:
+                    names = names_in(successor.parameters)[: len(self.announced[node][successor.tag].positional)]
+                    self.parameters.setdefault(tag, command.with_names(names))
+
+    def _record(self, name: str, agreed: ObjectSchema, *, may_migrate: bool) -> bool:
+        """Record the state on which all members agree. False if it cannot take effect yet."""
+        stored = self.stored([name, *agreed.former])
+        if stored is not None:
+            if stored.version > agreed.version or (stored.version < agreed.version and not may_migrate):
+                return False
+            self.recorded.pop(stored.name, None)
+            self.state_versions.pop(stored.name, None)
+        self.recorded[name] = Record(agreed.state, agreed.initial)
+        self.state_versions[name] = agreed.version
+        return True
+
+    def _is_recorded(self, name: str) -> bool:
+        """Whether the object is recorded under any name that a member has for it."""
+        owners = [schema.objects[now] for schema in self.schemas.values() if (now := schema.object_name(name))]
+        current = {schema.object_name(name) for schema in self.schemas.values()}
+        return not self.recorded.keys().isdisjoint({name, *current, *(old for each in owners for old in each.former)})
+
+    def _all_read(self, tag: Tag) -> bool:
+        """Whether every member has `tag`, or a command that accepts all of its calls."""
+        parameters = self.parameters.get(tag)
+        return all(
+            (method := schema.method(tag)) is not None
+            and (method.tag == tag or (parameters is not None and accepts(method.parameters, parameters)))
+            for schema in self.schemas.values()
+        )
+
+    # -- queries ----------------------------------------------------------------------------------
+
+    def admits(self, tag: Tag) -> bool:
+        return tag in self.admitted.get(name_of(tag), ())
+
+    def commands(self) -> Iterator[tuple[Tag, Command]]:
+        """The admitted commands."""
+        return (each for tags in self.admitted.values() for each in tags.items())
+
+    def stored(self, names: Sequence[str]) -> Stored | None:
+        """The object that has or had `names`; None if the cluster has never used it."""
+        for name in names:
+            if name in self.recorded:
+                return Stored(name, self.state_versions[name], self.recorded[name].state)
+        used = {object_of(each) for each in self.admitted}
+        return next((Stored(name, self.state_versions.get(name, 1), None) for name in names if name in used), None)
+
     def without(self, tag: Tag) -> list[str]:
         """Members that have not announced `tag`."""
         return [node for node in self.members if tag not in self.announced.get(node, ())]
@@ -92,6 +245,31 @@ class Versions(msgspec.Struct):
     def objects(self) -> set[str]:
         """The names of all objects that a member has."""
         return {object_of(tag) for known in self.announced.values() for tag in known}
+
+
+def agreed_objects(schemas: Sequence[Schema]) -> dict[str, ObjectSchema]:
+    """The objects that have the same name, state and version in all `schemas`."""
+    found = {}
+    for name, one in schemas[0].objects.items():
+        each = [schema.objects[name] for schema in schemas if name in schema.objects]
+        state = bare(one.state)
+        if len(each) == len(schemas) and all((one.version, state) == (it.version, bare(it.state)) for it in each):
+            initial = {
+                key: value for key, value in one.initial.items() if all(it.initial.get(key) == value for it in each)
+            }
+            former = sorted({old for it in each for old in it.former})
+            found[name] = ObjectSchema(one.version, state, initial, {}, former)
+    return found
+
+
+def targets_of(schemas: Iterable[Schema]) -> dict[str, Target]:
+    """See `Announcement.targets`."""
+    found: dict[str, Target] = {}
+    for schema in schemas:
+        for name, each in schema.objects.items():
+            target = found.setdefault(name, Target(each.version, list(each.former)))
+            target.version = min(target.version, each.version)
+    return {name: target for name, target in found.items() if target.version > 1}
 
 
 def name_of(tag: Tag) -> str:

@@ -119,7 +119,7 @@ class Announcer:
         if isinstance(machine, VersionedStateMachine):
             members = core.membership.nodes
             known = {node: self._commands[node] for node in members if node in self._commands}
-            news = machine.announcement(members, known)
+            news = machine.announcement(members, known, min(version, self.required_version()))
             if news is not None:
                 self._log(VERSIONS + news)
         self._is_due = not is_settled or self._applier.applied_index < self._awaited

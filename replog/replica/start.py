@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import BinaryIO, Protocol
+from typing import BinaryIO, Final, Protocol
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import CommittedEntriesLost
 from replog.raft.config import CoreConfig
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
-from replog.replica.apply import Applier
+from replog.replica.apply import Applier, Log
 from replog.replica.guards.state_digest import StateDigests
-from replog.statemachine import StateMachine
+from replog.replica.sessions.format import VERSIONS
+from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.interface import Recovered, Storage
-from replog.types import Entry, EntryFrames, Index, Member, Membership, SnapshotWriter, Time
+from replog.types import Entry, EntryFrames, EntryKind, Index, Member, Membership, SnapshotWriter, Time
+
+_PREVIEW_BYTES: Final = 1 << 20
 
 
 class DurableIndex(Protocol):
@@ -40,7 +43,8 @@ def initial_applied_index(storage: Storage, state_machine: DurableIndex) -> Inde
 def restore_state(storage: Storage, application: Application) -> None:
     """Restore the latest snapshot, unless a durable state machine is already beyond it.
 
-    Raises `StorageError`, `StateMachineFailed`, `OSError` or `CommittedEntriesLost`.
+    Raises `StorageError`, `StateMachineFailed`, `ApplicationOutdated`, `OSError` or
+    `CommittedEntriesLost`.
     """
     found = storage.recovered
     applied = initial_applied_index(storage, application)
@@ -52,6 +56,27 @@ def restore_state(storage: Storage, application: Application) -> None:
             application.restore(index, body, cluster_version=version, sessions_only=applied > index)
     if applied > index:
         _recall_sessions(storage, application, index, applied)
+    if isinstance(application.state_machine, VersionedStateMachine):
+        preview_log(application.state_machine, _Log(storage), index + 1, found.last_index)
+
+
+def preview_log(machine: VersionedStateMachine, log: Log, first: Index, last: Index) -> None:
+    """Raise `ApplicationOutdated` if `machine` could not replay these entries.
+
+    This comes before the node joins its cluster, so that the previous version can still start.
+    """
+
+    def entries(kind: int, low: Index, high: Index) -> Iterator[tuple[Index, bytes]]:
+        for frames in log.fetch(low, high, _PREVIEW_BYTES):
+            for at, each in enumerate(frames.kinds) if kind in frames.kinds else ():
+                if each == kind and low <= frames.first_index + at <= high:
+                    yield frames.first_index + at, frames.payloads[at]
+
+    def commands(low: Index, high: Index | None) -> Iterator[bytes]:
+        return (payload for _, payload in entries(EntryKind.COMMAND, max(first, low), high or last))
+
+    system = entries(EntryKind.SYSTEM, first, last)
+    machine.preview([(index, each[len(VERSIONS) :]) for index, each in system if each.startswith(VERSIONS)], commands)
 
 
 def _recall_sessions(storage: Storage, application: Application, index: Index, applied: Index) -> None:

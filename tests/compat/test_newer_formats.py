@@ -105,7 +105,7 @@ ON_DISK = {
     "cluster version of a snapshot": (snapshot_header(6), "cluster version 99"),
     "sessions": (snapshot_body(b"RSES\1\0", b"RSES" + U16), "session table format 99"),
     "key-value snapshot": (snapshot_body(b"RKV2", b"RKV9"), "key-value snapshot format 9"),
-    "object snapshot": (snapshot_body(b"\xa6format\2", b"\xa6format" + bytes([NEWER])), "object snapshot format 99"),
+    "object snapshot": (snapshot_body(b"\xa6format\3", b"\xa6format" + bytes([NEWER])), "object snapshot format 99"),
 }
 
 

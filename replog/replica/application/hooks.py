@@ -196,7 +196,7 @@ class Application:
     def announce(self, versions: bytes) -> None:
         """Apply the leader's announcement of the members' application versions."""
         if isinstance(self.state_machine, VersionedStateMachine):
-            self.state_machine.announce(versions)
+            self.state_machine.announce(versions, self.sessions.time)
 
     def set_cluster_version(self, version: int, index: Index) -> None:
         """The entries after `index` are applied under `version`."""
@@ -257,6 +257,8 @@ class Application:
 
     def state_digest(self, index: Index) -> bytes | None:
         """The state's digest, or None if the hook fails. The node then skips the comparison."""
+        if isinstance(self.state_machine, VersionedStateMachine) and not self.state_machine.has_comparable_results():
+            return None
         try:
             digest = self._call("state_digest", index, self.state_machine.state_digest)
         except StateMachineFailed:

@@ -321,12 +321,9 @@ def test_a_rolling_upgrade_refuses_the_new_command_until_its_end() -> None:
 
             version[0] = Shop
             await cluster.stop("n2")
-            await cluster.start("n2")
+            with pytest.raises(ApplicationOutdated, match=r"Shop\.notes is stored.* start the newer one"):
+                await cluster.start("n2")
             await client.call(new.give_back, "tea")
-            await cluster.nodes["n2"].wait_stopped()
-            failure = cluster.nodes["n2"].failure
-            assert isinstance(failure, ApplicationOutdated)
-            assert "start this node with" in str(failure).lower()
             assert await client.call(new.sell, "tea", 1) == 5
 
     run(main(), seed=3)

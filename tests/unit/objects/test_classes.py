@@ -48,7 +48,7 @@ def test_a_copy_of_a_nodes_object_belongs_to_no_node() -> None:
 
 @pytest.mark.parametrize("given", [Flags, [Flags], {"flags": Flags}])
 def test_a_class_in_the_place_of_an_object_is_named(given: Any) -> None:
-    with pytest.raises(TypeError, match=r"allowed: an object .* as Flags\(\) makes one"):
+    with pytest.raises(TypeError, match=r"allowed: an object .* such as Flags\(\)"):
         ObjectMachine(given)
 
 

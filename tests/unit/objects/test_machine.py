@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 import replog
 import replog.testing
-from replog.errors import SnapshotDamaged, WrongClass
+from replog.errors import IncompatibleSchema, SnapshotDamaged, WrongClass
 from replog.objects.binding import method_of
 from replog.objects.machine import ObjectMachine
 from replog.statemachine import CommandError
@@ -150,30 +150,21 @@ class NewFlags(Flags):
         self.changes: int = 7
 
 
-def test_an_attribute_of_a_newer_version_begins_as_init_sets_it_and_survives_an_older_one() -> None:
+def test_an_attribute_of_a_newer_version_begins_as_init_sets_it_and_is_not_dropped_by_an_older_one() -> None:
     old, new = ObjectMachine({"flags": Flags()}), ObjectMachine({"flags": NewFlags()})
-    old_body = snapshot(old)
 
-    new.restore(BytesIO(old_body))
+    new.restore(BytesIO(snapshot(old)))
+
     assert vars(new.hosted["flags"].instance) == {"flags": {}, "changes": 7}
-    new.hosted["flags"].instance.changes = 8  # type: ignore[attr-defined]
-    old.restore(BytesIO(snapshot(new)))
-    new.restore(BytesIO(snapshot(old)))
-
-    assert vars(new.hosted["flags"].instance) == {"flags": {}, "changes": 8}
+    with pytest.raises(IncompatibleSchema, match=r"flags\.changes is stored.*removed\('changes'\)"):
+        old.restore(BytesIO(snapshot(new)))
 
 
-def test_an_object_of_a_newer_version_survives_a_node_that_does_not_have_it() -> None:
-    old, new = ObjectMachine([Flags()]), ObjectMachine([Flags(), Accounts()])
-    accounts = new.hosted["Accounts"].instance
-    accounts.accounts = {"ann": 3}  # type: ignore[attr-defined]
+def test_an_object_is_not_dropped_by_a_node_that_does_not_have_it() -> None:
+    old, new = ObjectMachine([Flags()]), alone([Flags(), Accounts()])
 
-    old.restore(BytesIO(snapshot(new)))
-    new.restore(BytesIO(snapshot(ObjectMachine([Flags(), Accounts()]))))
-    assert vars(accounts)["accounts"] == {}
-    new.restore(BytesIO(snapshot(old)))
-
-    assert vars(accounts)["accounts"] == {"ann": 3}
+    with pytest.raises(IncompatibleSchema, match=r"the object Accounts is stored.*removed\('Accounts'\)"):
+        old.restore(BytesIO(snapshot(new)))
 
 
 class Alarm(replog.Replicated):
@@ -330,7 +321,7 @@ def test_a_client_that_fits_no_node_is_told_why() -> None:
                 replog.ReplogError, match=r"no object is called 'Accounts'; there are: Flags, other\..*named"
             ):
                 use()
-        with pytest.raises(replog.ReplogError, match=r"the node that was asked has no query Flags\.all; upgrade it"):
+        with pytest.raises(replog.ReplogError, match=r"the node has no query Flags\.all; upgrade the nodes"):
             cluster.read(client.all)
         with pytest.raises(replog.ReplogError, match=r"Flags\.get has other parameters on the node"):
             cluster.read(client.get, "dark", True)
@@ -352,5 +343,5 @@ def test_a_state_whose_type_a_new_version_has_changed_is_refused_with_what_to_do
     old, new = alone(flags), ObjectMachine(replog.named("Flags", CountedFlags()))
     apply(old, flags.put, "dark", True)
 
-    with pytest.raises(SnapshotDamaged, match=r"CountedFlags\.flags is .*start the old one again, and give .* name"):
+    with pytest.raises(IncompatibleSchema, match=r"CountedFlags\.flags is .*migration\(2, previous="):
         new.restore(BytesIO(snapshot(old)))

@@ -84,14 +84,14 @@ class Members:
         old = self.machines.get(name)
         machine = ObjectMachine(replog.named("Shop", version()))
         self.stopped.pop(name, None)
-        if from_snapshot and old is not None:
-            machine.restore(BytesIO(snapshot(old)))
-        else:
-            try:
+        try:
+            if from_snapshot and old is not None:
+                machine.restore(BytesIO(snapshot(old)))
+            else:
                 for each in self.log:
                     apply(machine, each)
-            except ApplicationOutdated as error:
-                self.stopped[name] = str(error)
+        except ApplicationOutdated as error:
+            self.stopped[name] = str(error)
         self.machines[name] = machine
         self.announce()
 
@@ -257,15 +257,17 @@ def test_a_removed_member_keeps_nobody_from_upgrading() -> None:
 
 def test_a_node_that_is_put_back_to_an_older_version_stops_and_says_so() -> None:
     members = Members(NewShop, NewShop)
-    members.append(SELL_NEW)
 
-    members.start("n2", Shop, from_snapshot=True)
+    members.start("n2", Shop)
     assert not members.stopped
     members.append(GIVE_BACK)
 
     assert "the cluster uses Shop.give_back, which this version" in members.stopped["n2"]
     members.start("n2", NewShop)
-    assert members.states() == [{"sold": {"tea": 0}, "notes": ["cheap"]}] * 2
+    members.append(SELL_NEW)
+    assert members.states() == [{"sold": {"tea": 1}, "notes": ["cheap"]}] * 2
+    members.start("n2", Shop, from_snapshot=True)
+    assert "Shop.notes is stored" in members.stopped["n2"]
 
 
 class OtherShop(replog.Replicated):
@@ -286,7 +288,7 @@ def test_a_version_that_cannot_read_the_calls_in_the_log_stops_and_says_what_to_
     members.start("n1", OtherShop)
 
     assert "a call of Shop.sell with other parameters" in members.stopped["n1"]
-    assert "give the changed command a new name" in members.stopped["n1"]
+    assert "give the changed one a new name" in members.stopped["n1"]
 
 
 NODES, VERSIONS = st.sampled_from(["n1", "n2", "n3"]), st.sampled_from([Shop, NewShop, NewestShop])
@@ -364,7 +366,8 @@ def test_a_field_that_was_added_to_a_dataclass_is_not_lost_on_a_node_that_was_pu
     members.append(method_of(call.add).encode(NewOrder("tea", "black")))
 
     members.start("n2", old, from_snapshot=True)
-    members.append(method_of(call.add).encode(NewOrder("tea", "white")))
+    assert "Shop.orders[].color is stored" in members.stopped["n2"]
+    members.start("n2", old)
 
     assert "a call of Shop.add with other parameters" in members.stopped["n2"]
 

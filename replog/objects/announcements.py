@@ -1,0 +1,119 @@
+"""What a node advertises to its peers, and what a leader announces in the log from that."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+
+import msgspec
+
+from replog.errors import IncompatibleSchema
+from replog.objects.calls import encode
+from replog.objects.compatibility import Code
+from replog.objects.schema import Schema, names_in
+from replog.objects.shapes import Command
+from replog.objects.versions import Announcement, Commands, Tag, Versions, agreed_objects, targets_of
+from replog.text.loggers import named_logger
+from replog.types import NodeId
+
+logger = named_logger("replog")
+
+
+class _WithSchema(Command):
+    """The first advertised command carries the schema, where earlier releases ignore it."""
+
+    schema: Schema | None = None
+
+
+def advertisement(commands: Commands, schema: Schema) -> bytes:
+    """What a node sends in its handshake, before it knows the peer's release."""
+    tag, first = next(iter(commands.items()))
+    return encode({**commands, tag: _WithSchema(first.since, first.positional, first.named, first.optional, schema)})
+
+
+@lru_cache(maxsize=16)
+def _read(advertised: bytes) -> tuple[Commands, Schema | None]:
+    found = msgspec.msgpack.decode(advertised, type=dict[Tag, _WithSchema])
+    commands = {tag: Command(each.since, each.positional, each.named, each.optional) for tag, each in found.items()}
+    return commands, next((each.schema for each in found.values()), None)
+
+
+class Announcements:
+    """Prepares the announcements of a leader."""
+
+    def __init__(self, code: Code) -> None:
+        self._code = code
+        self._rehearsed: set[str] = set()
+        """The objects whose migrations have succeeded on a copy."""
+
+    def next(
+        self, versions: Versions, members: Sequence[NodeId], known: Mapping[NodeId, bytes], *, with_schemas: bool
+    ) -> Announcement | None:
+        """The announcement to log, or None if `versions` is up to date."""
+        commands: dict[NodeId, Commands] = {}
+        schemas: dict[NodeId, Schema] = {}
+        for node, advertised in known.items():
+            with suppress(msgspec.DecodeError):  # no replicated objects, or those of another replog
+                commands[node], schema = _read(advertised)
+                if schema is not None:
+                    schemas[node] = schema
+        if with_schemas:
+            news = Announcement(list(members), {node: commands[node] for node in schemas}, schemas)
+            news.migrate = self._due_migrations(versions, members, {**versions.schemas, **schemas})
+        else:
+            news = Announcement(list(members), _with_older_commands(commands, schemas))
+            if len(schemas) == (len(members) if versions.admitted else len(commands)):
+                news.targets = targets_of(schemas.values())
+        is_known = (
+            news.commands.items() <= versions.announced.items() and news.schemas.items() <= versions.schemas.items()
+        )
+        if versions.members == news.members and is_known and not news.migrate:
+            return None
+        return news if news.schemas or not versions.schemas else None
+
+    def _due_migrations(
+        self, versions: Versions, members: Sequence[NodeId], schemas: Mapping[NodeId, Schema]
+    ) -> list[str]:
+        """The objects that every member can migrate.
+
+        A migration that failed in the log would stop every node, so it is tried on a copy first.
+        """
+        if not members or not schemas.keys() >= set(members):
+            return []
+        due = []
+        for name, agreed in agreed_objects([self._code.schema, *(schemas[node] for node in members)]).items():
+            lineage = self._code.lineages[name]
+            stored = versions.stored(lineage.names)
+            if stored is None or stored.version >= agreed.version:
+                continue
+            try:
+                if name not in self._rehearsed:
+                    lineage.migrated(stored, agreed.version)
+            except IncompatibleSchema as error:
+                logger.exception("%s stays at version %d: %s", name, stored.version, error.problems[0])
+            else:
+                self._rehearsed.add(name)
+                due.append(name)
+        return due
+
+
+def _with_older_commands(commands: dict[NodeId, Commands], schemas: Mapping[NodeId, Schema]) -> dict[NodeId, Commands]:
+    """Credit each member with the others' commands to which it has only appended parameters.
+
+    Before cluster version 4, a command is admitted only if all members have its tag. A new cluster
+    of mixed versions would otherwise admit neither signature.
+    """
+    found = {node: dict(own) for node, own in commands.items()}
+    for node, schema in schemas.items():
+        for other, theirs in schemas.items():
+            for old in theirs.methods():
+                new = schema.method(old.tag)
+                if new is None or old.tag in found[node] or new.former or old.tag not in commands[other]:
+                    continue
+                command = commands[other][old.tag]
+                count = len(command.positional)
+                is_prefix = names_in(old.parameters)[:count] == names_in(new.parameters)[:count]
+                if is_prefix and commands[node][new.tag].extends(command):
+                    found[node][old.tag] = command
+    return found

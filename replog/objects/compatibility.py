@@ -1,0 +1,371 @@
+"""Compares the code of a node with what a cluster has recorded.
+
+`refusals` are the reasons why a node must not run. `findings` adds what would only fail later, or
+would break callers, for the check before a deployment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import combinations
+from typing import Any
+
+import msgspec
+from msgspec import Raw
+
+from replog.errors import IncompatibleSchema
+from replog.objects import remedies
+from replog.objects.calls import Method, encode
+from replog.objects.conversion import downgrader
+from replog.objects.lineage import CallReader, Generation, Lineage, check_names
+from replog.objects.schema import Schema, accepts, bare, current_name, differences, names_in, query_key, split
+from replog.objects.shapes import Command, Shape, extends
+from replog.objects.versions import Announcement, Tag, Versions, name_of, object_of
+from replog.types import Index
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One result of comparing new code with a cluster or a data directory."""
+
+    message: str
+    is_error: bool = True
+    """False for a warning: the change is safe only under the condition that the message names."""
+
+    def __str__(self) -> str:
+        return f"{'error' if self.is_error else 'warning'}: {self.message}"
+
+
+class Code:
+    """The objects of this version of the application."""
+
+    def __init__(self, lineages: Iterable[Lineage], removed: Iterable[str]) -> None:
+        """Raises `WrongClass`."""
+        self.lineages = {each.names[0]: each for each in lineages}
+        self.schema = Schema({name: each.newest.schema for name, each in self.lineages.items()}, sorted(set(removed)))
+        check_names(self.lineages.values(), self.schema.removed)
+        self.by_any_name = {name: each for each in self.lineages.values() for name in each.names}
+        self.foreseen: dict[Tag, Shape] = {}
+        """Parameters that the log records only after the first calls with them."""
+        self._assumed: dict[Tag, list[str]] = {}
+        """The names that this node gave to arguments for which none were recorded."""
+
+    # -- calls of other versions ------------------------------------------------------------------
+
+    def read_command(self, versions: Versions, tag: Tag, given: list[Any]) -> msgspec.Struct | None:
+        """The own call for the valid arguments of an admitted command; None for a removed object.
+
+        Raises `IncompatibleSchema` if this code cannot apply the call in full.
+        """
+        lineage, name = self.by_any_name.get(object_of(tag)), name_of(tag)
+        if lineage is None:
+            if object_of(tag) in self.schema.removed:
+                return None
+            raise IncompatibleSchema([remedies.missing_object(object_of(tag))])
+        generation = lineage.holding(versions.stored(lineage.names))
+        method = generation.method(tag)
+        if method is None:
+            remedy = remedies.removed_but_logged if self.schema.removes(tag) else remedies.missing_method
+            raise IncompatibleSchema([remedy(name)])
+        recorded = versions.parameters.get(tag) or self.foreseen.get(tag)
+        parameters = recorded or by_position(versions.admitted[name][tag], method)
+        if recorded is None:
+            self._assumed[tag] = names_in(parameters)
+        call = generation.reader(method).read(dict(zip(names_in(parameters), given, strict=True)))
+        if call is None:
+            found = differences(parameters, generation.schema_of(method).parameters, f"{name}()")
+            reasons = [remedies.of_parameters(each) for each in found if each.is_fatal or each.kind == "narrowed"]
+            reason = reasons[0] if reasons else "keep the old command, and give the changed one a new name"
+            raise IncompatibleSchema([f"the log has a call of {name} with other parameters: {reason}"])
+        return call
+
+    def read_query(
+        self, versions: Versions, generation: Generation, name: str, request: bytes
+    ) -> msgspec.Struct | None:
+        """The own call for a query of another version; None if it has no counterpart."""
+        method = generation.method(name)
+        try:
+            _, *given = msgspec.msgpack.decode(request, type=list[Any])
+        except (TypeError, ValueError, RecursionError):  # msgspec's errors are among them
+            return None
+        if method is None:
+            return None
+        recorded = versions.parameters.get(query_key(name, len(given)))
+        names = names_in(recorded) if recorded is not None else method.parameters
+        return (
+            generation.reader(method).read(dict(zip(names, given, strict=True))) if len(names) == len(given) else None
+        )
+
+    def older_call(
+        self, versions: Versions, method: Method, arguments: list[Any], meant: msgspec.Struct
+    ) -> bytes | None:
+        """Encode the call `meant` with an admitted signature; None if that would lose anything."""
+        lineage = self.lineages[object_of(method.tag)]
+        reader = lineage.newest.reader(method)
+        named = Raw(encode(dict(zip(method.parameters, arguments, strict=True))))
+        for tag, command in reversed(list(versions.commands())):
+            if object_of(tag) in lineage.names and lineage.newest.method(tag) is method:
+                old = versions.parameters.get(tag) or by_position(command, method)
+                values = msgspec.msgpack.decode(downgrader(reader.schema.parameters, old)(named))
+                given = command.read([values[name] for name in names_in(old) if name in values])
+                # Compare calls, not bytes: msgspec omits a default that was not passed.
+                if given is not None and reader.read(dict(zip(names_in(old), given, strict=True))) == meant:
+                    return encode([tag, *given])
+        return None
+
+    def command_name(self, name: str) -> str:
+        """The current name of the command that is or was called `name`."""
+        method = self.schema.method(f"{name}:")
+        return name_of(method.tag) if method is not None else name
+
+    def changes_results(self, versions: Versions) -> bool:
+        """Whether a member returns another type than this node from a command."""
+        return any(
+            (own := self.schema.method(theirs.tag)) is not None and bare(own.result) != bare(theirs.result)
+            for schema in versions.schemas.values()
+            if schema != self.schema
+            for theirs in schema.methods()
+            if ":" in theirs.tag
+        )
+
+    def _doubtful(self, versions: Versions) -> list[Tag]:
+        """The admitted commands of which this code may not be able to apply every call."""
+        found = []
+        for tag, command in versions.commands():
+            own = self._reader(versions, tag)
+            if own is None:
+                found.append(tag)
+            elif own.method.tag != tag:
+                parameters = versions.parameters.get(tag) or self.foreseen.get(tag) or by_position(command, own.method)
+                if not accepts(own.schema.parameters, parameters):
+                    found.append(tag)
+        return found
+
+    def _reader(self, versions: Versions, tag: Tag) -> CallReader | None:
+        """The reader of the method that applies calls with `tag`."""
+        lineage = self.by_any_name.get(object_of(tag))
+        if lineage is None:
+            return None
+        generation = lineage.holding(versions.stored(lineage.names))
+        method = generation.method(tag)
+        return generation.reader(method) if method is not None else None
+
+    # -- reasons not to run -----------------------------------------------------------------------
+
+    def preview(
+        self,
+        versions: Versions,
+        announcements: Sequence[tuple[Index, bytes]],
+        commands: Callable[[Index, Index | None], Iterable[bytes]],
+    ) -> None:
+        """See `VersionedStateMachine.preview`. Raises `IncompatibleSchema`."""
+        history = [versions]
+        for _, news in announcements:
+            history.append(after := history[-1].copy())
+            after.announce(msgspec.msgpack.decode(news, type=Announcement))
+            if problems := self.refusals(after, history[-2]):
+                raise IncompatibleSchema(problems)
+            self.foreseen = after.parameters | self.foreseen
+        announced = {tag for each in history for known in each.announced.values() for tag in known}
+        if problems := list(self._ambiguities(history[-1], announced)):
+            raise IncompatibleSchema(problems)
+        indexes = [index for index, _ in announcements]
+        for each, first, end in zip(history, [0, *indexes], [*indexes, None], strict=True):
+            doubtful = self._doubtful(each)
+            for payload in commands(first, end) if doubtful else ():
+                tag, arguments = decode_call(payload)
+                if tag in doubtful and (given := each.admitted[name_of(tag)][tag].read(arguments)) is not None:
+                    self.read_command(each, tag, given)
+        self._assumed.clear()
+
+    def refusals(self, versions: Versions, before: Versions | None = None) -> list[str]:
+        """Why this code cannot hold the state that `versions` describes.
+
+        `before` precedes the announcement that led to `versions`.
+        """
+        known = {*self.by_any_name, *self.schema.removed}
+        found = [remedies.missing_object(name) for name in versions.recorded if name not in known]
+        for lineage in self.lineages.values():
+            stored = versions.stored(lineage.names)
+            if stored is None:
+                continue
+            if len(both := [each for each in lineage.names if each in versions.recorded]) > 1:
+                found.append(f"{' and '.join(both)} are both stored, so one is not a former name of the other")
+            generation = lineage.at(stored.version)
+            if generation is None:
+                found.append(_wrong_version(lineage, stored.version))
+                continue
+            if stored.state is not None:
+                changes = differences(stored.state, generation.schema.state, stored.name)
+                found += [remedies.of_state(each, generation.schema.version) for each in changes if each.is_fatal]
+                if before is not None:
+                    old = before.stored(lineage.names)
+                    had = {current_name(generation.schema.state, each) for each in names_in((old and old.state) or [])}
+                    found += _initial_values(versions, stored.name, generation, had)
+            for each in (generation, lineage.newest):
+                found += _reused_signatures(versions, each)
+            found += self._wrong_assumptions(versions, lineage, generation)
+        return list(dict.fromkeys(found))
+
+    def _wrong_assumptions(self, versions: Versions, lineage: Lineage, generation: Generation) -> Iterator[str]:
+        for tag, assumed in self._assumed.items():
+            method = generation.method(tag) if object_of(tag) in lineage.names else None
+            if method is not None and tag in versions.parameters:
+                own = generation.schema_of(method).parameters
+                if [current_name(own, name) for name in names_in(versions.parameters[tag])] != assumed:
+                    yield (
+                        f"calls of {name_of(tag)} were replayed by position before the log named their parameters,"
+                        " which have moved since. Restart this node if it has no snapshot yet; otherwise run `replog"
+                        " snapshot take` on the others and readmit it with an empty directory"
+                    )
+
+    def _ambiguities(self, versions: Versions, announced: set[Tag]) -> Iterator[str]:
+        """Commands without recorded names whose arguments fit the new parameters in several ways.
+
+        If the new signature is among the `announced`, the cluster already matches them by position.
+        """
+        for tag, old in versions.commands():
+            own = self._reader(versions, tag)
+            if own is None or own.method.tag in announced or tag in versions.parameters:
+                continue
+            if _alignments(old, own.method.command) > 1:
+                yield (
+                    f"{name_of(tag)} has a new parameter, and the names of the old ones are not recorded, so logged"
+                    " arguments could be misassigned. Make the new parameter keyword-only, or first run the previous"
+                    " version of the application until the cluster version is 4"
+                )
+
+    # -- before a deployment ----------------------------------------------------------------------
+
+    def findings(self, versions: Versions) -> list[Finding]:
+        """Everything that would go wrong if this code joined the cluster of `versions`."""
+        found = [Finding(each) for each in self.refusals(versions)]
+        held = {
+            name: each.at(stored.version)
+            for name, each in self.lineages.items()
+            if (stored := versions.stored(each.names))
+        }
+        if None in held.values():
+            return found
+        found += map(
+            Finding, self._ambiguities(versions, {tag for each in versions.announced.values() for tag in each})
+        )
+        for name, generation in held.items():
+            stored = versions.stored(self.lineages[name].names)
+            if generation is not None and stored is not None and stored.state is not None:
+                for each in differences(stored.state, generation.schema.state, stored.name):
+                    if each.kind == "narrowed":
+                        found.append(Finding(f"{each.path} changed {each.detail}; stored values must fit", False))
+                found += (Finding(each, False) for each in _initial_values(versions, stored.name, generation, set()))
+        signatures: dict[str, tuple[Shape | Command, Shape | None]] = {
+            tag: (versions.parameters.get(tag, command), None) for tag, command in versions.commands()
+        }
+        for schema in versions.schemas.values():
+            for method in schema.methods():
+                if ":" not in method.tag or versions.admits(method.tag):
+                    signatures[method.tag] = (method.parameters, method.result)
+        for tag, (parameters, result) in signatures.items():
+            found += self._method_findings(versions, tag, parameters, result)
+        return list(dict.fromkeys(found))
+
+    def _method_findings(
+        self, versions: Versions, tag: Tag, parameters: Shape | Command, result: Shape | None
+    ) -> Iterator[Finding]:
+        lineage, name = self.by_any_name.get(object_of(tag)), name_of(tag)
+        if lineage is None:
+            if object_of(tag) not in self.schema.removed:
+                yield Finding(remedies.missing_object(object_of(tag)))
+            return
+        generation = lineage.holding(versions.stored(lineage.names))
+        method = generation.method(tag)
+        if method is None:
+            if not self.schema.removes(tag):
+                yield Finding(remedies.missing_method(name))
+            elif ":" in tag:
+                yield Finding(f"{name} is removed; every node needs a snapshot from after its last call", False)
+            return
+        own = generation.schema_of(method)
+        old = by_position(parameters, method) if isinstance(parameters, Command) else parameters
+        for each in differences(old, own.parameters, f"{name}()"):
+            if each.is_fatal or each.kind == "narrowed":
+                yield Finding(remedies.of_parameters(each), each.is_fatal)
+        mapped, names = [current_name(own.parameters, each) for each in names_in(old)], names_in(own.parameters)
+        if ":" not in tag and method.tag == tag and mapped != names and sorted(mapped) == sorted(names):
+            yield Finding(f"the parameters of the query {name} changed their order; give it a new name")
+        successor = self.schema.method(tag)
+        if successor is None or not accepts(successor.parameters, old):
+            if generation is not lineage.newest:
+                yield Finding(f"after the migration, callers of the old {name} are refused", False)
+        elif result is not None:
+            changes = differences(bare(successor.result), bare(result), "")
+            if any(each.kind != "missing" for each in changes):
+                yield Finding(f"the result of {name} changed; callers with the old code may misread it", False)
+
+
+def decode_call(payload: bytes) -> tuple[Tag | None, list[Any]]:
+    """The tag and the arguments of a call of any version. The tag is None if it is not a call."""
+    try:
+        tag, *arguments = msgspec.msgpack.decode(payload, type=list[Any])
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return None, []
+    return (tag, arguments) if type(tag) is str else (None, [])
+
+
+def by_position(old: Command, method: Method) -> Shape:
+    """The parameters of a command without recorded names, assuming that none has moved."""
+    return old.with_names(method.parameters[: len(method.command.positional)])
+
+
+def _alignments(old: Command, new: Command) -> int:
+    """In how many ways, up to two, `new` can be `old` with optional parameters inserted."""
+    found = 0
+    for kept in combinations(range(len(new.positional)), len(old.positional)):
+        is_rest_optional = all(at in kept or at in new.optional for at in range(len(new.positional)))
+        found += is_rest_optional and all(
+            extends(new.positional[at], each) for at, each in zip(kept, old.positional, strict=True)
+        )
+        if found > 1:
+            break
+    return found
+
+
+def _wrong_version(lineage: Lineage, version: int) -> str:
+    name, oldest, newest = lineage.names[0], lineage.generations[-1].base, lineage.newest.schema.version
+    if version < oldest:
+        return f"{name} is stored at version {version}, and the code lacks the migration to version {oldest}; keep it"
+    return (
+        f"{name} was migrated to version {version}, but the code has version {newest}. Start the newer version of the"
+        f" application, or declare @replog.removed(migrations={version}) if you deleted its migrations"
+    )
+
+
+def _initial_values(versions: Versions, name: str, generation: Generation, skipped: set[str]) -> Iterator[str]:
+    """A node that replays the log must start each attribute as the other nodes did."""
+    record, own = versions.recorded[name], generation.schema
+    shapes = {attribute: shape for attribute, _, shape in generation.state[2:]}
+    for attribute, _, shape in record.state[2:]:
+        now, digest = current_name(own.state, attribute), record.initial.get(attribute)
+        if now not in skipped and shapes.get(now) == shape and digest and own.initial.get(now) != digest:
+            yield (
+                f"the initial value of {name}.{attribute} changed, so a node that replays the log from its start would"
+                " diverge. Restore it and set the new value in a migration, or first run `replog snapshot take` on"
+                " each node"
+            )
+
+
+def _reused_signatures(versions: Versions, generation: Generation) -> Iterator[str]:
+    """Calls with equal tags look alike, so their parameters must mean the same in each position."""
+    for own in generation.schema.methods.values():
+        old = versions.parameters.get(own.tag) if versions.admits(own.tag) else None
+        if old is None or [current_name(own.parameters, name) for name in names_in(old)] == names_in(own.parameters):
+            continue
+        name = name_of(own.tag)
+        missing = [each.path for each in differences(old, own.parameters, f"{name}()") if each.kind == "missing"]
+        yield from map(remedies.missing, missing)
+        if not missing:
+            yield (
+                f"{name} has the same parameter types as before, but ({', '.join(names_in(old))}) became"
+                f" ({', '.join(names_in(own.parameters))}), so old and new calls cannot be told apart. Give the command"
+                f" a new name, with @replog.renamed_from({split(name)[1]!r})"
+            )

@@ -1,0 +1,162 @@
+"""Converts encoded values between two versions of a shape, following the declared renames.
+
+Only the names of fields change. Everything else is moved as raw msgpack, so no value is altered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw
+
+from replog.objects.schema import counterpart, current_name, members, names_in
+from replog.objects.shapes import RECORDS, Shape, type_of
+
+Convert = Callable[[Raw], Raw]
+_encode: Final = msgspec.msgpack.Encoder().encode
+_items: Final = msgspec.msgpack.Decoder(list[Raw]).decode
+fields_in: Final = msgspec.msgpack.Decoder(dict[str, Raw]).decode
+_MAP_HEADS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
+"""The length of a msgpack map's header, by its first byte."""
+_ARRAY_HEADS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
+
+
+class UnknownField(ValueError):
+    """A stored field that the shape neither has nor declares. The argument is its path."""
+
+
+def upgrader(shape: Shape, path: str) -> Convert:
+    """Converts a value that an earlier version stored to `shape`. It raises `UnknownField`."""
+    return _compile(shape, None, path, []) or _unchanged
+
+
+def downgrader(shape: Shape, old: Shape) -> Convert:
+    """Converts a value of `shape` to the earlier shape `old`, without the fields added since."""
+    return _compile(shape, old, "", []) or _unchanged
+
+
+def upgrade_large(raw: Raw, shape: Shape, path: str) -> Raw:
+    """Apply `upgrader`, unless a much faster check finds only current names in the value."""
+    convert = upgrader(shape, path)
+    if convert is _unchanged:
+        return raw
+    try:
+        msgspec.msgpack.decode(raw, type=type_of(_strict(shape)))
+    except (TypeError, ValueError):  # msgspec's errors are among them
+        return convert(raw)
+    return raw
+
+
+def _strict(shape: Shape) -> Shape:
+    """`shape`, rejecting unknown fields. A recursive reference rejects everything but None."""
+    word, limits, *parts = shape
+    if word in RECORDS:
+        return [word, {**limits, "forbids": True}, *([name, needed, _strict(each)] for name, needed, each in parts)]
+    if word == "Same":
+        return ["None", {}]
+    return shape if word == "Literal" else [word, limits, *map(_strict, parts)]
+
+
+def _unchanged(raw: Raw) -> Raw:
+    return raw
+
+
+def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert]) -> Convert | None:
+    """Returns None if there is nothing to convert. Without `old`, the conversion is an upgrade."""
+    if old is not None and (shape == old or old[0] == "Any"):
+        return None
+    choices: list[tuple[Shape, Convert]] = []
+    for each in members(shape):
+        other = next((one for one in members(old) if counterpart(one, shape) is each), None) if old else None
+        if old is None or other is not None:
+            convert = _compile_one(each, other, path, enclosing)
+            if convert is not None:
+                choices.append((each, convert))
+    if not choices:
+        return None
+
+    def choose(raw: Raw) -> Raw:
+        for each, convert in choices:
+            if _is_instance(raw, each):
+                return convert(raw)
+        return raw  # another alternative, or a value that the decoder will reject
+
+    return choose
+
+
+def _is_instance(raw: Raw, shape: Shape) -> bool:
+    word, limits, *_ = shape
+    first = memoryview(raw)[0]
+    if word == "Same":
+        return True
+    if first not in (_MAP_HEADS if word in ("Map", "Dict") else _ARRAY_HEADS):
+        return False
+    if "tag" not in limits:
+        return True
+    tag = fields_in(raw).get(limits["tag_field"]) if word == "Map" else next(iter(_items(raw)), None)
+    return tag is None or bool(msgspec.msgpack.decode(tag) == limits["tag"])
+
+
+def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert]) -> Convert | None:
+    word, _, *parts = shape
+    if word == "Same":
+        return enclosing[-int(parts[0])]
+    if word in RECORDS:
+        return _compile_record(shape, old, path, enclosing)
+    if word == "Literal":
+        return None
+    found = [_compile(each, old and old[at], f"{path}[]", enclosing) for at, each in enumerate(parts, 2)]
+    if not any(found):
+        return None
+    converts = [each or _unchanged for each in found]
+
+    def each_of(items: list[Raw]) -> list[Raw]:
+        return [converts[at % len(converts)](item) for at, item in enumerate(items)]
+
+    def convert_dict(raw: Raw) -> Raw:
+        # Keys may be records, which no Python dict can hold. So read the map as a flat array.
+        whole = bytes(raw)
+        start = _MAP_HEADS[whole[0]]
+        count = whole[0] & 0x0F if start == 1 else int.from_bytes(whole[1:start])
+        flat = _items(b"\xdd" + (2 * count).to_bytes(4) + whole[start:])
+        return Raw(b"".join([whole[:start], *each_of(flat)]))
+
+    return convert_dict if word == "Dict" else lambda raw: Raw(_encode(each_of(_items(raw))))
+
+
+def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert]) -> Convert:
+    word, limits, *fields = shape
+    tag = [limits["tag_field"]] if "tag" in limits else []
+    targets: dict[str, tuple[str, Convert] | None] = {name: (name, _unchanged) for name in tag}
+    """By the name in the input: the name in the output, or None to drop the field."""
+    positions = [*tag, *names_in(shape)]
+
+    def convert(raw: Raw) -> Raw:
+        given: dict[str, Any]
+        if word == "Map":
+            given = fields_in(raw)
+        else:
+            given = {positions[at] if at < len(positions) else str(at): each for at, each in enumerate(_items(raw))}
+        made: dict[str, Raw] = {}
+        for name, value in given.items():
+            target = targets.get(name)
+            if name not in targets or (target is not None and target[0] != name and target[0] in given):
+                raise UnknownField(f"{path}.{name}")
+            if target is not None:
+                made[target[0]] = target[1](value)
+        return Raw(_encode(made if word == "Map" else list(made.values())))
+
+    inside = [*enclosing, lambda raw: convert(raw) if _is_instance(raw, shape) else raw]
+    before = {current_name(shape, name): (name, each) for name, _, each in old[2:]} if old is not None else {}
+    for name, _, each in fields:
+        old_name, old_shape = before.get(name, (name, None))
+        is_kept = old is None or name in before
+        targets[name] = (
+            (old_name, _compile(each, old_shape, f"{path}.{name}", inside) or _unchanged) if is_kept else None
+        )
+    if old is None:
+        targets |= dict.fromkeys(limits.get("removed", ()))
+        targets |= {former: targets[name] for former, name in limits.get("renamed", {}).items()}
+    return convert

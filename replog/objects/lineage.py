@@ -1,0 +1,294 @@
+"""The versions of one object that an application contains, and the conversions between them.
+
+Every node must run the same commands on the same state at each log index, whichever version of the
+application it has. So a version takes effect at one index (`replog.objects.versions`):
+
+- Before it, the recorded schema is authoritative. New code may hold the state under new names, but
+  attributes and fields that it added are *provisional*: their values depend on where this node
+  began to replay. Snapshots are written in the recorded schema, without them.
+- At that index, provisional values are reset and the migrations run.
+- Code that cannot run on the old state names its previous class, which is hosted until then.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import cached_property
+from hashlib import blake2b
+from itertools import count
+from typing import Any, NoReturn
+
+import msgspec
+from msgspec import Raw
+
+from replog.errors import IncompatibleSchema, SnapshotDamaged, UpgradePending, WrongClass
+from replog.objects import remedies
+from replog.objects.binding import Applying, check_object
+from replog.objects.calls import Method, encode, encode_in_order
+from replog.objects.conversion import Convert, UnknownField, downgrader, fields_in, upgrade_large, upgrader
+from replog.objects.declarations import declared, migrations_of
+from replog.objects.hosted import Hosted
+from replog.objects.replicated import Replicated, set_state
+from replog.objects.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, differences, split
+from replog.objects.shapes import Shape, shape_of
+from replog.objects.state import Attributes
+from replog.objects.versions import Stored
+from replog.system.interrupts import pass_on_ctrl_c
+from replog.text.escaping import readable
+
+
+class CallReader:
+    """Reads the calls that other versions of the application make to one method."""
+
+    def __init__(self, cls: type[Replicated], method: Method) -> None:
+        """Raises `WrongClass` for a declaration that does not fit the method."""
+        self.method = method
+        declaration = declared(inspect.getattr_static(cls, split(method.tag)[1]))
+        parameters: Shape = ["Map", declaration.limits(method.name, {name: name for name in method.parameters})]
+        for at, (name, info) in enumerate(method.infos.items()):
+            parameters.append([name, at not in method.command.optional, shape_of(info, with_declarations=True)])
+        result = shape_of(method.result_info, with_declarations=True)
+        self.schema = MethodSchema(method.tag, parameters, result, list(declaration.former))
+
+    @cached_property
+    def _upgrade(self) -> Convert:
+        return upgrader(self.schema.parameters, "")
+
+    def read(self, arguments: dict[str, Any]) -> msgspec.Struct | None:
+        """The call for `arguments` by their old names; None if some would be lost."""
+        try:
+            named = msgspec.msgpack.decode(self._upgrade(Raw(encode(arguments))))
+        except (TypeError, ValueError, RecursionError):  # msgspec's errors are among them
+            return None
+        return self.method.read_foreign(list(named.values()), list(named))
+
+
+class Generation:
+    """One class of an object. It holds the state from version `base` to `schema.version`."""
+
+    def __init__(self, hosted: Hosted, former: Iterable[str], until: int | None) -> None:
+        """`until` is the last version of a previous class. Raises `WrongClass`."""
+        self.hosted = hosted
+        cls = type(hosted.instance)
+        declaration = declared(cls)
+        # A previous class may derive from its successor, and inherit later migrations.
+        self.migrations = {at: each for at, each in migrations_of(cls).items() if until is None or at <= until}
+        top = until or max([declaration.base_version, *self.migrations])
+        self.base = next(at for at in count(top, -1) if at not in self.migrations or self.migrations[at].previous)
+        if self.base not in self.migrations and min(self.migrations, default=top) < self.base:
+            raise WrongClass(f"{cls.__name__}: the migration to version {self.base} is missing")
+        self.methods = {split(each.tag)[1]: each for each in hosted.methods.values()}
+        infos = dict(sorted(hosted.state.infos.items()))
+        state: Shape = ["Map", declaration.limits(cls.__name__, {name: name for name in infos})]
+        state += [[name, False, shape_of(info, with_declarations=True)] for name, info in infos.items()]
+        self._readers = {name: CallReader(cls, method) for name, method in self.methods.items()}
+        methods = {name: each.schema for name, each in self._readers.items()}
+        _check_unique(cls.__name__, {name: each.former for name, each in methods.items()})
+        initial = {name: _digest(value) for name, value in sorted(vars(hosted.instance).items())}
+        removed = sorted(set(declaration.removed) - set(methods))
+        self.schema = _as_decoded(ObjectSchema(top, state, initial, methods, list(former), removed))
+        self.state = bare(self.schema.state)
+
+    def method(self, tag: str) -> Method | None:
+        """The method of the same kind that takes over the calls with `tag`."""
+        method = self.methods.get(self.schema.method_name(split(tag)[1]) or "")
+        return method if method is not None and (method.kind == "command") == (":" in tag) else None
+
+    def schema_of(self, method: Method) -> MethodSchema:
+        return self.schema.methods[split(method.tag)[1]]
+
+    def reader(self, method: Method) -> CallReader:
+        return self._readers[split(method.tag)[1]]
+
+    def upgraded(self, attributes: Attributes, stored: Shape | None) -> Attributes:
+        """Convert attributes of the shape `stored`, if known. Raises `IncompatibleSchema`."""
+        if stored == self.state:
+            return attributes
+        state, found, problems = self.schema.state, {}, []
+        shapes = {name: shape for name, _, shape in state[2:]}
+        for name, raw in attributes.items():
+            now, path = current_name(state, name), f"{self.hosted.name}.{name}"
+            if now != name and (now in attributes or now in found):
+                problems.append(f"{path} and `{now}` are both stored, so it is not a rename; remove one of them")
+            elif now in shapes:
+                try:
+                    found[now] = upgrade_large(raw, shapes[now], path)
+                except UnknownField as error:
+                    problems.append(remedies.missing(str(error)))
+                except msgspec.DecodeError as error:
+                    problems.append(remedies.unreadable(f"{path}: {error}", self.schema.version))
+            elif name not in state[1].get("removed", ()):
+                problems.append(remedies.missing(path))
+        if problems:
+            raise IncompatibleSchema(problems)
+        return found
+
+    def downgraded(self, attributes: Attributes, stored: Shape | None) -> Attributes:
+        """Convert attributes to the shape `stored`, without provisional values.
+
+        If no shape is recorded, members may run a release that knows no declarations. They are
+        given the attributes under their former names.
+        """
+        if stored is None:
+            former = {new: old for old, new in self.schema.state[1].get("renamed", {}).items()}
+            return {former.get(name, name): raw for name, raw in attributes.items()}
+        if stored == self.state:
+            return attributes
+        return fields_in(downgrader(self.schema.state, stored)(Raw(encode(attributes))))
+
+    def detached(self, attributes: Attributes) -> Replicated:
+        """An object with this state that belongs to no node."""
+        cls = type(self.hosted.instance)
+        instance = cls.__new__(cls)
+        set_state(instance, self.hosted.state.decode(attributes))
+        return instance
+
+
+class Lineage:
+    """An object's classes, the newest first. Invariant: `active` holds the state."""
+
+    def __init__(self, name: str, instance: Replicated, by: Applying) -> None:
+        """Raises `WrongClass`."""
+        former = former_names(name, instance)
+        self.names = (name, *former)
+        self.generations = [Generation(Hosted(name, instance, by), former, None)]
+        while (first := (last := self.generations[-1]).migrations.get(last.base)) and first.previous:
+            try:
+                previous = first.previous()
+                check_object("previous", previous)
+            except Exception as error:
+                raise WrongClass(
+                    f"{first.function.__qualname__}: cannot create the previous object: {error}"
+                ) from error
+            self.generations.append(Generation(Hosted(name, previous, by), former, last.base - 1))
+        self.newest = self.active = self.generations[0]
+        if len(self.generations) > 1 and not hasattr(type(instance), "__getattr__"):
+            type(instance).__getattr__ = _missing_attribute  # type: ignore[attr-defined]
+
+    def at(self, version: int) -> Generation | None:
+        """The class that holds the state at `version`."""
+        return next((each for each in self.generations if each.base <= version <= each.schema.version), None)
+
+    def holding(self, stored: Stored | None) -> Generation:
+        """The class for a state that has passed `replog.objects.compatibility.refusals`."""
+        found = self.at(stored.version) if stored is not None else self.newest
+        assert found is not None
+        return found
+
+    def replace(self, generation: Generation, attributes: Attributes) -> Callable[[], None]:
+        """Decode a state and return the function that installs it. Raises `IncompatibleSchema`."""
+        try:
+            put = generation.hosted.replace(attributes)
+        except SnapshotDamaged as error:
+            cause = error.__cause__ if isinstance(error.__cause__, SnapshotDamaged) else error
+            raise IncompatibleSchema([remedies.unreadable(str(cause), generation.schema.version)]) from error
+
+        def install() -> None:
+            put()
+            if self.active is not generation:
+                set_state(self.active.hosted.instance, {})  # direct reads must not see a stale state
+            self.active = generation
+
+        return install
+
+    def follow(self, before: Stored | None, after: Stored | None, *, is_first: bool) -> bool:
+        """Bring the state in line with an announcement, and return whether `advance` is due.
+
+        `is_first` is true for the cluster's first announcement. Raises `IncompatibleSchema`.
+        """
+        if after is None:
+            return False
+        if before is None:
+            generation = self.holding(after)
+            if generation is self.active and (is_first or after.state is None):
+                return False
+            self.replace(generation, {})()  # until now, `advance` ran only on upgraded nodes
+            return True
+        if before.version == after.version and before.state in (None, after.state):
+            return False
+        if before.version != after.version or any(
+            each.kind == "added" for each in differences(before.state or [], self.active.schema.state, "")
+        ):
+            self.replace(*self.migrated(before, after.version))()
+        return True
+
+    def migrated(self, stored: Stored, target: int) -> tuple[Generation, Attributes]:
+        """The state without provisional values, and migrated to version `target`.
+
+        This works on a copy. Raises `IncompatibleSchema` if a migration fails.
+        """
+        generation, doing = self.active, f"encoding the state of {self.names[0]}"
+        try:
+            attributes: Attributes = generation.hosted.state.encode(generation.hosted.instance)
+            if stored.state is not None:
+                attributes = generation.upgraded(generation.downgraded(attributes, stored.state), stored.state)
+            for version in range(stored.version + 1, target + 1):
+                old, generation = generation, self.holding(stored._replace(version=version))
+                function = generation.migrations[version].function
+                doing = f"the migration {function.__qualname__} to version {version}"
+                if generation is old:
+                    function(instance := generation.detached(attributes))
+                else:
+                    instance = generation.detached(_carried_over(old, generation, attributes))
+                    function(instance, old.detached(attributes))
+                codec = generation.hosted.state
+                attributes = codec.encode(instance)
+                codec.check_restored(codec.survey(instance), attributes)
+        except BaseException as error:
+            pass_on_ctrl_c(error)
+            problem = f"{doing} failed: {type(error).__name__}: {readable(error)}; deploy a corrected version"
+            raise IncompatibleSchema([problem]) from error
+        return generation, attributes
+
+
+def _carried_over(old: Generation, new: Generation, attributes: Attributes) -> Attributes:
+    """The attributes that `new` can take from `old` as they are, or under a declared name."""
+    shapes = {name: shape for name, _, shape in new.schema.state[2:]}
+    found = {}
+    for name, _, shape in old.state[2:]:
+        now = current_name(new.schema.state, name)
+        if name in attributes and now in shapes and accepts(shapes[now], shape):
+            found[now] = upgrade_large(attributes[name], shapes[now], name)
+    return found
+
+
+def former_names(name: str, instance: Replicated) -> list[str]:
+    """The earlier names of the object `name`. Those of its class count if it is named after it."""
+    cls, binding = type(instance), instance._replog
+    return [*(binding.former if binding is not None else ()), *(declared(cls).former if name == cls.__name__ else ())]
+
+
+def check_names(lineages: Iterable[Lineage], removed: Iterable[str]) -> None:
+    """Raise `WrongClass` if two objects claim one name."""
+    _check_unique("objects", {each.names[0]: each.names[1:] for each in lineages} | {"removed(...)": set(removed)})
+
+
+def _check_unique(where: str, former: dict[str, Any]) -> None:
+    owners = {name: name for name in former}
+    for name, names in former.items():
+        for old in names:
+            if owners.setdefault(old, name) != name:
+                raise WrongClass(f"{where}: the name `{old}` is claimed by both {owners[old]} and {name}")
+
+
+def _digest(value: object) -> bytes:
+    with suppress(TypeError, ValueError):
+        return blake2b(encode_in_order(value), digest_size=8).digest()
+    return b""
+
+
+def _as_decoded(schema: ObjectSchema) -> ObjectSchema:
+    """`schema` as it compares after a trip through the log."""
+    return msgspec.msgpack.decode(encode(schema), type=ObjectSchema)
+
+
+def _missing_attribute(instance: Replicated, name: str) -> NoReturn:
+    binding = None if name.startswith(("__", "_replog")) else instance._replog
+    if binding is not None and binding.is_hosted and not vars(instance):
+        raise UpgradePending(
+            f"{binding.name} has not been migrated yet, so its previous class holds the state; use `read` until every"
+            " member is upgraded"
+        )
+    raise AttributeError(f"{type(instance).__name__!r} object has no attribute {name!r}", name=name, obj=instance)

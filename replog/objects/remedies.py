@@ -1,0 +1,72 @@
+"""The messages that tell a developer what to declare for an incompatible change."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from replog.objects.schema import Difference
+
+_ROLLED_BACK: Final = "If this is an older version of the application, start the newer one"
+
+
+def missing(path: str) -> str:
+    """For an attribute, field or parameter that the code lacks."""
+    owner, _, name = path.rpartition(".")
+    target = "method" if owner.endswith("()") else "class"
+    return (
+        f"{path} is stored, but the code does not have it. Declare @replog.renamed_from(new_name={name!r}) or"
+        f" @replog.removed({name!r}) on its {target}. {_ROLLED_BACK}"
+    )
+
+
+def missing_object(name: str) -> str:
+    """For an object that the node does not host."""
+    return (
+        f"the object {name} is stored, but the code does not have it. Declare @replog.renamed_from({name!r}) on its"
+        f" class, or replog.named(..., renamed_from={name!r}); to discard it, add replog.removed({name!r}) to the"
+        f" node's objects. {_ROLLED_BACK}"
+    )
+
+
+def missing_method(name: str) -> str:
+    """For a command or query that callers may use."""
+    old = name.rpartition(".")[2]
+    return (
+        f"the cluster uses {name}, which this version of the application does not have. Declare"
+        f" @replog.renamed_from({old!r}) on its successor, or @replog.removed({old!r}) on the class once nothing calls"
+        f" it and every node has taken a snapshot since. {_ROLLED_BACK}"
+    )
+
+
+def removed_but_logged(name: str) -> str:
+    """For a call in the log of a command that is declared as removed."""
+    return (
+        f"{name} is declared as removed, but the log has a call of it that this node must replay. Keep the command, or"
+        " start the previous version and run `replog snapshot take` on each node first"
+    )
+
+
+def unreadable(problem: str, version: int) -> str:
+    """For state whose type has changed; `version` is that of the class."""
+    return (
+        f"{problem}. To change a type, keep the old class and declare @replog.migration({version + 1},"
+        " previous=OldClass)"
+    )
+
+
+def of_state(difference: Difference, version: int) -> str:
+    """For a difference in an object's attributes."""
+    if difference.kind == "missing":
+        return missing(difference.path)
+    if difference.kind == "required":
+        return f"{difference.path} is new, so stored values lack it; give it a default"
+    return unreadable(f"{difference.path} changed {difference.detail}", version)
+
+
+def of_parameters(difference: Difference) -> str:
+    """For a difference in a method's parameters."""
+    if difference.kind == "missing":
+        return missing(difference.path)
+    if difference.kind == "required":
+        return f"{difference.path} is new, so earlier calls lack it; give it a default"
+    return f"{difference.path} changed {difference.detail}; keep the old method, and give the changed one a new name"
