@@ -44,9 +44,12 @@ class SystemEntry(IntEnum):
     """A u16 follows: the `replog.cluster_version` of the entries after this one."""
     RECOVERY = 0x10
     """A u64 follows: the floor for `StateMachine.after_recovery`. From cluster version 3 on."""
+    END_SESSIONS = 0x11
+    """All client sessions end, because the cluster was restored. From cluster version 4 on."""
 
 
 _SYSTEM_ENTRIES: Final = frozenset(SystemEntry)
+END_SESSIONS: Final = bytes((SystemEntry.END_SESSIONS,))
 
 
 class UnknownEntryKind(MalformedMessage):
@@ -119,6 +122,8 @@ def encode_membership(membership: Membership) -> bytes:
         },
         "epoch": membership.epoch,
     }
+    if membership.origin:
+        value |= {"origin": membership.origin, "restored_at": membership.restored_at}
     return json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
 
 
@@ -150,6 +155,9 @@ def decode_membership(payload: bytes) -> Membership:
     auto_leave, epoch = value.get("auto_leave"), value.get("epoch")
     if not isinstance(auto_leave, bool) or type(epoch) is not int:
         raise MalformedMessage("membership: auto_leave is not a boolean or epoch is not an integer")
+    origin, restored_at = value.get("origin", ""), value.get("restored_at", 0)
+    if not isinstance(origin, str) or type(restored_at) is not int or not 0 <= restored_at < 2**63:
+        raise MalformedMessage("membership: origin is not a string or restored_at is not a time")
     return Membership(
         voters=_names(value, "voters"),
         voters_outgoing=_names(value, "voters_outgoing"),
@@ -158,6 +166,8 @@ def decode_membership(payload: bytes) -> Membership:
         auto_leave=auto_leave,
         members=members,
         epoch=epoch,
+        origin=origin,
+        restored_at=restored_at,
     )
 
 

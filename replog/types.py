@@ -97,7 +97,7 @@ class PageOfEpoch(Page):
     """A page tagged with the cluster epoch, because indexes can be reused after a recovery."""
 
     epoch: int = 0
-    """The membership's epoch."""
+    """The membership's `history`."""
 
     @classmethod
     def of(cls, page: Page, epoch: int) -> PageOfEpoch:
@@ -176,7 +176,16 @@ class Membership:
     members: Mapping[NodeId, Member] = field(default_factory=dict)
     """The details of every voter and learner, by node id."""
     epoch: int = 0
-    """Incremented only by recovery from quorum loss. Peers with an older epoch are fenced."""
+    """Incremented by recovery from quorum loss and by a restore. Older peers are fenced."""
+    origin: str = ""
+    """For a cluster that was restored from a backup: identifies the backup and the point in it."""
+    restored_at: int = 0
+    """The time of that restore, in microseconds since the Unix epoch."""
+
+    @property
+    def history(self) -> int:
+        """Changes with each recovery and restore, after which indexes may name other entries."""
+        return self.epoch + self.restored_at
 
     @property
     def is_joint(self) -> bool:

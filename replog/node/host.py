@@ -41,7 +41,7 @@ from replog.statemachine import VersionedStateMachine
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.text.loggers import named_logger, say_left_out
 from replog.transport import Identity, PeerTransport, WireLimits
-from replog.types import Membership, NodeId
+from replog.types import NodeId
 
 logger = named_logger("replog")
 
@@ -57,14 +57,16 @@ _PEERS_PART: Final = 8
 _ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bound here
 
 
-def _advertised(cluster: ClusterConfig, membership: Membership, config: NodeConfig) -> str:
+def _advertised(cluster: ClusterConfig, replica: Replica, config: NodeConfig) -> str:
     """The advertised address, or empty for the bound one. Raises `ConfigError`."""
     if config.advertise_address:
         return config.advertise_address
     bind_address = config.peer_bind_address or config.bind_address
     if bind_address.rpartition(":")[0] not in _ALL_ADDRESSES:
         return ""
-    member = membership.members.get(config.node_id)
+    if moved := replica.relocation.addresses.get(config.node_id):
+        return moved
+    member = replica.core.membership.members.get(config.node_id)
     listed = member.address if member is not None and member.address else cluster.initial_members.get(config.node_id)
     if listed is None:
         raise ConfigError("advertise_address", "", f"host:port, as others cannot reach this node at {bind_address}")
@@ -100,7 +102,8 @@ class Host:
             members_fingerprint=cluster.members_fingerprint(),
             incarnation=replica.storage.recovered.incarnation,
             epoch=replica.core.membership.epoch,
-            address=_advertised(cluster, replica.core.membership, config),
+            origin=lambda: replica.core.membership.origin,
+            address=_advertised(cluster, replica, config),
             state_machine=machine_name(machine),
             commands=machine.known_commands() if isinstance(machine, VersionedStateMachine) else b"",
             on_application_seen=self._application_seen,

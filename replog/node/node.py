@@ -502,7 +502,7 @@ class Node(ObjectAccess):
     async def _applied_page(self, since: Index, seconds: float) -> Page:
         """See `Feed.page`."""
         page = await self._feed.page(since, seconds)
-        return PageOfEpoch.of(page, self._group.started().replica.core.membership.epoch)
+        return PageOfEpoch.of(page, self._group.started().replica.core.membership.history)
 
     def _newest_index(self) -> Index:
         return self.applied_index

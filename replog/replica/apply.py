@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from replog.codec import decode_cluster_version, decode_membership, decode_recovery
+from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership, decode_recovery
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
 from replog.replica.guards.state_digest import StateDigests
@@ -227,6 +227,8 @@ class Applier:
                     self._application.set_cluster_version(version, index)
             elif (floor := decode_recovery(payload)) is not None:
                 self._application.after_recovery(floor, index)
+            elif payload == END_SESSIONS:
+                self.sessions.end_all()
             elif payload.startswith(VERSIONS):
                 self._application.announce(payload[len(VERSIONS) :])
             else:

@@ -10,6 +10,7 @@ from replog.raft.events import Event, MembershipChanged, RemovedFromMembership
 from replog.replica.effects import Effect, SetPeers
 from replog.replica.guards.incarnations import Incarnations
 from replog.replica.pending.reads import PendingReads
+from replog.replica.relocation import Relocation
 from replog.types import Membership, NodeId
 
 
@@ -22,6 +23,7 @@ class Members:
         core: RaftCore,
         incarnations: Incarnations,
         reads: PendingReads,
+        relocation: Relocation,
         recovered: Iterable[Membership],
     ) -> None:
         """`recovered`: the memberships that are on the disk."""
@@ -43,6 +45,7 @@ class Members:
         self._core = core
         self._incarnations = incarnations
         self._reads = reads
+        self._relocation = relocation
 
     def on_events(self, events: Sequence[Event]) -> Iterator[Effect]:
         for event in events:
@@ -74,7 +77,8 @@ class Members:
 
     def announce(self) -> Iterator[Effect]:
         """Update the transport's peers. They include removed nodes until those are notified."""
-        addresses = {node: member.address for node, member in sorted(self._core.peers.items())}
+        moved = self._relocation.addresses
+        addresses = {node: moved.get(node, member.address) for node, member in sorted(self._core.peers.items())}
         if addresses != self.announced:
             self.announced = addresses
             yield SetPeers(addresses)

@@ -128,7 +128,8 @@ class Proposals:
         if numbers.opens and self._core.is_leader and session not in sessions:
             now = self._clock.now(self._core.term)
             change = Change(Operation.OPEN, session, numbers.drawn)
-            refusal = sessions.refusal(session, numbers.drawn, now) or self._append(
+            is_restored = bool(self._applier.membership.origin)
+            refusal = sessions.refusal(session, numbers.drawn, now, is_restored=is_restored) or self._append(
                 EntryKind.SYSTEM, [encode_changes([change])]
             )
             if refusal is not None:

@@ -57,6 +57,7 @@ from replog.replica.peer_messages import PeerMessages
 from replog.replica.pending.reads import PendingReads
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
+from replog.replica.relocation import Relocation
 from replog.replica.requests import take_requests
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
@@ -146,11 +147,13 @@ class Replica:
         self._proposals = Proposals(config.node, self.core, self._entries, self._applier, self.quarantine, self._clock)
         self.announcer = Announcer(config.node, self.core, storage, self.application, self._applier, self._proposals)
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
+        self.relocation = Relocation(self.core, config.node.node_id, found.moved_addresses)
         self.members = Members(
             config.node.node_id,
             self.core,
             self.incarnations,
             self._pending_reads,
+            self.relocation,
             (base, *dict(found.memberships).values()),
         )
         self.read_rounds = ReadRounds(
@@ -381,6 +384,8 @@ class Replica:
         yield from self.snapshots.tick()
         self._clock.is_stopped = self.core.is_leader and not self.core.hears_quorum(self._grace_ticks)
         self.members.tick()
+        if self.relocation.addresses:
+            yield from self.relocation.tick(self.applied_index, self._applier.membership)
         yield from self.members.announce()
         self.bootstrap.tick(now_ticks)
         yield from self.state_repair.tick(now_ticks, self.snapshots.index)

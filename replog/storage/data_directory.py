@@ -5,6 +5,7 @@
     lock                                    held while the node runs
     hard_state                              `replog.storage.hard_state`
     applied                                 `replog.storage.applied_mark`
+    addresses                               `replog.storage.moved_addresses`; only during a move
     wal/<20 digits>.wal                     `replog.wal`; sequence number = Raft index
     snapshots/<20 digits>-<term>.snap       `replog.storage.snapshots`
 
@@ -42,7 +43,7 @@ from replog.errors import (
     WalDamaged,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
-from replog.storage import applied_mark
+from replog.storage import applied_mark, moved_addresses
 from replog.storage.batches import append_several
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed
@@ -67,7 +68,8 @@ _FEW_BLOCKS_BYTES = range(1024, 32 * 1024)
 """Write sizes that gain from `zero_ahead`. Smaller ones rarely enter a new block."""
 
 
-def _draw_incarnation() -> int:
+def new_incarnation() -> int:
+    """A random id for a data directory."""
     return secrets.randbelow(2**63 - 1) + 1
 
 
@@ -119,6 +121,7 @@ class DiskStorage:
             met=stored.met,
             cluster_version=stored.cluster_version,
             applied=applied_mark.load(fs, directory, stored),
+            moved_addresses=opened.moved_addresses,
         )
         self._draw_incarnation = draw_incarnation
         self._repairs = tuple(log_repairs(self._log.recovery, self.recovered.maybe_promised))
@@ -134,7 +137,7 @@ class DiskStorage:
         node: NodeConfig,
         fs: FileSystem = OS_FILE_SYSTEM,
         *,
-        draw_incarnation: Callable[[], int] = _draw_incarnation,
+        draw_incarnation: Callable[[], int] = new_incarnation,
         draw_run_key: Callable[[], int] = _draw_run_key,
         prepare_segments: bool = True,
         check_snapshot: Callable[[BinaryIO], None] | None = None,
@@ -232,6 +235,8 @@ class DiskStorage:
                 self._append(write)
             elif write.applied is not None:
                 applied_mark.store(self._fs, self.directory, self._kept.state, write.applied)
+            elif write.is_move_complete:
+                moved_addresses.remove(self._fs, self.directory)
         except StorageError as error:
             self._failure = self._failure or error
             raise

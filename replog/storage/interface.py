@@ -6,8 +6,8 @@ All implementations pass the same test suite. Calls are synchronous and not conc
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import BinaryIO, NamedTuple, Protocol
 
 from msgspec import Struct
@@ -23,6 +23,7 @@ from replog.types import (
     HardState,
     Index,
     Membership,
+    NodeId,
     Numbers,
     SnapshotMeta,
     SnapshotWriter,
@@ -75,6 +76,8 @@ class Recovered:
     """The highest one that an entry or snapshot here has had. It rises while this is open."""
     applied: AppliedMark | None = None
     """The last `Write.applied` that has survived. It is final only if the previous run wrote it."""
+    moved_addresses: Mapping[NodeId, str] = field(default_factory=dict)
+    """Addresses that were changed offline, and that the membership may not have yet."""
 
 
 class Write(Struct, frozen=True, kw_only=True):
@@ -99,6 +102,8 @@ class Write(Struct, frozen=True, kw_only=True):
     """Record the log's current end in the hard state, so that a later loss is detected."""
     is_restored: bool = False
     """Peers know of votes or entries that this directory lacks, so it needs a new incarnation."""
+    is_move_complete: bool = False
+    """The membership has `Recovered.moved_addresses`, so they are removed. A write of its own."""
     applied: AppliedMark | None = None
     """A hint for the next start, in a write of its own. It need not be durable, or kept at all."""
 

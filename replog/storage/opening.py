@@ -34,32 +34,45 @@ from replog.errors import (
     HardStateDamaged,
     IdentityMismatch,
     MalformedMessage,
+    StorageError,
     WalDamaged,
     WalEntriesLost,
 )
 from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, join
 from replog.storage import hard_state as hard_state_file
+from replog.storage import moved_addresses, staging
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.truncation_bound import possible_end
-from replog.types import EntryFrames, EntryKind, Index, Membership, SnapshotMeta, Term
+from replog.types import EntryFrames, EntryKind, Index, Membership, NodeId, SnapshotMeta, Term
 from replog.wal.format.header import HEADER_BYTES
 
-WAL_DIRECTORY = "wal"
-SNAPSHOT_DIRECTORY = "snapshots"
+WAL_DIRECTORY = staging.WAL_DIRECTORY
+SNAPSHOT_DIRECTORY = staging.SNAPSHOT_DIRECTORY
+RECOVERY_ENTRIES = 3
+"""The number of entries that `replog.storage.quorum_recovery` appends."""
 _READ_BYTES = 1 << 20
 
 
 def lock_directory(fs: FileSystem, directory: str) -> Lock:
-    """Lock the directory exclusively. Raises `DirectoryLocked` or another `StorageError`."""
+    """Lock the directory exclusively, and complete or undo an interrupted restore.
+
+    Raises `DirectoryLocked` or another `StorageError`.
+    """
     try:
-        return fs.lock(join(directory, LOCK_NAME))
+        lock = fs.lock(join(directory, LOCK_NAME))
+        try:
+            staging.resume(fs, directory)
+        except BaseException:
+            lock.release()
+            raise
     except LockHeld as held:
         raise DirectoryLocked(directory, held.pid) from None
     except OSError as error:
         raise storage_error(error, f"{directory}: opening the data directory") from error
+    return lock
 
 
 @dataclass(slots=True, kw_only=True)
@@ -71,6 +84,7 @@ class Opened:
     log: wal.Log
     terms: tuple[tuple[Index, Term], ...]
     memberships: tuple[tuple[Index, Membership], ...]
+    moved_addresses: dict[NodeId, str]
 
 
 def wal_options(cluster: ClusterConfig, node: NodeConfig, *, prepare_next: bool = True) -> wal.WalOptions:
@@ -101,6 +115,8 @@ def open_directory(
     from replog.compat import migration  # it imports this module
 
     path = join(directory, WAL_DIRECTORY)
+    if staging.is_interrupted(fs, directory):  # an empty node could found an empty cluster
+        raise StorageError(f"{directory}: a restore into this directory was interrupted; run it again")
     if not hard_state_file.exists(fs, directory):
         _create(fs, directory, cluster, node, options, draw_incarnation)
     try:
@@ -115,6 +131,7 @@ def open_directory(
     except OSError as error:
         raise storage_error(error, f"{directory}: syncing the directory") from error
     check_identity(directory, stored, cluster.cluster_id, node.node_id)
+    moved = moved_addresses.load(fs, directory)
     snapshots = SnapshotStore.open(fs, join(directory, SNAPSHOT_DIRECTORY), node.snapshots_retained)
     newest = snapshots.newest()
     if newest is not None and check_snapshot is not None:
@@ -136,6 +153,9 @@ def open_directory(
         stored = _finish_install(fs, directory, stored, log, newest, codec)
         check_ends(path, log.first_sequence, log.last_sequence, newest, snapshots)
         terms, memberships = read_log(log, codec)
+        if _is_partial_recovery(stored, terms, memberships, log.last_sequence):
+            log.truncate_behind(terms[-1][0] - 1)
+            terms, memberships = terms[:-1], memberships[:-1]
         check_terms(directory, stored, newest, terms)
         migration.remove_originals(fs, directory)
         membership = memberships[-1][1] if memberships else newest.membership if newest is not None else None
@@ -143,7 +163,9 @@ def open_directory(
     except BaseException:
         log.close()
         raise
-    return Opened(stored=stored, snapshots=snapshots, log=log, terms=terms, memberships=memberships)
+    return Opened(
+        stored=stored, snapshots=snapshots, log=log, terms=terms, memberships=memberships, moved_addresses=moved
+    )
 
 
 def _create(
@@ -221,6 +243,25 @@ def _finish_install(
     stored = replace(stored, installing=None)
     hard_state_file.store(fs, directory, stored)
     return stored
+
+
+def _is_partial_recovery(
+    stored: StoredHardState,
+    terms: tuple[tuple[Index, Term], ...],
+    memberships: tuple[tuple[Index, Membership], ...],
+    last_index: Index,
+) -> bool:
+    """Whether a power failure has cut off the last entries of a quorum recovery.
+
+    Keeping its membership without them would reuse lost revisions. Only a recovery begins a term
+    with a membership, and the node's next election leaves that term. Releases before cluster
+    version 3 wrote nothing but the membership.
+    """
+    if not memberships or stored.cluster_version == VERSION_2:
+        return False
+    index, membership = memberships[-1]
+    is_recovery = terms[-1] == (index, stored.hard_state.term) and membership.voters == (stored.node_id,)
+    return is_recovery and membership.epoch > stored.epoch and last_index < index + RECOVERY_ENTRIES - 1
 
 
 def _begin_run(

@@ -16,12 +16,13 @@ old epoch, so the handshake fences them whatever their term.
 
 Two more entries follow in the same write. A RECOVERY entry makes the state machine move its
 counters beyond those of the lost history (`StateMachine.after_recovery`). It needs cluster version
-3, so the entry before it raises the version, which the only member supports.
+3, so the entry before it raises the version, which the only member supports. If a power failure
+keeps only some of the three, the next open removes them (`replog.storage.opening`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from time import time_ns
@@ -38,20 +39,22 @@ from replog.codec import (
     encode_recovery,
 )
 from replog.compat import format_1, migration
-from replog.config import ClusterConfig, NodeConfig, check_address
+from replog.config import ClusterConfig, NodeConfig, check_address, check_name
 from replog.errors import (
     CommittedEntriesLost,
+    ConfigError,
     MalformedMessage,
     UnknownNode,
     WalDamaged,
     WalMissing,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
+from replog.storage import moved_addresses
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import Write
-from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, check_ends, lock_directory
+from replog.storage.opening import RECOVERY_ENTRIES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, check_ends, lock_directory
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import newest_usable
 from replog.text.escaping import escape, quote
@@ -155,6 +158,7 @@ class _Survey:
     last_term: Term
     cut_bytes: int
     cluster: ClusterConfig
+    moved: Mapping[NodeId, str]
     snapshot_alone: bool
 
 
@@ -191,19 +195,59 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
     storage = DiskStorage.open(plan.directory, survey.cluster, node, fs, prepare_segments=False)
     try:
         member = Member(address=plan.address, incarnation=storage.recovered.incarnation)
-        membership = Membership(voters=(plan.node_id,), members={plan.node_id: member}, epoch=plan.epoch)
+        membership = Membership(
+            voters=(plan.node_id,),
+            members={plan.node_id: member},
+            epoch=plan.epoch,
+            origin=plan.former.origin,
+            restored_at=plan.former.restored_at,
+        )
         index = storage.last_index + 1
         codec = EntryFrameCodec.of(survey.cluster)
         has_entries = storage.last_index >= storage.first_index
         time = storage.read_frames(index - 1, index - 1, 1).origins[-1].time if has_entries else 0
         frames = codec.encode(index, plan.term, EntryKind.MEMBERSHIP, [encode_membership(membership)], time)
-        floor = max(_FLOOR_MIN, time_ns() // 1_000)
-        marks = [encode_cluster_version(VERSION_3), encode_recovery(floor)]
+        marks = [encode_cluster_version(VERSION_3), encode_recovery(recovery_floor())]
+        assert 1 + len(marks) == RECOVERY_ENTRIES
         after = codec.encode(index + 1, plan.term, EntryKind.SYSTEM, marks, time)
         storage.persist(Write(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after)))
+        storage.persist(Write(is_move_complete=True))
     finally:
         storage.close()
     return LostQuorumRecovery(index=index, term=plan.term, membership=membership)
+
+
+def recovery_floor() -> int:
+    """The argument of `StateMachine.after_recovery`: the Unix time in microseconds."""
+    return max(_FLOOR_MIN, time_ns() // 1_000)
+
+
+def record_move(
+    directory: str, addresses: Mapping[NodeId, str], *, dry_run: bool = False, fs: FileSystem = OS_FILE_SYSTEM
+) -> dict[NodeId, tuple[str, str]]:
+    """Give the members of a stopped cluster new addresses. Call it for each node's directory.
+
+    Returns the old and new address of each member that this directory knows of. Raises
+    `ConfigError`, `DirectoryLocked`, and the errors of `DiskStorage.open`.
+    """
+    for node, address in addresses.items():
+        check_name("addresses", node)
+        check_address(f"addresses.{node}", address)
+    with _locked(fs, directory):
+        try:
+            survey = _survey(fs, directory, with_moves=False)  # a corrupt file is replaced
+        except OSError as error:
+            raise storage_error(error, f"{directory}: reading the data directory") from error
+        members = survey.membership.members if survey.membership is not None else {}
+        # Unknown names are allowed: this log may lack the entry that added them.
+        if missing := sorted({*members, survey.stored.node_id} - addresses.keys()):
+            allowed = f"an address for every member, even if it is unchanged; missing: {', '.join(missing)}"
+            raise ConfigError("addresses", dict(addresses), allowed)
+        if len(set(addresses.values())) != len(addresses):
+            raise ConfigError("addresses", dict(addresses), "a different address for each node")
+        if not dry_run:
+            moved_addresses.store(fs, directory, addresses)
+    return {node: (member.address, addresses[node]) for node, member in members.items()}
 
 
 def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: _Survey) -> None:
@@ -245,6 +289,7 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
         raise UnknownNode(node_id, former.nodes)
     if address is not None:
         check_address("address", address)
+    address = address or survey.moved.get(node_id)
     promised = max(stored.maybe_promised, stored.durable_index)
     return LostQuorumPlan(
         directory=directory,
@@ -263,7 +308,7 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
     )
 
 
-def _survey(fs: FileSystem, directory: str) -> _Survey:
+def _survey(fs: FileSystem, directory: str, *, with_moves: bool = True) -> _Survey:
     """Read everything, change nothing."""
     stored, is_format_1 = migration.load_hard_state(fs, directory), migration.is_format_1(fs, directory)
     newest = newest_usable(fs, join(directory, SNAPSHOT_DIRECTORY))
@@ -317,6 +362,7 @@ def _survey(fs: FileSystem, directory: str) -> _Survey:
         last_term=last_term,
         cut_bytes=inspection.cut.bytes_behind if inspection.cut is not None else 0,
         cluster=cluster,
+        moved=moved_addresses.load(fs, directory) if with_moves else {},
         snapshot_alone=snapshot_alone,
     )
 

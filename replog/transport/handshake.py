@@ -14,6 +14,9 @@ id. It is also refused if it may have forgotten what it promised:
 The initial membership only keeps unrelated clusters apart. It is not compared for a peer that has a
 log and its recorded incarnation, so operators may edit `initial_members` later.
 
+A cluster that was restored from a backup accepts only nodes of the same restore (`origin`), and
+nodes without a log. The origin is sent as one of the shared settings, so every release compares it.
+
 Finally, a peer must support the cluster version that this node has logged.
 """
 
@@ -69,6 +72,8 @@ def _ignore_application(_node: NodeId, _state_machine: str, _commands: bytes) ->
 
 _KEYS_READ_MAX: Final = 64
 _NAME_CHARACTERS_MAX: Final = 4000
+_ORIGIN: Final = "restored_from"
+_NOT_RESTORED: Final = "(nothing)"
 _A_MEMBER: Final = "a member of the cluster"
 """Sent to non-members. The refused node compares this text, so it is part of the protocol."""
 _OF_PROMISES: Final = frozenset({"run", "acknowledged"})
@@ -92,6 +97,8 @@ class Identity:
     """The commands that this version of the application supports, if it is versioned."""
     on_application_seen: Callable[[NodeId, str, bytes], None] = _ignore_application
     """Called with the `state_machine` and `commands` of each accepted peer."""
+    origin: Callable[[], str] = str
+    """The membership's `origin`; empty unless the cluster was restored from a backup."""
     required_version: Callable[[], int] = lambda: VERSION_2
     """The cluster version that peers must support."""
     supported_version: Callable[[], int] = lambda: NEWEST_VERSION
@@ -140,7 +147,7 @@ class Identity:
             version=PROTOCOL_VERSION,
             oldest_version=OLDEST_VERSION,
             cluster_id=self.cluster_id,
-            fingerprint=self.fingerprint,
+            fingerprint=f"{self.fingerprint} {_ORIGIN}={origin}" if (origin := self.origin()) else self.fingerprint,
             members_fingerprint="" if target in self._not_shown else self.members_fingerprint,
             source=self.node_id,
             target=target,
@@ -195,12 +202,15 @@ class Identity:
         ):
             if found != expected:
                 return self._refused(field, found, expected)
-        if hello.fingerprint != self.fingerprint:
-            return self._refused(*first_difference("fingerprint", hello.fingerprint, self.fingerprint))
+        fingerprint, _, origin = hello.fingerprint.partition(f" {_ORIGIN}=")
+        if fingerprint != self.fingerprint:
+            return self._refused(*first_difference("fingerprint", fingerprint, self.fingerprint))
         theirs, ours = hello.members_fingerprint, self.members_fingerprint
         is_proven = not hello.joining and self._is_recorded(hello.source, hello.incarnation)
         if theirs and ours and theirs != ours and not is_proven:
             return self._refused(*first_difference("members_fingerprint", theirs, ours))
+        if origin != self.origin() and not (hello.joining or self.joining()):
+            return self._refused(_ORIGIN, origin or _NOT_RESTORED, self.origin() or _NOT_RESTORED)
         if hello.source == self.node_id:
             return self._refused("source", hello.source, "an id other than this node's")
         refused = self._judge_run(hello.source, hello)
@@ -223,7 +233,9 @@ class Identity:
 
     def refused_by(self, node: NodeId, refused: pb.Refused) -> None:
         """Learn what we can from being refused by `node`."""
-        if not refused.incarnation or refused.field in {"cluster_id", "target", "version"}:
+        if not refused.incarnation or refused.field in {"cluster_id", "target", "version", _ORIGIN}:
+            return
+        if self._may_be_foreign(node):
             return
         if refused.field.startswith(("initial_members.", "members_fingerprint")):
             # Do not note its incarnation: a leader would record it, and so admit a foreign node.
@@ -249,6 +261,14 @@ class Identity:
         elif refused.field in _OF_PROMISES and self.expected_incarnation(node) == refused.incarnation:
             self.on_restored(node, describe(refused))
 
+    def _may_be_foreign(self, node: NodeId) -> bool:
+        """Whether `node` may belong to an earlier restore of the same backup, with the same origin.
+
+        Such a node refuses our incarnation. Its own is noted only once it has accepted us, or a
+        leader would record it in place of the real member's.
+        """
+        return bool(self.origin()) and not self.expected_incarnation(node)
+
     def _is_recorded(self, node: NodeId, incarnation: int) -> bool:
         """Whether this node's log records `incarnation` as the data directory of `node`."""
         return incarnation != 0 and self.expected_incarnation(node) == incarnation
@@ -261,7 +281,8 @@ class Identity:
             if epoch < self.epoch and not joining:
                 return self._refused("epoch", epoch, self.epoch)
             return self._refused("source", node, _A_MEMBER)
-        self.on_incarnation_seen(node, incarnation)
+        if isinstance(shown, pb.Accepted) or not self._may_be_foreign(node):
+            self.on_incarnation_seen(node, incarnation)
         if not joining:
             self.on_log_seen(node)
         if expected and incarnation != expected:
@@ -302,6 +323,7 @@ def describe(refused: pb.Refused) -> str:
         **dict.fromkeys(
             _OF_PROMISES, "; the node's data directory was restored from an older copy: it must rejoin as a learner"
         ),
+        _ORIGIN: "; the nodes were not restored from the same backup and point, or one is a member of the old cluster",
         "epoch": "; one of the two nodes was fenced when the cluster was recovered: "
         "wipe the one with the lower epoch and let it rejoin",
     }.get(refused.field, "")

@@ -13,7 +13,7 @@ consensus ends.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from replog.errors import MembershipRefused
 from replog.types import Member, Membership, NodeId
@@ -94,14 +94,7 @@ def enter_joint(current: Membership, changes: Sequence[MembershipChange], *, aut
         raise MembershipRefused("the membership is already joint")
     if not current.voters:
         raise MembershipRefused("a membership without voters cannot become joint")
-    both = Membership(
-        voters=current.voters,
-        voters_outgoing=current.voters,
-        learners=current.learners,
-        auto_leave=auto_leave,
-        members=current.members,
-        epoch=current.epoch,
-    )
+    both = replace(current, voters_outgoing=current.voters, learners_next=(), auto_leave=auto_leave)
     return _apply(both, changes)
 
 
@@ -182,12 +175,12 @@ def _with_members(
 ) -> Membership:
     """A membership with sorted tuples, and with exactly the members they name."""
     named = sorted({*voters, *outgoing, *learners, *learners_next})
-    return Membership(
+    return replace(
+        current,
         voters=tuple(sorted(voters)),
         voters_outgoing=tuple(sorted(outgoing)),
         learners=tuple(sorted(learners)),
         learners_next=tuple(sorted(learners_next)),
         auto_leave=auto_leave,
         members={node: members.get(node) or Member(address="") for node in named},
-        epoch=current.epoch,
     )

@@ -274,6 +274,11 @@ class Sessions:
             elif session in self._sessions:
                 self._acknowledge(session, value)
 
+    def end_all(self) -> None:
+        """Expire every session: their clients may hold results that a restore has undone."""
+        for session in list(self._sessions):
+            self._end(session)
+
     def _open(self, session: int, drawn: Time) -> None:
         """Open the session, unless it may have expired before."""
         if session < CLIENT_SESSION_MIN or drawn < self._drawn_min:
@@ -298,11 +303,14 @@ class Sessions:
             return None
         return oldest
 
-    def refusal(self, session: int, drawn: Time, now: Time) -> ReplogError | None:
-        """Why a leader should not log the commands that would open this session at `now`."""
+    def refusal(self, session: int, drawn: Time, now: Time, *, is_restored: bool = False) -> ReplogError | None:
+        """Why a leader should not log the commands that would open this session at `now`.
+
+        `is_restored`: the cluster was restored from a backup, which has set its time back.
+        """
         if session in self._sessions:
             return None
-        if drawn < self._drawn_min:
+        if drawn < self._drawn_min or (is_restored and drawn > now + self.limits.idle_ms_min):
             return self._expired(now)
         if drawn > now + self.limits.idle_ms_min:
             # A partitioned leader may have reported a future time. It must be bounded, because once
