@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from time import sleep, thread_time
 from typing import BinaryIO, Final, TypeVar
@@ -124,6 +124,23 @@ class StoreSnapshot:
             raise SnapshotDamaged(
                 f"the item of key {versions[at].key[:64]!r} at revision {versions[at].revision} has changed in memory"
             )
+
+
+def write_state(sink: BinaryIO, head: Head, items: Iterable[Item]) -> None:
+    """Write a snapshot body with the `head.count` items of another store."""
+    sink.write(_MAGIC)
+    _write_block(sink, head)
+    block: list[Item] = []
+    size_bytes = 0
+    for item in items:
+        block.append(item)
+        size_bytes += len(item.key) + len(item.value)
+        if size_bytes >= _BLOCK_BYTES:
+            _write_block(sink, block)
+            block, size_bytes = [], 0
+    if block:
+        _write_block(sink, block)
+    sink.write(_LENGTH.pack(0))
 
 
 def _write_block(sink: BinaryIO, content: Head | list[Item]) -> None:

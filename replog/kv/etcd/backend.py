@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Coroutine, Generator
 from contextlib import closing, suppress
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
@@ -57,6 +57,11 @@ _LEADERLESS_POLLS: Final = 4
 """Checks without a leader after which a stream that requires one fails."""
 
 
+@cache
+def _cluster_number(cluster_id: str, restored_at: int) -> int:
+    return number_of(f"{cluster_id} {restored_at}" if restored_at else cluster_id)
+
+
 class Backend:
     """The state and operations that the services share. `EtcdApi` adds the services themselves."""
 
@@ -68,13 +73,8 @@ class Backend:
         bytes_max = node.config.caller_bytes_max
         assert isinstance(node._query_waiters, WatchHub)
         self.hub = node._query_waiters
-        self.cluster_number = number_of(node.cluster.cluster_id)
         self.member_number = number_of(node.config.node_id)
         self.request_seconds_max = 5.0 + 2 * node.cluster.election_timeout_ticks_max * node.cluster.tick_ms / 1000
-        self.header_begins = pb.ResponseHeader(
-            cluster_id=self.cluster_number, member_id=self.member_number
-        ).SerializeToString()
-        """The encoded fields that all response headers share."""
         self.query_time = TaskBudget()
         self.answers = Quota("responses being assembled", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
@@ -120,6 +120,17 @@ class Backend:
             for member, kind in self.store.alarms
             if 0 <= member < 2**64 and kind in pb.AlarmType.values()
         )
+
+    @property
+    def cluster_number(self) -> int:
+        """As in etcd, a restore changes it. Clients then forget the terms that they have seen."""
+        return _cluster_number(
+            self.node.cluster.cluster_id, self.node._group.started().replica.core.membership.restored_at
+        )
+
+    def header_begins(self) -> bytes:
+        """The encoded fields that all response headers share."""
+        return pb.ResponseHeader(cluster_id=self.cluster_number, member_id=self.member_number).SerializeToString()
 
     def header(self, revision: int | None = None) -> pb.ResponseHeader:
         return pb.ResponseHeader(

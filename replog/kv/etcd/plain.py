@@ -5,7 +5,7 @@ It matches the generated code, but is faster for batches of messages that differ
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 from replog.kv.commands import PUT
@@ -95,21 +95,22 @@ def key_of(request: bytes) -> bytes:
 class Headers:
     """Encodes header-only responses. Within a run of 128 revisions they differ in one byte."""
 
-    def __init__(self, begins: bytes) -> None:
-        """`begins` holds the encoded header fields that never change."""
-        self._begins = begins
+    def __init__(self, begins: bytes | Callable[[], bytes]) -> None:
+        """`begins` holds the encoded cluster and member ids. A function is called for each run."""
+        self._read_begins = begins if callable(begins) else lambda: begins
         self._run = self._term = -1
         self._front = self._back = b""
 
     def answer(self, revision: int, term: int) -> bytes:
         """Encode a message whose only field is the header."""
         if revision < 0x80:
-            header = b"%b\x18%b\x20%b" % (self._begins, varint(revision), varint(term))
+            header = b"%b\x18%b\x20%b" % (self._read_begins(), varint(revision), varint(term))
             return b"\x0a%b%b" % (varint(len(header)), header)
         if revision >> 7 != self._run or term != self._term:
             self._run, self._term = revision >> 7, term
             self._back = b"%b\x20%b" % (varint(revision >> 7), varint(term))
-            self._front = b"\x0a%b%b\x18" % (varint(len(self._begins) + 2 + len(self._back)), self._begins)
+            begins = self._read_begins()
+            self._front = b"\x0a%b%b\x18" % (varint(len(begins) + 2 + len(self._back)), begins)
         return self._front + _LOW[revision & 0x7F | 0x80] + self._back
 
     def answers(self, first: int, count: int, term: int) -> list[bytes]:

@@ -1,1 +1,1 @@
-"""Export of the store as an etcd database: `buckets` has the schema, `bolt` the file format."""
+"""Export and import of etcd databases: `buckets` has the schema, `bolt` the file format."""

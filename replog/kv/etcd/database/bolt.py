@@ -27,19 +27,19 @@ from struct import Struct
 from typing import IO, Final
 
 PAGE_BYTES: Final = 4096
-_BRANCH, _LEAF, _META, _FREE = 1, 2, 4, 16
-_MAGIC: Final = 0xED0CDAED
-_VERSION: Final = 2
+BRANCH, LEAF, _META_PAGE, _FREE = 1, 2, 4, 16
+MAGIC: Final = 0xED0CDAED
+VERSION: Final = 2
 _FIRST_PAGE: Final = 3
 _BRANCH_CHILDREN_MIN: Final = 2
 """bbolt panics when it deletes from under a branch with a single child."""
 
-_head = Struct("<QHHI")
-_leaf_element = Struct("<IIII")
-_branch_element = Struct("<IIQ")
-_bucket = Struct("<QQ")
+HEAD = Struct("<QHHI")
+LEAF_ELEMENT = Struct("<IIII")
+BRANCH_ELEMENT = Struct("<IIQ")
+BUCKET = Struct("<QQ")
 """The root page, and a sequence counter that etcd does not use."""
-_meta = Struct("<IIII16sQQQ")
+META = Struct("<IIII16sQQQ")
 
 
 class _Page:
@@ -53,7 +53,7 @@ class _Page:
         """Of a leaf."""
         self.children: list[int] = []
         """The pages below a branch."""
-        self.size_bytes = _head.size
+        self.size_bytes = HEAD.size
 
 
 class BoltWriter:
@@ -69,15 +69,15 @@ class BoltWriter:
     def add_bucket(self, name: bytes, items: Iterable[tuple[bytes, bytes]]) -> None:
         """`items`: keys with their values, in the order of the keys."""
         assert not self._buckets or self._buckets[-1][0] < name
-        self._buckets.append((name, _bucket.pack(self._write_tree(items, 0), 0)))
+        self._buckets.append((name, BUCKET.pack(self._write_tree(items, 0), 0)))
 
     def finish(self) -> None:
         """Write the root bucket, the meta pages and the freelist."""
-        root = _bucket.pack(self._write_tree(self._buckets, 1), 0)
+        root = BUCKET.pack(self._write_tree(self._buckets, 1), 0)
         self._file.seek(0)
         for number in (0, 1):  # bbolt uses the newer meta page and overwrites the older
-            meta = _meta.pack(_MAGIC, _VERSION, PAGE_BYTES, 0, root, 2, self._pages, number)
-            self._write(number, _META, 0, meta + _checksum(meta).to_bytes(8, "little"))
+            meta = META.pack(MAGIC, VERSION, PAGE_BYTES, 0, root, 2, self._pages, number)
+            self._write(number, _META_PAGE, 0, meta + checksum(meta).to_bytes(8, "little"))
         self._write(2, _FREE, 0, b"")
 
     def _write_tree(self, items: Iterable[tuple[bytes, bytes]], kind: int) -> int:
@@ -86,7 +86,7 @@ class BoltWriter:
         branches: list[_Page] = []
         """From the leaves up."""
         for key, value in items:
-            item_bytes = _leaf_element.size + len(key) + len(value)
+            item_bytes = LEAF_ELEMENT.size + len(key) + len(value)
             if leaf.keys and leaf.size_bytes + item_bytes > PAGE_BYTES:
                 self._add_child(branches, 0, leaf.keys[0], self._write_leaf(leaf, kind))
                 leaf = _Page()
@@ -106,7 +106,7 @@ class BoltWriter:
         if level == len(branches):
             branches.append(_Page())
         branch = branches[level]
-        item_bytes = _branch_element.size + len(key)
+        item_bytes = BRANCH_ELEMENT.size + len(key)
         if len(branch.keys) > _BRANCH_CHILDREN_MIN and branch.size_bytes + item_bytes > PAGE_BYTES:
             # The last child goes to the next page, so that this one never has a single child.
             last_key, last_child = branch.keys.pop(), branch.children.pop()
@@ -114,28 +114,28 @@ class BoltWriter:
             branch = branches[level] = _Page()
             branch.keys.append(last_key)
             branch.children.append(last_child)
-            branch.size_bytes += _branch_element.size + len(last_key)
+            branch.size_bytes += BRANCH_ELEMENT.size + len(last_key)
         branch.keys.append(key)
         branch.children.append(page)
         branch.size_bytes += item_bytes
 
     def _write_leaf(self, leaf: _Page, kind: int) -> int:
-        place = _leaf_element.size * len(leaf.keys)
+        place = LEAF_ELEMENT.size * len(leaf.keys)
         elements: list[bytes] = []
         contents: list[bytes] = []
         for key, value in zip(leaf.keys, leaf.values, strict=True):
-            elements.append(_leaf_element.pack(kind, place, len(key), len(value)))
+            elements.append(LEAF_ELEMENT.pack(kind, place, len(key), len(value)))
             contents += (key, value)
-            place += len(key) + len(value) - _leaf_element.size
-        return self._append(_LEAF, len(elements), b"".join(elements + contents))
+            place += len(key) + len(value) - LEAF_ELEMENT.size
+        return self._append(LEAF, len(elements), b"".join(elements + contents))
 
     def _write_branch(self, branch: _Page) -> int:
-        place = _branch_element.size * len(branch.keys)
+        place = BRANCH_ELEMENT.size * len(branch.keys)
         elements: list[bytes] = []
         for key, child in zip(branch.keys, branch.children, strict=True):
-            elements.append(_branch_element.pack(place, len(key), child))
-            place += len(key) - _branch_element.size
-        return self._append(_BRANCH, len(elements), b"".join(elements + branch.keys))
+            elements.append(BRANCH_ELEMENT.pack(place, len(key), child))
+            place += len(key) - BRANCH_ELEMENT.size
+        return self._append(BRANCH, len(elements), b"".join(elements + branch.keys))
 
     def _append(self, kind: int, count: int, body: bytes) -> int:
         """Returns the number of the page."""
@@ -145,14 +145,14 @@ class BoltWriter:
 
     def _write(self, number: int, kind: int, count: int, body: bytes) -> int:
         """Returns how many pages it takes."""
-        pages = -(-(_head.size + len(body)) // PAGE_BYTES)
-        self._file.write(_head.pack(number, kind, count, pages - 1))
+        pages = -(-(HEAD.size + len(body)) // PAGE_BYTES)
+        self._file.write(HEAD.pack(number, kind, count, pages - 1))
         self._file.write(body)
-        self._file.write(bytes(pages * PAGE_BYTES - _head.size - len(body)))
+        self._file.write(bytes(pages * PAGE_BYTES - HEAD.size - len(body)))
         return pages
 
 
-def _checksum(data: bytes) -> int:
+def checksum(data: bytes) -> int:
     """FNV-1a of 64 bits."""
     found = 0xCBF29CE484222325
     for byte in data:

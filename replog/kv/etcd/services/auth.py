@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
+import re
 import secrets
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+import bcrypt
 from google.protobuf.message import Message
 
 from replog.kv.auth import ROOT, draw_secret
@@ -37,6 +39,9 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
 _SALT_BYTES: Final = 16
+_BCRYPT: Final = re.compile(rb"\$2[abxy]\$[0-9]{2}\$[./A-Za-z0-9]{53}")
+_BCRYPT_BYTES_MAX: Final = 72
+"""bcrypt ignores the rest of a password."""
 _HASHES_AT_ONCE: Final = 2
 """Concurrent login hashes. The other executor threads stay free for resolving peer addresses."""
 _PERMISSIONS: Final = {
@@ -123,8 +128,7 @@ class AuthService:
         # Hash for unknown users too, so that timing does not reveal which names exist.
         known = user.password if user is not None and user.password else bytes(_SALT_BYTES)
         async with self._hashing:
-            hashed = await _hashed(request.password, known[:_SALT_BYTES])
-        is_right = hmac.compare_digest(hashed, known)
+            is_right = await _matches(request.password, known)
         current = api.store.auth.users.get(request.name)  # the password may have changed meanwhile
         if not is_right or current is None or current.password != known:
             raise Refused(*errors.AUTH_FAILED)
@@ -192,6 +196,16 @@ def _granted(request: pb.AuthRoleGrantPermissionRequest) -> AuthCommand:
         raise Refused(*errors.PERMISSION_WRONG)
     reads, writes = _PERMISSIONS[asked.permType]
     return GrantPermission(request.name, Permission(asked.key, asked.range_end, reads, writes))
+
+
+async def _matches(password: str, known: bytes) -> bool:
+    """Users that were restored from an etcd snapshot have its bcrypt hashes."""
+    if not _BCRYPT.fullmatch(known):
+        return hmac.compare_digest(await _hashed(password, known[:_SALT_BYTES]), known)
+    try:
+        return await asyncio.to_thread(bcrypt.checkpw, password.encode()[:_BCRYPT_BYTES_MAX], known)
+    except ValueError:  # etcd stores any hash that a client gives it
+        return False
 
 
 async def _hashed(password: str, salt: bytes) -> bytes:
