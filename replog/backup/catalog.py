@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -15,7 +15,7 @@ from replog.backup.manifest import EPOCH, Manifest, Source, datetime_of, format_
 from replog.backup.point import RestorePoint
 from replog.backup.store import Store, open_store
 from replog.errors import BackupCorrupt, BackupNotFound, ConfigError, FormatUnknown
-from replog.types import Index
+from replog.types import Entry, EntryKind, Index
 
 
 class RestoreRange(NamedTuple):
@@ -188,6 +188,24 @@ class Catalog:
             raise incomplete
         return self._point(latest, latest.ranges[-1].last_index)
 
+    def newest(self, backup: str = "") -> Backup:
+        """The backup with this name, or by default the one with the latest entry."""
+        return self._named(backup)[-1]
+
+    def entries(self, backup: Backup, since: datetime | None = None) -> Iterator[tuple[Entry, datetime]]:
+        """All log entries in `backup`, with the times at which they were appended.
+
+        Files that end before `since` are skipped.
+        """
+        done = 0
+        for part in backup._log:
+            if part.last_index <= done or (since is not None and datetime_of(part.unix_ms) < since):
+                continue
+            for entry, unix_ms in _timed_entries(part.open(self._store)):
+                if entry.index > done:
+                    yield entry, datetime_of(unix_ms)
+            done = part.last_index
+
     def _named(self, name: str) -> list[Backup]:
         name = name.rstrip("/")
         for unreadable, error in self.unreadable.items():
@@ -240,13 +258,16 @@ def _clusters(backups: Sequence[Backup]) -> list[list[Backup]]:
     return clusters
 
 
-def _last_index_at(reader: ArchiveReader, unix_ms: int) -> Index:
-    """The index before the file's first entry that was appended after `unix_ms`."""
+def _timed_entries(reader: ArchiveReader) -> Iterator[tuple[Entry, int]]:
     for frames in reader.entries():
         terms, times = dict(frames.terms), {origin.first_index: origin.time for origin in frames.origins}
         term = time = 0
-        for index in sorted(terms.keys() | times.keys()):
+        for index, (kind, payload) in enumerate(zip(frames.kinds, frames.payloads, strict=True), frames.first_index):
             term, time = terms.get(index, term), times.get(index, time)
-            if unix_ms_of(reader.manifest.anchors, term, time) > unix_ms:
-                return index - 1
-    return reader.manifest.last_index
+            yield Entry(index, term, EntryKind(kind), payload, time), unix_ms_of(reader.manifest.anchors, term, time)
+
+
+def _last_index_at(reader: ArchiveReader, unix_ms: int) -> Index:
+    """The index before the file's first entry that was appended after `unix_ms`."""
+    later = (entry.index - 1 for entry, appended in _timed_entries(reader) if appended > unix_ms)
+    return next(later, reader.manifest.last_index)

@@ -18,18 +18,23 @@ from rich.console import RenderableType
 from rich.live import Live
 from rich.table import Table
 
+from replog.cli import values
+from replog.cli.backup_restore import Force, ToIndex, ToTime, plan_of, restore_local_nodes
 from replog.cli.options import NODES_DEFAULT, Directory
 from replog.cli.output import console, format_size, say
 from replog.cli.rendering import styled
 from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
+from replog.kv.store import KeyValueStore
+from replog.restore import RestorePlan
 from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.server.cluster_lock import lock_cluster
 from replog.server.config_file import known_variables
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import taken_port
 from replog.server.process import loop_factory
+from replog.server.state_machine import check_machine
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 from replog.types import NodeId
@@ -59,33 +64,72 @@ def up(
     insecure: Annotated[
         bool, typer.Option("--insecure", help="Disable TLS. The nodes listen on loopback only.")
     ] = False,
+    app: Annotated[
+        str,
+        typer.Option(
+            "--app", metavar="MODULE:CLASS", parser=values.word, help="State machine of a new cluster: kv, or yours."
+        ),
+    ] = "kv",
+    restore: Annotated[
+        str | None,
+        typer.Option(
+            "--restore",
+            metavar="SOURCE",
+            help="Start from a backup or an etcd snapshot; see `replog backup restore`.",
+            show_default=False,
+        ),
+    ] = None,
+    to_index: ToIndex = None,
+    to_time: ToTime = None,
+    force: Force = False,
 ) -> None:
     """Run a local cluster, one process per node, and show its status. Ctrl-C shuts it down.
 
     Data persists between runs. The first run creates certificates, which commands in this directory
     use automatically.
     """
+    check_machine("--app", app)
+    if restore is None and (to_index is not None or to_time is not None or force):
+        raise typer.BadParameter("--to-index, --to-time and --force need --restore")
+    plan = plan_of(restore, to_index, to_time) if restore is not None else None
     with keeping_owner(directory), asyncio.Runner(loop_factory=loop_factory()) as runner:
-        raise typer.Exit(runner.run(run_up(directory, nodes, port, insecure=insecure)))
+        raise typer.Exit(runner.run(run_up(directory, nodes, port, insecure=insecure, app=app, plan=plan, force=force)))
 
 
-async def run_up(directory: str, count: int, port: int, *, insecure: bool = False) -> int:
+async def run_up(
+    directory: str,
+    count: int,
+    port: int,
+    *,
+    insecure: bool = False,
+    app: str = "kv",
+    plan: RestorePlan | None = None,
+    force: bool = False,
+) -> int:
     """Run the cluster in `directory` until SIGINT or SIGTERM, and return the exit code.
 
-    The cluster is created if necessary. If a minority of nodes fails to start, the rest keep
-    serving. Raises `ConfigError` if the directory has a different number of nodes, `ClusterRuns` if
-    the cluster is already running, and `NodeNotStarted` if no majority starts.
+    The cluster is created if necessary, and restored if there is a `plan`. If a minority of nodes
+    fails to start, the rest keep serving. Raises `ConfigError` if the directory has a different
+    number of nodes, `ClusterRuns` if the cluster is already running, and `NodeNotStarted` if no
+    majority starts.
     """
     if unused := known_variables(os.environ):
         say(f"ignoring variables that apply only to `replog serve`: {', '.join(unused)}", stderr=True)
     known = _known_cluster(directory, count, port, insecure=insecure)
     with lock_cluster(directory, known.nodes.values() if known is not None else ()):
-        if known is None:
-            return await _run(LocalCluster.create(directory, count, port=port, secure=not insecure), directory)
-        if choose_transport_security(known, insecure=insecure) and not insecure:
-            say(f"{directory} had no certificates: they were created, and clients need them now", stderr=True)
-        known.renew_certificates()
-        return await _run(known, directory)
+        if known is None or (app != "kv" and not _has_data(known)):
+            if plan is not None and app == "kv" and plan.state_machine not in ("", KeyValueStore.__name__):
+                raise ConfigError("--app", app, f"the backup's state machine, {plan.state_machine}, as module:Class")
+            process = {"app": app} if app != "kv" else None
+            cluster = LocalCluster.create(directory, count, port=port, secure=not insecure, process=process)
+        else:
+            cluster = known
+            if choose_transport_security(known, insecure=insecure) and not insecure:
+                say(f"{directory} had no certificates: they were created, and clients need them now", stderr=True)
+            known.renew_certificates()
+        if plan is not None:
+            restore_local_nodes(plan, [local.config_path for local in cluster.nodes.values()], force=force)
+        return await _run(cluster, directory)
 
 
 def _known_cluster(directory: str, count: int, port: int, *, insecure: bool) -> LocalCluster | None:

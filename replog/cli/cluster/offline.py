@@ -26,13 +26,14 @@ from replog.storage import hard_state as hard_state_file
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, claim_copy, lock_directory
-from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
+from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
 from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import DAMAGED_SUFFIX, SnapshotHeader, parse_snapshot_name
 from replog.storage.snapshots.store import SnapshotStore, verify_file
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 from replog.types import SnapshotMeta
+from replog.validation import parsing
 
 _FS: Final = OS_FILE_SYSTEM
 _KEEP_ALL: Final = 100
@@ -329,15 +330,29 @@ def recover(
 
 def moved(
     directory: Directory,
+    addresses: Annotated[
+        str | None,
+        typer.Option(
+            "--addresses",
+            metavar="NAME=HOST:PORT,...",
+            help="The new address of every member. Give the same list on each node.",
+            show_default=False,
+        ),
+    ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Confirm. Without it, nothing is changed.")] = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
-    """Confirm that a copied data directory is the newest copy.
+    """Confirm a moved data directory, or change the addresses of a stopped cluster.
 
-    The node then rejoins under its previous identity. Do this only if the node was stopped during
-    the copy and has not run on any other copy since. An older copy may lack votes and entries that
-    the node acknowledged: do not confirm it, and use `replog member readmit` instead.
+    To change addresses, stop all nodes, run this with --addresses on each, and start them at the
+    new addresses. No write is lost.
+
+    After a confirmed copy the node rejoins under its previous identity. Do this only if the node
+    was stopped during the copy and has not run on any other copy since. An older copy may lack
+    votes and entries that the node acknowledged: do not confirm it, and use `replog member readmit`
+    instead.
     """
+    moves = _move_addresses(directory, addresses, yes=yes) if addresses is not None else None
     with _stopped(directory):
         stored, is_format_1 = migration.load_hard_state(_FS, directory), migration.is_format_1(_FS, directory)
         is_copy = stored.is_copy or bool(stored.copied_from)
@@ -356,6 +371,23 @@ def moved(
             "nothing was changed, pass --yes to confirm that it is the newest"
         )
     if as_json:
-        emit_one(Form.JSON, {"node_id": stored.node_id, "is_copy": is_copy, "executed": is_copy and yes})
-    else:
+        result: Json = {"node_id": stored.node_id, "is_copy": is_copy, "executed": yes and (is_copy or bool(addresses))}
+        emit_one(Form.JSON, result if moves is None else {**result, "addresses": moves})
+        return
+    if moves is None or is_copy:
         say(message)
+    if moves is not None:
+        for node, (old, new) in moves.items():
+            say(f"{node}: {old} -> {new}" if old != new else f"{node}: {old} (unchanged)")
+        say(
+            f"done: update the addresses in the settings of {stored.node_id}, and start it"
+            if yes
+            else "nothing was changed; pass --yes to change the addresses"
+        )
+
+
+def _move_addresses(directory: str, addresses: str, *, yes: bool) -> dict[str, tuple[str, str]]:
+    if not hard_state_file.exists(_FS, directory):
+        raise ConfigError("DIR", directory, "the data directory of a node (it has a file hard_state)")
+    with keeping_owner(directory):
+        return record_move(directory, parsing.members("--addresses", addresses), dry_run=not yes)

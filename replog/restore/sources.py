@@ -1,0 +1,221 @@
+"""The kinds of source that can be restored, behind one interface."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import zlib
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from datetime import datetime
+from typing import BinaryIO, Final
+
+from replog.backup import Catalog, archive
+from replog.backup.location import parse_location
+from replog.backup.manifest import format_time
+from replog.cluster_version import VERSION_2, VERSION_3
+from replog.errors import BackupCorrupt, BackupNotFound, BackupStoreFailed, MalformedMessage, SnapshotDamaged
+from replog.filesystem import OS_FILE_SYSTEM, File
+from replog.kv.etcd.database.bolt_reader import is_bolt
+from replog.kv.etcd.database.importing import EtcdDatabase
+from replog.kv.snapshot import check_format
+from replog.kv.store import KeyValueStore
+from replog.replica.sessions.format import Table, read_table
+from replog.storage.snapshots import files
+from replog.storage.snapshots import format as snapshot_format
+from replog.types import EntryFrames, Index, Membership, SnapshotMeta, Time
+
+_READ_BYTES: Final = 1 << 20
+_SECTOR_BYTES: Final = 512
+_SHA256_BYTES: Final = 32
+
+
+class Source:
+    """A snapshot, and perhaps the entries after it. Each read verifies what it returns."""
+
+    kind: str
+    path: str
+    snapshot: SnapshotMeta
+    backup = ""
+    """The name of the backup among those at the location."""
+    cluster_id = ""
+    state_machine = ""
+    time: datetime | None = None
+    """When the last entry was appended."""
+    later_entries = 0
+    """The number of entries that the backup has after the restored ones."""
+    digest = ""
+    notes: tuple[str, ...] = ()
+
+    def verify_snapshot(self) -> Time:
+        """Read the whole snapshot, and return its cluster time."""
+        raise NotImplementedError
+
+    def write(self, sink: BinaryIO) -> None:
+        """Write the snapshot's body."""
+        raise NotImplementedError
+
+    def entries(self) -> Iterator[EntryFrames]:
+        return iter(())
+
+    def _verify_body(self, body: BinaryIO) -> Time:
+        try:
+            time = read_table(body).time
+            check_format(body)
+        except MalformedMessage as error:
+            if self.snapshot.cluster_version != VERSION_2:
+                raise BackupCorrupt(f"{self.path}: {error}") from None
+            time = 0  # data format 1 had no session table
+        while body.read(_READ_BYTES):
+            pass
+        return time
+
+
+def open_source(
+    location: str | os.PathLike[str], *, index: Index | None, time: datetime | None, backup: str, skip_hash_check: bool
+) -> Source:
+    """The source at `location`, recognized by its contents. Raises as `plan_restore`."""
+    parsed = parse_location("SOURCE", location)
+    if parsed.bucket or not os.path.isfile(parsed.path):
+        return _Backup(Catalog(location), index, time, backup)
+    with _opened(parsed.path) as file:
+        start = file.pread(64, 0)
+    source: Source
+    if start.startswith(archive.MAGIC):
+        return _Backup(Catalog(location), index, time, backup)
+    if start.startswith(snapshot_format.MAGIC):
+        source = _ExportedSnapshot(parsed.path)
+    elif is_bolt(start):
+        source = _EtcdSnapshot(parsed.path, skip_hash_check=skip_hash_check)
+    else:
+        defect = "the file is empty" if not start else "unknown file type, or its first bytes are corrupt"
+        raise BackupCorrupt(
+            f"{parsed.path}: {defect}; expected a file from `replog backup create`, `replog snapshot export` or "
+            "`etcdctl snapshot save`" + ("; decompress it first" if start.startswith(b"\x1f\x8b") else "")
+        )
+    if time is not None or index not in (None, source.snapshot.index):
+        raise BackupNotFound(
+            f"{source.path}: this {source.kind} has only the state at index {source.snapshot.index}; "
+            "a point-in-time restore needs a backup with a log"
+        )
+    return source
+
+
+@contextmanager
+def _opened(path: str) -> Iterator[File]:
+    try:
+        file = OS_FILE_SYSTEM.open(os.path.realpath(path))
+    except OSError as error:
+        raise BackupStoreFailed(f"{path}: {error.strerror}") from error
+    with closing(file):
+        yield file
+
+
+class _Backup(Source):
+    kind = "backup"
+
+    def __init__(self, catalog: Catalog, index: Index | None, time: datetime | None, name: str) -> None:
+        self._point = point = catalog.select(index=index, time=time, backup=name)
+        backup = next(each for each in catalog.backups if each.name == point.backup)
+        end = backup.ranges[-1]
+        if time is not None and time > end.last_time:
+            # It may lack writes before that time, and nodes restored later could find more of them.
+            raise BackupNotFound(
+                f"{backup.path}: the backup ends before {format_time(time)}; available: {end}. "
+                "To restore all of it, give no time"
+            )
+        self.path, self.backup, self.snapshot, self.time = backup.path, point.backup, point.snapshot, point.time
+        self.cluster_id, self.state_machine = point.source.cluster_id, point.source.state_machine
+        self.later_entries = end.last_index - point.index
+        if backup.is_continuous and index is None:
+            self.notes = (f"restore the other nodes with --to-index {point.index}, as the backup may still grow",)
+
+    def verify_snapshot(self) -> Time:
+        with self._point.open_snapshot() as body:
+            return self._verify_body(body)
+
+    def write(self, sink: BinaryIO) -> None:
+        with self._point.open_snapshot() as body:
+            shutil.copyfileobj(body, sink, _READ_BYTES)
+
+    def entries(self) -> Iterator[EntryFrames]:
+        return self._point.entries()
+
+
+class _ExportedSnapshot(Source):
+    kind = "exported snapshot"
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        with _opened(path) as file:
+            try:
+                self._header = files.verify(file)
+            except SnapshotDamaged as error:
+                raise BackupCorrupt(f"the snapshot is truncated or corrupt: {error}") from None
+        self.snapshot = self._header.meta
+
+    def verify_snapshot(self) -> Time:
+        with _opened(self.path) as file, files.reader(file, self._header) as body:
+            return self._verify_body(body)
+
+    def write(self, sink: BinaryIO) -> None:
+        checksum = 0
+        with _opened(self.path) as file, files.reader(file, self._header) as body:
+            while data := body.read(_READ_BYTES):
+                checksum = zlib.crc32(data, checksum)
+                sink.write(data)
+        if checksum != self._header.body_checksum:
+            raise BackupCorrupt(f"{self.path}: the file has changed since it was verified")
+
+
+class _EtcdSnapshot(Source):
+    kind = "etcd snapshot"
+    state_machine = KeyValueStore.__name__
+
+    def __init__(self, path: str, *, skip_hash_check: bool) -> None:
+        self.path = path
+        with _opened(path) as file:
+            self._hash, stored = _hashes(file)
+            if stored and stored != self._hash:
+                raise BackupCorrupt(f"{path}: the etcd snapshot is corrupt: it does not match its SHA-256")
+            database = EtcdDatabase(file, self._hash)
+        if not stored and not skip_hash_check:
+            raise BackupCorrupt(
+                f"{path}: the etcd snapshot has no SHA-256 at its end, so it is truncated, or was copied from a "
+                "data directory; in the second case pass --skip-hash-check"
+            )
+        self.digest = self._hash.hex()
+        self.snapshot = SnapshotMeta(
+            index=database.index, term=database.term, membership=Membership(), cluster_version=VERSION_3
+        )
+        self.notes = _describe(database)
+
+    def verify_snapshot(self) -> Time:
+        return 0
+
+    def write(self, sink: BinaryIO) -> None:
+        with _opened(self.path) as file:
+            Table(0, 0, 0, 0, {}).write(sink)
+            EtcdDatabase(file, self._hash).write(sink)
+            if _hashes(file)[0] != self._hash:
+                raise BackupCorrupt(f"{self.path}: the file has changed since it was verified")
+
+
+def _hashes(file: File) -> tuple[bytes, bytes]:
+    """The SHA-256 of the database, and the one that follows it, if any."""
+    size = file.size()
+    end = size - _SHA256_BYTES if size % _SECTOR_BYTES == _SHA256_BYTES else size
+    found = hashlib.sha256()
+    for offset in range(0, end, _READ_BYTES):
+        found.update(file.pread(min(_READ_BYTES, end - offset), offset))
+    return found.digest(), file.pread(size - end, end)
+
+
+def _describe(database: EtcdDatabase) -> tuple[str, ...]:
+    auth = database.auth
+    counts = f"keys: {database.key_count}, leases: {len(database.leases)}, users: {len(auth.users)}"
+    notes = [f"contents: revision {database.revision}; {counts}, roles: {len(auth.roles)}"]
+    if auth.users and not auth.is_on:
+        notes.append("authentication is disabled in this file; set passwords, then run `etcdctl auth enable`")
+    return tuple(notes)
