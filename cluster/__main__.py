@@ -6,7 +6,7 @@ import sys
 
 
 def main() -> int:
-    """Exit code 0: done. 1: it failed. 2: the caller must correct something."""
+    """Exit codes: 0 success; 1 failure; 2 invalid usage."""
     try:
         from cluster.cli import main as run
     except ModuleNotFoundError as error:

@@ -1,6 +1,6 @@
-"""A real browser without a window: Debian's ``chromium``, driven by its DevTools protocol.
+"""A headless browser: Debian's ``chromium``, driven by its DevTools protocol.
 
-The messages are JSON, and go over two pipes. So no port and no package is needed.
+The messages are JSON over two pipes, which needs no port and no package.
 https://chromedevtools.github.io/devtools-protocol
 """
 
@@ -76,24 +76,24 @@ class Browser:
         self._ask("Emulation.setDeviceMetricsOverride", **size)
 
     def open(self, url: str) -> None:
-        """Raises `OSError` when nothing answers there."""
+        """Raises `OSError` if the page cannot be loaded."""
         answer = self._ask("Page.navigate", url=url)
         if answer.get("errorText"):
             raise ConnectionError(f"{url}: {answer['errorText']}")
 
     def evaluate(self, expression: str) -> Any:
-        """The value of a JavaScript expression in the page; a promise's, when it has one."""
+        """Evaluate a JavaScript expression in the page, awaiting it if it is a promise."""
         answer = self._ask("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         if "exceptionDetails" in answer:
             raise ValueError(f"{expression}: {answer['exceptionDetails']}")
         return answer["result"].get("value")
 
     def text(self) -> str:
-        """What a person can read on the page."""
+        """The visible text of the page."""
         return str(self.evaluate("document.body ? document.body.innerText : ''"))
 
     def picture(self) -> bytes:
-        """A PNG of what is in the window."""
+        """A PNG screenshot of the window."""
         return b64decode(self._ask("Page.captureScreenshot", format="png")["data"])
 
     def _ask(self, method: str, **parameters: Any) -> dict[str, Any]:
@@ -113,7 +113,7 @@ class Browser:
     def _next_message(self, until: float, method: str) -> dict[str, Any]:
         while b"\0" not in self._received:
             if not select.select([self._answers], [], [], max(0.0, until - time.monotonic()))[0]:
-                raise TimeoutError(f"{PROGRAM} gave no answer to {method} within {_ANSWER_SECONDS_MAX:g} s")
+                raise TimeoutError(f"{PROGRAM} did not respond to {method} within {_ANSWER_SECONDS_MAX:g} s")
             data = os.read(self._answers, 1024 * 1024)
             if not data:
                 raise ConnectionError(f"{PROGRAM} has ended")

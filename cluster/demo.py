@@ -1,8 +1,8 @@
-"""A tour with real processes that proves the promise: no acknowledged write is lost.
+"""A demo with real processes that shows that no acknowledged write is lost.
 
-Clients write all the while. The leader is killed, a new one takes over, and the old one comes back
-and catches up. Then all nodes are killed at once and started again. At the end every acknowledged
-write is read back from every node, with its revision.
+Clients write throughout. The leader is killed, a new one takes over, and the old one restarts and
+catches up. Then all nodes are killed simultaneously and restarted. Finally every acknowledged write
+is read back from every node, with its revision.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _POLL_SECONDS = 0.02
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DemoReport:
-    """What was done and seen. `ok` only if all of it held."""
+    """The demo's measurements. `ok` only if every check passed."""
 
     ok: bool = False
     failures: tuple[str, ...] = ()
@@ -42,13 +42,13 @@ class DemoReport:
     lost: int | None = None
     """Acknowledged writes that some node does not hold. None: they were not read back."""
     unknown: int = 0
-    """Writes whose outcome no client knows. They may be there or not."""
+    """Writes of unknown outcome, which may or may not be present."""
     refused: int = 0
     differing_nodes: tuple[NodeId, ...] = ()
     """Nodes whose state differs from that of the first, at the same applied index."""
     read_back: dict[NodeId, int] = field(default_factory=dict)
     etcd_counts: dict[NodeId, int] = field(default_factory=dict)
-    """Keys that a client of etcd finds on each node."""
+    """Keys that an etcd client finds on each node."""
     ops_per_second: float = 0.0
     old_leader: NodeId = ""
     new_leader: NodeId = ""
@@ -77,16 +77,16 @@ def count_as_etcd_does(address: str, files: CertificateFiles | None) -> int:
             answer = connection.getresponse()
             body = json.load(answer)
         except (OSError, http.client.HTTPException, ValueError) as error:
-            raise OperatorError(f"{address} does not answer as etcd does: {error}") from error
+            raise OperatorError(f"{address} did not return an etcd response: {error}") from error
     if answer.status != http.client.OK:
-        raise OperatorError(f"{address} does not answer as etcd does: {body}")
+        raise OperatorError(f"{address} did not return an etcd response: {body}")
     return int(body.get("count", 0))
 
 
 class Demo:
-    """One run of the tour over `cluster`, whose nodes are not started yet.
+    """One run of the demo on `cluster`, whose nodes are not started yet.
 
-    `say` is called with a line for each thing that happens.
+    `say` is called with a line for each event.
     """
 
     def __init__(self, cluster: LocalCluster, say: Callable[[str], None], *, clients: int = 4) -> None:
@@ -97,10 +97,7 @@ class Demo:
         self._report = DemoReport(nodes=len(cluster.nodes), clients=clients)
 
     async def run(self) -> DemoReport:
-        """Run the tour.
-
-        What the nodes do wrong does not raise: it is in the report's `failures`.
-        """
+        """Run the demo. Violations are returned in the report's `failures`, not raised."""
         started = time.monotonic()
         writers = Writers(self._cluster.client, clients=self._clients)
         try:
@@ -169,7 +166,7 @@ class Demo:
     async def _next_promise(self, writers: Writers, since: float) -> float:
         """The time of the first acknowledgement that can only come from the new leader.
 
-        It comes when what was on its way to the old one has ended.
+        It follows the completion of all requests that were in flight to the old one.
         """
         await asyncio.sleep(max(0.0, since + 0.05 - time.monotonic()))
         return await writers.wait_acknowledged()
@@ -181,18 +178,18 @@ class Demo:
         await self._wait_applied([node_id], await self._committed())
         seconds = time.monotonic() - began
         self._note(catch_up_seconds=round(seconds, 3))
-        self._say(f"{node_id} is back and has caught up after {seconds:.2f} s, while the writes went on")
+        self._say(f"{node_id} is back and has caught up after {seconds:.2f} s, while writes continued")
 
     async def _kill_everyone(self, writers: Writers) -> None:
         cluster = self._cluster
-        self._say(f"killing all {len(cluster.nodes)} nodes at once with SIGKILL, under load")
+        self._say(f"killing all {len(cluster.nodes)} nodes simultaneously with SIGKILL, under load")
         cluster.kill(*cluster.nodes)
         began = time.monotonic()
         cluster.start_all()
         await cluster.wait_serving()
         resumed = await writers.wait_acknowledged()
         self._note(restart_all_seconds=round(resumed - began, 3))
-        self._say(f"all nodes run again; writes went on after {resumed - began:.2f} s")
+        self._say(f"all nodes are running again; writes resumed after {resumed - began:.2f} s")
 
     # --- The reckoning
 
@@ -216,7 +213,7 @@ class Demo:
         await self._ask_as_etcd_does(len(first))
         differing = tuple(node_id for node_id, held in states.items() if held != first)
         if differing:
-            self._fail(f"the states of {', '.join(differing)} are not that of {next(iter(states))}")
+            self._fail(f"the states of {', '.join(differing)} differ from that of {next(iter(states))}")
         lost = max(verdict.lost + verdict.changed for verdict in verdicts.values())
         self._note(
             lost=lost,
@@ -232,12 +229,12 @@ class Demo:
             found[node_id] = await asyncio.to_thread(count_as_etcd_does, node.address, self._cluster.certificate_files)
         self._note(etcd_counts=found)
         if set(found.values()) == {count}:
-            self._say(f"a client of etcd finds the same {count:,} keys on every node")
+            self._say(f"an etcd client finds the same {count:,} keys on every node")
         else:
-            self._fail(f"a client of etcd finds {found} keys, and not {count} on each node")
+            self._fail(f"an etcd client finds {found} keys instead of {count} on each node")
 
     async def _ask_for_divergences(self) -> None:
-        """Note nodes whose state was wrong. They repair it, perhaps before it is read here."""
+        """Record nodes whose state diverged, which they may repair before it is read here."""
         statuses = await self._cluster.statuses(list(self._cluster.nodes))
         found = {
             node_id: status["divergences"]
@@ -274,7 +271,7 @@ class Demo:
                 return
             for node_id in behind:
                 if not self._cluster.is_running(node_id):
-                    raise OperatorError(f"{node_id} ended by itself: {self._cluster.last_log_line(node_id)}")
+                    raise OperatorError(f"{node_id} exited unexpectedly: {self._cluster.last_log_line(node_id)}")
             if time.monotonic() > deadline:
                 raise OperatorError(
                     f"{', '.join(behind)} did not reach index {index} within {CATCH_UP_SECONDS_MAX:.0f} s"

@@ -1,8 +1,8 @@
-"""A filesystem that fails where a test wants it: a call fails, a write is short, the disk is full.
+"""A filesystem with injectable faults: a failed call, a short write, or a full disk.
 
-Run a program once without a fault, and `FaultyFileSystem.calls` counts its calls. Then run it once
-for each call, with that call failing. Each time, check three things: the error has a name, nothing
-is acknowledged after it, and what was acknowledged before is there after a reopen.
+Run a program once without a fault to count its calls in `FaultyFileSystem.calls`. Then run it once
+for each call, with that call failing, and check that the error is a typed one, that nothing is
+acknowledged after it, and that earlier acknowledged data survives a reopen.
 """
 
 from __future__ import annotations
@@ -48,16 +48,13 @@ class Fault:
     None: write nothing, and raise at once.
     """
     happens: bool = False
-    """Whether the call is done before it raises.
-
-    So nobody knows whether a sync, rename or remove reached the disk.
-    """
+    """Whether the call takes effect before it raises, which leaves its outcome unknown."""
     sticky: bool = False
     """Whether all later calls of that kind fail, too."""
 
 
 class FaultyFileSystem:
-    """The filesystem `inner` with a fault, or with little room."""
+    """The filesystem `inner` with a fault, or with limited capacity."""
 
     def __init__(self, inner: FileSystem, fault: Fault | None = None, *, room_bytes: int | None = None) -> None:
         if fault is not None and fault.kind not in CALL_KINDS:
@@ -67,7 +64,7 @@ class FaultyFileSystem:
         self.calls = dict.fromkeys(CALL_KINDS, 0)
         """How often each kind was called."""
         self.failed = False
-        """Whether the fault was met."""
+        """Whether the fault was triggered."""
         self.room_bytes = room_bytes
         """How many more bytes fit. None: no limit."""
 
@@ -123,10 +120,7 @@ class FaultyFileSystem:
         return self.inner.lock(path)
 
     def take(self, count: int, path: str) -> None:
-        """Use up `count` bytes of the room.
-
-        If there are fewer, it raises OSError (ENOSPC) and takes none.
-        """
+        """Consume `count` bytes of free space, or raise OSError (ENOSPC) and consume none."""
         if self.room_bytes is None:
             return
         if count > self.room_bytes:
@@ -218,7 +212,7 @@ class FaultyFile:
         self._inner.close()
 
     def _write(self, data: Bytes, offset: int) -> int:
-        """Write as much as there is room for."""
+        """Write as much as fits."""
         size, room = self._inner.size(), self._files.room_bytes
         growth = max(0, offset + len(data) - size)
         if room is not None and growth > room:

@@ -13,7 +13,7 @@ from replog.cli.rendering import styled
 
 
 def print_demo(report: DemoReport) -> None:
-    """The tour's result as a table, then the verdict in one line."""
+    """The demo's result as a table, then the verdict in one line."""
     table = Table(title="What happened", title_justify="left", show_header=False)
     table.add_column("what")
     table.add_column("found", justify="right")
@@ -21,10 +21,10 @@ def print_demo(report: DemoReport) -> None:
         "writes acknowledged": f"{report.acknowledged:,}",
         "acknowledged writes lost": "not read back" if report.lost is None else f"{report.lost:,}",
         "writes with unknown outcome": f"{report.unknown:,}",
-        "writes a second, from 4 clients": f"{report.ops_per_second:,.0f}/s",
+        "writes per second, from 4 clients": f"{report.ops_per_second:,.0f}/s",
         f"failover {report.old_leader} -> {report.new_leader}": f"{report.failover_seconds:.2f} s",
         "killed node caught up after": f"{report.catch_up_seconds:.2f} s",
-        "all killed: writes again after": f"{report.restart_all_seconds:.2f} s",
+        "all killed: writes resumed after": f"{report.restart_all_seconds:.2f} s",
         **{f"items read back from {node_id}": f"{items:,}" for node_id, items in report.read_back.items()},
         "whole tour": f"{report.seconds:.1f} s",
     }
@@ -36,7 +36,7 @@ def print_demo(report: DemoReport) -> None:
     if report.ok:
         console.print(styled("It held:", "bold green"), "every acknowledged write is on every node.")
     else:
-        console.print(styled("It did not hold:", "bold red"), "; ".join(report.failures), soft_wrap=True)
+        console.print(styled("Violations:", "bold red"), "; ".join(report.failures), soft_wrap=True)
 
 
 def print_bench_row(found: Mapping[str, Any]) -> None:

@@ -27,7 +27,7 @@ _REFUSED_PAUSE_SECONDS = 0.02
 
 @dataclass(slots=True)
 class Record:
-    """The answers that the clients got."""
+    """The responses that the clients got."""
 
     acknowledged: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
     """Key to (revision, value)."""
@@ -61,10 +61,7 @@ class Writers:
             ]
 
     async def stop(self) -> None:
-        """Begin no more writes, and wait for those that are under way.
-
-        An error that no writer expects is raised here.
-        """
+        """Stop writing, and wait for the writes in flight. Re-raises an unexpected error."""
         self._stopping = True
         try:
             await asyncio.gather(*self._tasks)
@@ -89,7 +86,7 @@ class Writers:
                 number += 1
 
     async def _put(self, client: KeyValueClient, key: bytes, value: bytes) -> bool:
-        """Whether the key is used up: its write was acknowledged, or may have been done."""
+        """Whether the key is used up: its write was acknowledged, or may have been applied."""
         record = self.record
         try:
             revision = await client.put(key, value, timeout=WRITE_SECONDS_MAX)
@@ -131,9 +128,9 @@ class Verdict:
     changed: int
     """Acknowledged writes that are there with another revision or value."""
     invented: int
-    """Keys that no client wrote, or with a value that nobody wrote."""
+    """Keys or values that no client wrote."""
     example: str = ""
-    """One of them, for people. Empty: there is none."""
+    """An example for the report; empty if there is none."""
 
     @property
     def holds(self) -> bool:
@@ -141,7 +138,7 @@ class Verdict:
 
 
 def judge(record: Record, held: Mapping[bytes, Item]) -> Verdict:
-    """Compare what a node holds with the answers that the clients got."""
+    """Compare a node's state with the responses that the clients got."""
     lost = [key for key in record.acknowledged if key not in held]
     changed = [
         key

@@ -34,7 +34,7 @@ WIDTHS: Final = (1, 64, 1024, 4096)
 TARGETS: Final = {("put", 1): 1.0, ("put", 64): 1.5, ("put", 1024): 3.0, ("put", 4096): 3.0} | {
     ("range", width): 2.0 for width in WIDTHS
 }
-"""How many times etcd's rate is wanted, by method and calls in flight."""
+"""The target ratio to etcd's throughput, by method and calls in flight."""
 _CONNECTIONS_MAX: Final = 16
 _START_SECONDS_MAX: Final = 90.0
 _KEY: Final = b"k" * 8
@@ -52,10 +52,10 @@ class System:
     rates: dict[tuple[str, int], list[float]] = field(default_factory=dict)
     """By method and calls in flight, one for each round."""
     cpu_us: dict[tuple[str, int], list[float]] = field(default_factory=dict)
-    """CPU time of all nodes for a call."""
+    """CPU time of all nodes per call."""
 
     def leader(self) -> str:
-        """The address of the node that leads. Raises `OperatorError`."""
+        """The leader's address. Raises `OperatorError`."""
         deadline = time.monotonic() + _START_SECONDS_MAX
         while time.monotonic() < deadline:
             for address in self.addresses:
@@ -64,7 +64,7 @@ class System:
                     if status.get("leader") == status["header"]["member_id"]:
                         return address
             time.sleep(0.1)
-        raise OperatorError(f"{self.name}: no node leads after {_START_SECONDS_MAX:.0f} s")
+        raise OperatorError(f"{self.name}: no leader after {_START_SECONDS_MAX:.0f} s")
 
 
 def _ask(address: str, page: str, request: dict[str, str]) -> dict[str, Any]:
@@ -107,7 +107,7 @@ def run_etcd(binary: str, directory: Path) -> Iterator[System]:
 
 @contextlib.contextmanager
 def run_replog(directory: Path, *, lease_reads: bool) -> Iterator[System]:
-    """Three nodes with plain text, and default settings but for `lease_reads`."""
+    """Three plaintext nodes with default settings, except for `lease_reads`."""
     local = LocalCluster.create(
         str(directory / "replog"), 3, cluster_id="bench", process={"app": "kv", "log_level": "warning"}
     )
@@ -136,7 +136,7 @@ def _bodies(directory: Path, payload_bytes: int) -> dict[str, Path]:
 
 
 def drive(system: System, method: str, in_flight: int, seconds: int, body: Path) -> None:
-    """Let `h2load` send one request again and again. Raises `OperatorError` if that fails."""
+    """Run `h2load` with one repeated request. Raises `OperatorError` if that fails."""
     leader = system.leader()
     before = int(_ask(leader, "kv/range", {"key": "AA=="})["header"]["revision"])
     clients = min(in_flight, _CONNECTIONS_MAX)
@@ -155,7 +155,7 @@ def drive(system: System, method: str, in_flight: int, seconds: int, body: Path)
         raise OperatorError(f"{system.name}: h2load: {(done.stderr or done.stdout).strip()[-300:]}")
     written = int(_ask(leader, "kv/range", {"key": "AA=="})["header"]["revision"]) - before
     if method == "put" and written < int(counts[2]):
-        raise OperatorError(f"{system.name} has answered {counts[2]} puts, and its revision grew by {written} alone")
+        raise OperatorError(f"{system.name} acknowledged {counts[2]} puts, but its revision grew by only {written}")
     # h2load does not count the calls of its warm-up. The revision does, for puts.
     key, calls = (method, in_flight), written if method == "put" else int(counts[2]) * (seconds + 1) / seconds
     system.rates.setdefault(key, []).append(float(rate[1]))
@@ -179,7 +179,7 @@ def compare_with_etcd(
     """Returns the page, in Markdown. Raises `OperatorError` if something is missing or fails."""
     for program in (binary, "h2load"):
         if shutil.which(program) is None:
-            raise OperatorError(f"{program} is not here; Debian has it in etcd-server and nghttp2-client")
+            raise OperatorError(f"{program} is not installed; Debian has it in etcd-server and nghttp2-client")
     where = Path(tempfile.mkdtemp(prefix="replog-etcd-", dir=directory))
     try:
         bodies = _bodies(where, payload_bytes)
@@ -193,22 +193,23 @@ def compare_with_etcd(
                             drive(system, method, width, seconds, body)
                             key = method, width
                             say(
-                                f"  {system.rates[key][-1]:,.0f} calls/s, {system.cpu_us[key][-1]:.1f} us of CPU a call"
+                                f"  {system.rates[key][-1]:,.0f} calls/s, {system.cpu_us[key][-1]:.1f} us of CPU per"
+                                " call"
                             )
         version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=False)
         about = {"etcd": version.stdout.partition("\n")[0]}
         about["replog's reads"] = "by the leader's lease" if lease_reads else "confirmed by a majority"
-        about["processors' time stolen by the host"] = f"{stolen.share():.0%}"
+        about["CPU time stolen by the host"] = f"{stolen.share():.0%}"
         return report(ours, etcd, machine(str(where)) | about)
     finally:
         shutil.rmtree(where, ignore_errors=True)
 
 
 def report(ours: System, etcd: System, environment: dict[str, str]) -> str:
-    """Medians of both, their ratio, and whether it is what is wanted."""
+    """The medians of both systems, their ratio, and whether it meets the target."""
     lines = [f"- {name}: {value}" for name, value in environment.items()]
-    lines += ["", "| method | in flight | replog, calls/s | etcd, calls/s | ratio | wanted | holds |"]
-    lines[-1] += " replog, us of CPU a call | etcd |"
+    lines += ["", "| method | in flight | replog, calls/s | etcd, calls/s | ratio | target | met |"]
+    lines[-1] += " replog, us of CPU per call | etcd |"
     lines.append("|---|---:|---:|---:|---:|---:|---|---:|---:|")
     for key, rates in ours.rates.items():
         mine, theirs = median(rates), median(etcd.rates[key])

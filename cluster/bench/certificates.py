@@ -24,7 +24,7 @@ _PAIRS: Final = 6
 _TURN: Final = BenchOptions(in_flight=1, seconds=0.02, app="counter")
 
 _Turn = Callable[[str], Awaitable[float]]
-"""Asks a cluster in one of the `VIAS`, and returns the median time of a command, in us."""
+"""Sends commands in one of the `VIAS`, and returns their median latency in us."""
 
 
 async def certificates(where: str, *, seconds: float) -> AsyncIterator[str]:
@@ -39,7 +39,7 @@ async def certificates(where: str, *, seconds: float) -> AsyncIterator[str]:
                 for _ in range(max(1, round(seconds / _TURN.seconds / 4))):
                     first, second, third, fourth = [await turn(via) for turn in (plain, secure, secure, plain)]
                     found[via] += [(first, second), (fourth, third)]
-    yield "| load | plain text, median us | with TLS | later, median of the turns | 95 % sure | stolen | wanted |"
+    yield "| load | plaintext, median us | with TLS | added, median of the rounds | 95 % interval | stolen | target |"
     yield "|---|---:|---:|---:|---:|---:|---|"
     for via, turns in found.items():
         without, with_tls = map(median, zip(*turns, strict=True))
@@ -53,7 +53,7 @@ async def certificates(where: str, *, seconds: float) -> AsyncIterator[str]:
 
 
 async def _start(running: AsyncExitStack, where: str, *, tls: bool) -> _Turn:
-    """A cluster and its client, which end with `running`."""
+    """A cluster and its client, closed by `running`."""
     directory = running.enter_context(tempfile.TemporaryDirectory(dir=where))
     local = running.enter_context(bench_cluster(directory, _TURN.app, tls=tls))
     running.push_async_callback(local.disconnect)

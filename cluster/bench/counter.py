@@ -43,7 +43,7 @@ class CommandCounter(StateMachine):
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
         if len(body) != 8:
-            raise SnapshotDamaged(f"counter snapshot of {len(body)} bytes; it has 8")
+            raise SnapshotDamaged(f"counter snapshot of {len(body)} bytes; expected 8")
         self.count = int.from_bytes(body, "little")
 
 

@@ -37,7 +37,7 @@ _QUICK_ELECTION: Final = {
     "election_timeout_ticks_min": 10,
     "election_timeout_ticks_max": 20,
 }
-"""Short, because the election of a cluster of one node is not what is measured."""
+"""Short, so that a single node's election does not distort the measurement."""
 
 
 # --- Memory
@@ -45,7 +45,7 @@ _QUICK_ELECTION: Final = {
 
 @dataclass(slots=True)
 class Sampler:
-    """The most memory that each process was seen to use since the last `take`."""
+    """The peak memory of each process since the last `take`."""
 
     pids: dict[NodeId, int]
     most: dict[NodeId, int] = field(default_factory=dict)
@@ -79,8 +79,8 @@ async def memory(where: str, *, entries: int) -> Lines:
         sampler = Sampler({node: local.process(node).pid for node in local.nodes})
         await asyncio.sleep(2.0)
         yield (
-            "| entries | leader, MiB at most | followers, MiB at most | log and snapshots of the leader, MiB |"
-            " snapshots | entries/s |"
+            "| entries | leader, peak MiB | followers, peak MiB | log and snapshots of the leader, MiB | snapshots |"
+            " entries/s |"
         )
         yield "|---:|---:|---:|---:|---:|---:|"
         yield await _memory_row(local, sampler, leader, 0, 0.0)
@@ -103,7 +103,7 @@ async def memory(where: str, *, entries: int) -> Lines:
 
 
 def _seconds_for(entries: int) -> float:
-    """So short that a tenth is hardly exceeded."""
+    """Short enough that a run barely overshoots a tenth."""
     return min(2.0, max(0.1, entries / 500_000))
 
 
@@ -127,7 +127,7 @@ async def startup(where: str, *, entries_max: int) -> Lines:
     There is no snapshot, so every entry is verified, read and applied.
     """
     yield (
-        "| entries in the log | log, MiB | until it serves, s | until all is applied, s | us of CPU an entry | MiB"
+        "| entries in the log | log, MiB | until it serves, s | until all is applied, s | us of CPU per entry | MiB"
         " of memory |"
     )
     yield "|---:|---:|---:|---:|---:|---:|"
@@ -186,9 +186,9 @@ def write_log(local: LocalCluster, node: NodeId, length: int) -> None:
 
 
 async def failover(where: str, *, times: int, say: Callable[[str], None]) -> Lines:
-    """Kill the leader `times` over, with default settings.
+    """Kill the leader `times` times, with default settings.
 
-    Measured is the time until a client's next write is acknowledged. It begins after the kill.
+    Measures the time until a client's first write after the kill is acknowledged.
     """
     default = ClusterConfig()
     timeout = [
@@ -214,7 +214,7 @@ async def failover(where: str, *, times: int, say: Callable[[str], None]) -> Lin
         await local.disconnect()
     worst = max(gaps)
     limit = 2 * timeout[0]
-    yield "| kills | least s | median s | worst s | election timeout s | wanted: worst below twice its least |"
+    yield "| kills | best s | median s | worst s | election timeout s | target: worst below twice its minimum |"
     yield "|---:|---:|---:|---:|---:|---|"
     yield (
         f"| {times} | {min(gaps):.2f} | {median(gaps):.2f} | {worst:.2f} | {timeout[0]:g} - {timeout[1]:g} "

@@ -23,11 +23,11 @@ from replog.server.process import quieten_garbage_collection
 from replog.types import NodeId
 
 ADDED_MB_MAX: Final = 550
-"""What is wanted of a million keys of 32 bytes with values of 100, in millions of bytes."""
+"""The memory target, in MB, for a million 32-byte keys with 100-byte values."""
 PAUSE_MS_MAX: Final = 50.0
-"""... and of the longest call."""
+"""The latency target for the slowest call."""
 SNAPSHOTS: Final = 5
-"""So often all nodes write one. From the third on, they also remove an old one."""
+"""Snapshots per node. From the third on, each also removes an old one."""
 _PUT_AT_ONCE: Final = 1_000
 _PUTTING: Final = 8
 _SETTLE_SECONDS: Final = 3.0
@@ -36,14 +36,14 @@ _PREFIX: Final = b"large/"
 
 @dataclass(slots=True)
 class Probe:
-    """Puts and reads, one after another."""
+    """Sequential puts and reads."""
 
     store: KeyValueClient
     put_seconds: list[float] = field(default_factory=list)
     read_seconds: list[float] = field(default_factory=list)
 
     async def during(self, work: Callable[[], Awaitable[object]], settle_seconds: float = _SETTLE_SECONDS) -> float:
-        """Measure while `work` is done, and a while longer. Returns how long it took."""
+        """Measure during `work` and shortly after it. Returns its duration."""
         self.put_seconds.clear()
         self.read_seconds.clear()
         calls = [
@@ -87,13 +87,13 @@ async def large_store(where: str, *, keys: int) -> AsyncIterator[str]:
             await asyncio.sleep(_SETTLE_SECONDS)
             leader = await local.wait_leader()
             added = {name: (size - before[name]) / 1e6 for name, size in _memory(local).items()}
-            yield "| keys | leader, MB more | followers, MB more | wanted |"
+            yield "| keys | leader, added MB | followers, added MB | target |"
             yield "|---:|---:|---:|---|"
             most = max(size for name, size in added.items() if name != leader)
             holds = "yes" if max(added.values()) <= ADDED_MB_MAX * keys / 1e6 else "NO"
             yield f"| {keys:,} | {added[leader]:.0f} | {most:.0f} | at most {ADDED_MB_MAX * keys / 1e6:.0f}: {holds} |"
             yield ""
-            yield "| meanwhile | it takes s | puts | longest put, ms | reads | longest read, ms | stolen | wanted |"
+            yield "| during | duration s | puts | longest put, ms | reads | longest read, ms | stolen | target |"
             yield "|---|---:|---:|---:|---:|---:|---:|---|"
             await _snapshots(nodes)  # this waits for those that they have begun by themselves
             probe = Probe(store)
@@ -125,7 +125,7 @@ async def _snapshots(nodes: list[AdminClient]) -> None:
 
 
 def _tasks(nodes: list[AdminClient], store: KeyValueClient) -> list[tuple[str, Callable[[], Awaitable[object]]]]:
-    """What the nodes are given to do, in this order."""
+    """The operations to measure, in order."""
 
     async def compact() -> None:
         await store.compact(await store.put(b"probe", b"v"))

@@ -1,6 +1,6 @@
-"""A closed loop: a worker for each operation in flight, which times each of its operations.
+"""A closed-loop load generator: one worker per operation in flight, timing each operation.
 
-The loop itself costs 0.2 us an operation, so the system is measured and not the harness.
+Its overhead is 0.2 us per operation.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Operation = Callable[[Any], Awaitable[object]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadResult:
-    """What a closed loop saw after its warm-up."""
+    """The measurements of a closed loop after its warm-up."""
 
     operations: int
     seconds: float
@@ -35,10 +35,9 @@ class LoadResult:
 async def closed_loop(
     operation: Operation, arguments: Iterator[Any], *, in_flight: int, seconds: float, warmup_seconds: float = 0.5
 ) -> LoadResult:
-    """Call `operation` with one of the endless `arguments` after another, with `in_flight` workers.
+    """Call `operation` with successive `arguments`, from `in_flight` workers.
 
-    After the warm-up it goes on for `seconds`. An error of an operation ends the loop and is
-    raised.
+    Runs for `seconds` after the warm-up. An error of an operation ends the loop and is raised.
     """
     clock = time.perf_counter
     argument = arguments.__next__

@@ -1,7 +1,6 @@
-"""A comparison as a picture: throughput and latency against the number in flight, as SVG.
+"""An SVG chart of throughput and latency against the number of operations in flight.
 
-Both axes are logarithmic. Each line has its name at its end. Names that would overlap are moved
-apart.
+Both axes are logarithmic. Each line is labelled at its end; overlapping labels are moved apart.
 """
 
 from __future__ import annotations

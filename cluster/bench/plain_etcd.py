@@ -1,4 +1,4 @@
-"""etcd's API over a plain socket. Calls are bytes, so the client costs next to nothing."""
+"""A minimal etcd client on a plain socket. Calls are pre-encoded, so it uses almost no CPU."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from replog.net.http2.headers import write_headers
 from replog.net.http2.wire import frame
 
 SILENT_SECONDS_MAX: Final = 30.0
-"""A node that says nothing for so long is given up."""
+"""The socket timeout."""
 _RECEIVED_AT_ONCE: Final = 1024 * 1024
 
 
 def field(number: int, content: bytes) -> bytes:
-    """A field of a message, as protobuf writes it."""
+    """Encode a protobuf field."""
     return bytes((number << 3 | 2,)) + varint(len(content)) + content
 
 
@@ -47,7 +47,7 @@ def count_messages(data: bytes) -> int:
 
 
 class PlainConnection:
-    """One connection of HTTP/2. The node may send as much as it likes."""
+    """One HTTP/2 connection, with unlimited flow-control windows."""
 
     def __init__(self, address: str) -> None:
         """Raises `OSError`."""
@@ -75,13 +75,13 @@ class PlainConnection:
         return b"".join(parts)
 
     def receive(self) -> Iterator[tuple[int, bytes]]:
-        """Frames with data (`wire.DATA`), and those that end a call well (`wire.HEADERS`).
+        """Data frames (`wire.DATA`), and the trailers of successful calls (`wire.HEADERS`).
 
-        Raises `OperatorError` when a call fails, or the connection ends.
+        Raises `OperatorError` if a call fails or the connection closes.
         """
         received = self.socket.recv(_RECEIVED_AT_ONCE)
         if not received:
-            raise OperatorError(f"{self.address} has ended the connection")
+            raise OperatorError(f"{self.address} closed the connection")
         data, at = self._rest + received, 0
         while len(data) - at >= wire.HEAD_BYTES:
             high, low, kind, flags, _ = wire.HEAD.unpack_from(data, at)
@@ -99,7 +99,7 @@ class PlainConnection:
             elif kind in (wire.SETTINGS, wire.PING) and not flags & wire.ACK:
                 self.socket.sendall(frame(kind, wire.ACK, 0, payload if kind == wire.PING else b""))
             elif kind in (wire.GOAWAY, wire.RST_STREAM):
-                raise OperatorError(f"{self.address} has ended a call or the connection: {payload!r}")
+                raise OperatorError(f"{self.address} reset a call or the connection: {payload!r}")
         self._rest = data[at:]
 
     def __enter__(self) -> Self:

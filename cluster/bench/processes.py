@@ -25,19 +25,19 @@ def rss_bytes(pid: int) -> int:
 
 
 class Stolen:
-    """The share of the processors' time that a virtual machine's host has kept from it."""
+    """The share of CPU time stolen by a virtual machine's host."""
 
     def __init__(self) -> None:
         self._before = _ticks()
 
     def share(self) -> float:
-        """Since this was made."""
+        """The share since this object was created."""
         ticks = [now - before for now, before in zip(_ticks(), self._before, strict=True)]
         return ticks[-1] / max(1, sum(ticks))
 
 
 def _ticks() -> list[int]:
-    """What all processors have done since the start. Stolen time is the last."""
+    """The CPU time counters since boot. Stolen time is the last."""
     with suppress(OSError), open("/proc/stat", encoding="ascii") as file:
         return [int(ticks) for ticks in file.readline().split()[1:9]]
     return [0]

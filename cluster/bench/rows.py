@@ -11,7 +11,7 @@ Row = dict[str, Any]
 
 @dataclass(slots=True)
 class Comparison:
-    """The rows of all rounds by (system, in flight), in the order in which they first came."""
+    """The rows of all rounds by (system, in flight), in order of first appearance."""
 
     rows: dict[tuple[str, int], list[Row]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)

@@ -38,9 +38,9 @@ from replog.types import NodeId
 VIAS = ("embedded", "client")
 OPERATIONS = ("write", "read")
 APPS = {"kv": "kv", "counter": "cluster.bench.counter:CommandCounter", "objects": "cluster.bench.pairs:Pairs"}
-"""What `--app` may say, and the state machine for it."""
+"""The state machine for each value of `--app`."""
 KEYS = 10_000
-"""Different keys of the key-value load: too many for a cache, but the state stays small."""
+"""Distinct keys of the key-value load: too many for a cache, but the state stays small."""
 _SETTLE_SECONDS = 1.0
 WITHOUT_SESSIONS = Mutant(
     name="commands without a session",
@@ -68,7 +68,7 @@ class BenchOptions:
     batch: int = 1
     operation: str = "write"
     sessions: bool = True
-    """False: the leader's own commands belong to no session, to see what sessions cost."""
+    """If False, the leader's commands bypass sessions, to measure their cost."""
 
     def __post_init__(self) -> None:
         check_range("in_flight", self.in_flight, 1, 1_000_000)
@@ -84,7 +84,7 @@ class BenchOptions:
 
 
 def load_commands(options: BenchOptions) -> list[bytes]:
-    """The commands of the load. They are made before the run, as making them is not measured."""
+    """The commands of the load, encoded before the run so that encoding is not measured."""
     value = b"v" * options.payload_bytes
     if options.app == "counter":
         return [value]

@@ -1,9 +1,8 @@
-"""How cost grows with the size of batches, of values and of the cluster.
+"""How cost grows with the size of batches, values and the cluster.
 
-`cluster.bench.endurance` has what grows with the length of the log and with time,
-`cluster.bench.watches`, `large_store` and `stalls` the key-value store, and `certificates` TLS.
-Each measure is a table of Markdown.
-On a busy machine read the CPU per entry first: it repeats where entries per second do not.
+`endurance` covers log length and time; `watches`, `large_store` and `stalls` the key-value store;
+and `certificates` TLS. Each measurement prints a Markdown table. On a busy machine, CPU per entry
+is more repeatable than throughput.
 """
 
 from __future__ import annotations
@@ -91,8 +90,8 @@ async def _one(where: str, run: BenchOptions, **more: Any) -> dict[str, Any]:
 async def cost(options: ScaleOptions, where: str) -> Lines:
     """CPU per entry against batch size."""
     yield (
-        "| in flight | commands a call | entries a write | entries/s | leader, us of CPU an entry (with the load) |"
-        " follower, us of CPU an entry |"
+        "| in flight | commands per call | entries per write | entries/s | leader, us of CPU per entry (with the"
+        " load) | follower, us of CPU per entry |"
     )
     yield "|---:|---:|---:|---:|---:|---:|"
     for in_flight, batch in COSTS:
@@ -133,7 +132,7 @@ async def payload(options: ScaleOptions, where: str) -> Lines:
 
 
 def bare_rate(where: str, size_bytes: int, seconds: float) -> float:
-    """Values a second that one process writes and syncs, one by one, into a reserved file."""
+    """Values per second that one process writes and syncs, one by one, into a preallocated file."""
     value = os.urandom(size_bytes)
     reserved = min(_BARE_BYTES_MAX, max(_BARE_BYTES_MIN, size_bytes * 4096))
     path = os.path.join(where, "bare")
@@ -155,8 +154,8 @@ def bare_rate(where: str, size_bytes: int, seconds: float) -> float:
 async def nodes(options: ScaleOptions, where: str) -> Lines:
     """Throughput against the number of nodes, all on this machine."""
     yield (
-        "| nodes | entries/s at 1 in flight | p50 ms | entries/s at 1,024 | p50 ms | p99 ms | leader, us of CPU an"
-        " entry | follower, us of CPU an entry |"
+        "| nodes | entries/s at 1 in flight | p50 ms | entries/s at 1,024 | p50 ms | p99 ms | leader, us of CPU per"
+        " entry | follower, us of CPU per entry |"
     )
     yield "|---:|---:|---:|---:|---:|---:|---:|---:|"
     for size in SIZES:
@@ -174,12 +173,14 @@ async def nodes(options: ScaleOptions, where: str) -> Lines:
 async def sessions(options: ScaleOptions, where: str) -> Lines:
     """64 batches of 100 commands, with and without sessions.
 
-    Both are measured on the same nodes in turns, as one run differs from the next by more.
+    Both alternate on the same nodes, because the difference is smaller than the noise between runs.
     """
     wide = BenchOptions(in_flight=64, batch=100, seconds=options.seconds / 4, app="counter")
     runs = [replace(wide, sessions=number % 4 in (0, 3)) for number in range(SESSION_RUNS)]
     rows = [row async for row in run_bench(where, runs)]
-    yield "| sessions | entries/s, median | leader, us of CPU an entry (with the load) | follower, us of CPU an entry |"
+    yield (
+        "| sessions | entries/s, median | leader, us of CPU per entry (with the load) | follower, us of CPU per entry |"
+    )
     yield "|---|---:|---:|---:|"
     for has_sessions in (False, True):
         mine = [row for run, row in zip(runs, rows, strict=True) if run.sessions is has_sessions]

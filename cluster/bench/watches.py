@@ -24,16 +24,16 @@ STREAMS: Final = 100
 P99_MS_MAX: Final = 50.0
 """What is wanted."""
 _LATE_SECONDS_MAX: Final = 10.0
-"""For the last events, once all is written."""
+"""How long to wait for the last events after the last put."""
 _OPEN_MAX: Final = 4_000
-"""Puts under way. A connection may have 4,096."""
+"""Puts in flight. A connection allows 4,096."""
 _TIME: Final = re.compile(rb"@(\d{19})@")
 """In each value: when it was due, in ns."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Delivered:
-    """Times from when a put was due until its event had come."""
+    """Latencies from a put's scheduled time to the arrival of its event."""
 
     events: int
     per_second: float
@@ -48,7 +48,7 @@ async def watches(where: str, *, seconds: float) -> AsyncIterator[str]:
     with local:
         local.start_all()
         await local.wait_serving()
-        yield "| watched at | watches | streams | puts/s | p50 ms | p99 ms | longest ms | wanted |"
+        yield "| watched at | watches | streams | puts/s | p50 ms | p99 ms | longest ms | target |"
         yield "|---|---:|---:|---:|---:|---:|---:|---|"
         for name in ("the leader", "a follower"):
             leader = await local.wait_leader()
@@ -75,9 +75,9 @@ def deliver(
     payload_bytes: int = 100,
     warm_up_seconds: float = 1.0,
 ) -> Delivered:
-    """Write to the node at `leader`, and watch at `watched`, each key once.
+    """Write to the node at `leader`, and watch each key once at `watched`.
 
-    Raises `OperatorError` unless every put is told exactly once.
+    Raises `OperatorError` unless every put is delivered exactly once.
     """
     keys = [b"watched/%08d" % (number * 7_919 % watches) for number in range(watches)]
     with PlainConnection(watched) as reader, PlainConnection(leader) as writer:
@@ -124,8 +124,8 @@ def _write(
         now = clock()
         if now > deadline:
             raise OperatorError(
-                f"{rate:,} puts a second are too many for this machine now: of {total:,} were {sent:,} sent, "
-                f"{answered:,} answered and {len(taken):,} told in time"
+                f"this machine cannot sustain {rate:,} puts/s now: of {total:,}, {sent:,} were sent, {answered:,}"
+                f" acknowledged and {len(taken):,} delivered in time"
             )
         due = min(total, (now - began) * rate // 1_000_000_000, answered + _OPEN_MAX)
         if due > sent:
@@ -143,7 +143,7 @@ def _write(
                 now = clock()
                 taken += [(int(written), now - int(written)) for written in _TIME.findall(message)]
     if len({written for written, _ in taken}) != total:
-        raise OperatorError(f"{len(taken)} events came for {total} puts, and some of them twice")
+        raise OperatorError(f"{len(taken)} events arrived for {total} puts, including duplicates")
     counted = sorted(late for written, late in taken if written >= began + counted_from * 1_000_000_000 // rate)
     return Delivered(
         events=len(counted),

@@ -41,16 +41,16 @@ def run_chaos(
     loopback: bool = False,
     plant: str = "",
 ) -> int:
-    """The whole run. Returns the exit code: 0 it held, 1 it did not, 130 interrupted.
+    """Perform a run. Returns the exit code: 0 passed, 1 failed, 130 interrupted.
 
-    With `loopback`, or if no namespaces can be made, the nodes run without them.
+    With `loopback`, or if namespaces are unavailable, the nodes run without them.
     """
     from replog.server.process import loop_factory
 
     def say(line: str) -> None:
         output.say(line, stderr=as_json)
 
-    missing = "asked for with --loopback" if loopback else network.missing()
+    missing = "requested with --loopback" if loopback else network.missing()
     left_out = {kind: missing for kind in kinds if kind in NETWORK_KINDS} if missing else {}
     say(
         f"seed {seed}, {seconds:.0f} s, {nodes} nodes, {clients} clients"

@@ -36,9 +36,9 @@ def switches_path(data_dir: str) -> str:
 
 
 def turn(data_dir: str, switches: Mapping[str, object]) -> None:
-    """Turn the disk's switches. None: the disk is well again.
+    """Set the disk's switches; None clears all faults.
 
-    The node notices it at its next call to the disk.
+    The node notices at its next disk operation.
     """
     path = switches_path(data_dir)
     if not switches:
@@ -66,9 +66,9 @@ class SwitchedFileSystem(FaultyFileSystem):
         self._sync_seconds = 0.0
 
     def fails(self, kind: str) -> Fault | None:
-        """Read the switches, and return the fault that this call to the disk meets.
+        """Read the switches, and return the fault for this disk operation.
 
-        It also takes the time of a slow sync.
+        Also sleeps for a slow sync.
         """
         self._look()
         if self._sync_seconds and kind in _SYNCS:

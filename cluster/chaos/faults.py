@@ -1,8 +1,8 @@
-"""The faults: each is injected, held for its time, and healed, whatever happens meanwhile.
+"""Fault injection: each fault is injected, held for its duration, and always healed.
 
-Episodes may overlap. Two faults of the network may not, because healing the first would heal the
-second. So the second waits, and is given up when its time is over. A fault without a target (such
-as no known leader) is skipped, and counted as skipped.
+Episodes may overlap, except for network faults, because healing one would heal the other. The
+second waits, and is abandoned if its time passes. A fault without a target, such as a known leader,
+is counted as skipped.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from replog.types import NodeId
 
 ADMIN_SECONDS_MAX: Final = 5.0
 _CHANGE_SECONDS_MAX: Final = 25.0
-"""For so long a change of the membership is tried again, with whoever leads."""
+"""How long a membership change is retried at the current leader."""
 _WAIT_SECONDS_MAX: Final = 3.0
 
 
@@ -40,15 +40,15 @@ class Injector:
         self.injected: Counter[str] = Counter()
         self.skipped: Counter[str] = Counter()
         self.notes: Counter[str] = Counter()
-        """Refusals on the way. They are no findings."""
+        """Rejections that were retried. They are not failures."""
         self.kills = 0
         """SIGKILLs that hit a running process."""
         self.running: dict[int, str] = {}
         """The faults that are injected now."""
         self.wiped: set[NodeId] = set()
-        """Nodes that have lost their data and are not members again yet.
+        """Nodes that have lost their data and are not readmitted yet.
 
-        There is at most one, because a second loss might be one too many.
+        There is at most one, because a second loss could lose committed data.
         """
         self._network_lock = asyncio.Lock()
         self._membership_lock = asyncio.Lock()
@@ -75,7 +75,7 @@ class Injector:
         }
 
     async def inject(self, episode: Episode) -> None:
-        """One episode from begin to end. It raises only for a mistake of the harness."""
+        """Run one episode. Raises only for a bug in the harness."""
         chance = Random(episode.draw)
         try:
             if episode.kind in NETWORK_KINDS:
@@ -92,7 +92,7 @@ class Injector:
         try:
             await asyncio.wait_for(lock.acquire(), _WAIT_SECONDS_MAX)
         except TimeoutError:
-            raise Skipped("another fault of this sort lasts") from None
+            raise Skipped("another fault of this kind is active") from None
         try:
             yield
         finally:
@@ -116,7 +116,7 @@ class Injector:
     def _running(self) -> list[NodeId]:
         found = [node_id for node_id in self.nodes.ids if self.nodes.is_watched_running(node_id)]
         if not found:
-            raise Skipped("no node runs")
+            raise Skipped("no node is running")
         return found
 
     async def _leader(self) -> NodeId:
@@ -165,7 +165,7 @@ class Injector:
     async def _freeze(self, episode: Episode, chance: Random) -> None:
         victim = await self._somebody(chance)
         if not self.nodes.is_watched_running(victim):
-            raise Skipped(f"{victim} does not run")
+            raise Skipped(f"{victim} is not running")
         with self._reported(episode, f"{self._name(victim)} for {episode.seconds:.1f} s"), self.nodes.frozen(victim):
             await asyncio.sleep(episode.seconds)
 
@@ -184,7 +184,7 @@ class Injector:
     async def _cut(self, episode: Episode, chance: Random) -> None:
         everybody = self.nodes.ids
         if len(everybody) < 2:
-            raise Skipped("a single node has no halves")
+            raise Skipped("a single node cannot be partitioned")
         chance.shuffle(everybody)
         split = chance.randint(1, len(everybody) - 1)
         here, there = everybody[:split], everybody[split:]
@@ -210,7 +210,7 @@ class Injector:
 
     async def _hold_cut(self, episode: Episode, pairs: list[tuple[NodeId, NodeId]], what: str) -> None:
         network = self.nodes.network
-        assert network is not None, "without namespaces no cut is scheduled"
+        assert network is not None, "partitions need namespaces"
         with self._reported(episode, f"{what} for {episode.seconds:.1f} s"):
             try:
                 await asyncio.to_thread(network.cut_all, pairs)
@@ -220,7 +220,7 @@ class Injector:
 
     async def _disturb(self, episode: Episode, chance: Random) -> None:
         network = self.nodes.network
-        assert network is not None, "without namespaces no disturbance is scheduled"
+        assert network is not None, "delay and loss need namespaces"
         victim = await self._somebody(chance)
         delay_ms, loss_percent = 0, 0.0
         if episode.kind == "delay":
@@ -242,7 +242,7 @@ class Injector:
     async def _disk(self, episode: Episode, chance: Random) -> None:
         victim = await self._somebody(chance)
         if not self.nodes.is_watched_running(victim) or not self.nodes.may_start(victim):
-            raise Skipped(f"{victim} does not run, or its disk is broken already")
+            raise Skipped(f"{victim} is not running, or its disk is already faulty")
         sync_seconds = chance.choice((0.02, 0.2, 1.5))
         switches_of: dict[str, dict[str, object]] = {
             "disk-full": {"full": True},
@@ -251,7 +251,7 @@ class Injector:
         }
         may_end = episode.kind != "disk-slow"
         what = f"{self._name(victim)} for {episode.seconds:.1f} s" + (
-            "" if may_end else f", {sync_seconds:.2f} s a sync"
+            "" if may_end else f", {sync_seconds:.2f} s per sync"
         )
         with self._reported(episode, what):
             try:
@@ -266,7 +266,7 @@ class Injector:
         leader = await self._leader()
         others = [node_id for node_id in self.nodes.ids if node_id != leader]
         if not others:
-            raise Skipped("there is nobody to hand over to")
+            raise Skipped("there is no other voter to transfer leadership to")
         target = chance.choice([None, *others])
         with self._reported(episode, f"from {leader} to {target or 'the best'}"):
             try:
@@ -338,11 +338,11 @@ class Injector:
 
         If the removal does not succeed in time, the node stays, and this is noted.
         """
-        self.nodes.say(f"membership: {self._name(node_id)} is to leave")
+        self.nodes.say(f"membership: removing {self._name(node_id)}")
         if await self._change(lambda client: client.change_membership([admin.remove(node_id)]), gone=node_id):
             await self.nodes.forget(node_id)
         else:
-            self.notes["membership: a removal was given up"] += 1
+            self.notes["membership: a removal was abandoned"] += 1
 
     async def _until_voter(self, node_id: NodeId) -> bool:
         """Wait until the new node has the log and votes. False: it took too long."""
@@ -353,14 +353,14 @@ class Injector:
                 self.nodes.say(f"membership: {node_id} has caught up and votes")
                 return True
             await asyncio.sleep(0.1)
-        self.notes["membership: a newcomer was not promoted in time"] += 1
+        self.notes["membership: a new node was not promoted in time"] += 1
         return False
 
     async def _change(self, ask: Callable[[AdminClient], Awaitable[str]], *, gone: NodeId | None = None) -> bool:
-        """Ask whoever leads, until the change is done.
+        """Retry at the current leader until the change is committed.
 
-        `gone` names the node that the change removes. If it is no member any more, the change is
-        done.
+        `gone` names the node that the change removes; the change is complete once it is no longer a
+        member.
         """
         deadline = asyncio.get_running_loop().time() + _CHANGE_SECONDS_MAX
         while asyncio.get_running_loop().time() < deadline:

@@ -39,7 +39,7 @@ _CHECKOUT: Final = str(Path(__file__).resolve().parents[2])
 
 
 class HistoryChecker:
-    """Checks segments one after the other. Keeps the files of those that fail, with a picture."""
+    """Checks segments sequentially. Keeps the files of failed ones, with a diagram."""
 
     def __init__(self) -> None:
         self.failures: list[str] = []
@@ -90,16 +90,16 @@ class HistoryChecker:
                 path.unlink()
 
     async def _check(self, path: Path) -> str:
-        """Why the history in `path` does not hold. Empty: it does.
+        """Why the history in `path` is invalid; empty if it is valid.
 
-        The picture of a failure lies beside it.
+        The diagram of a failure is written next to it.
         """
         picture = path.with_suffix(".html")
         process = _start_checker(path, picture)
         try:
             said, _ = await asyncio.to_thread(process.communicate, timeout=CHECK_SECONDS_MAX)
         except subprocess.TimeoutExpired:
-            return f"the checker did not finish within {CHECK_SECONDS_MAX:.0f} s, which is no pass"
+            return f"the checker did not finish within {CHECK_SECONDS_MAX:.0f} s, which counts as a failure"
         finally:
             process.kill()
             process.wait()
@@ -112,7 +112,7 @@ class HistoryChecker:
         if process.returncode == _NOT_LINEARIZABLE:
             return f"not linearizable: {words} (picture: {picture})"
         reason = (
-            "the checker's budget was used up, which is no pass"
+            "the checker's budget was exhausted, which counts as a failure"
             if process.returncode == _UNDECIDED
             else "the checker failed"
         )
@@ -146,7 +146,7 @@ def _start_checker(path: Path, picture: Path) -> subprocess.Popen[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """All that one node holds, as it says itself."""
+    """The complete state that one node reports."""
 
     revision: int
     """Of the store."""
@@ -182,17 +182,14 @@ async def read_state(of_one_node: ReplogClient) -> State:
 
 
 def judge_states(states: Mapping[NodeId, State], workload: Workload) -> list[str]:
-    """Compare what the nodes hold with the answers that clients got.
-
-    Empty: all is as it must be.
-    """
+    """Compare the nodes' states with the responses that clients got, and return the violations."""
     findings: list[str] = []
     for node_id, state in states.items():
         verdict = judge(workload.record, {key: item for key, item in state.items.items() if key.startswith(b"own/")})
         if not verdict.holds:
             findings.append(
-                f"{node_id}: of the acknowledged writes {verdict.lost} are lost and {verdict.changed} changed,"
-                f" {verdict.invented} items nobody wrote ({verdict.example})"
+                f"{node_id}: {verdict.lost} acknowledged writes are lost and {verdict.changed} changed,"
+                f" {verdict.invented} items were never written ({verdict.example})"
             )
         findings += [f"{node_id}: {reason}" for reason in _judge_shared(state, workload.kept)[:3]]
     digests = {node_id: (state.revision, state.digest()) for node_id, state in states.items()}
@@ -214,7 +211,7 @@ def _judge_shared(state: State, kept: Mapping[str, Kept]) -> list[str]:
             )
         if item is None and expected.index and expected.deleted < expected.start:
             findings.append(
-                f"{key} is gone, although its acknowledged write at revision {expected.index} was asked for after every"
+                f"{key} is missing, although its acknowledged write at revision {expected.index} began after every"
                 " delete had ended"
             )
     return findings

@@ -17,7 +17,7 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 def leash() -> tuple[str, ...]:
-    """The words to put before a command. The command runs in the same process."""
+    """The prefix for a command, which then runs in the same process."""
     return (sys.executable, "-IS", os.path.abspath(__file__), str(os.getpid()))
 
 

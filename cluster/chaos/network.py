@@ -44,7 +44,7 @@ from replog.types import NodeId
 PREFIX: Final = "replog-chaos-"
 HUB_ADDRESS: Final = "198.18.0.1"
 _HALVES: Final = ("198.18.0.0/25", "198.18.0.128/25")
-"""The network again, as two routes. They are more specific than its own, so they win over it."""
+"""The subnet as two routes, which take precedence because they are more specific."""
 _FIRST_HOST: Final = 11
 _WRONG_HARDWARE: Final = "02:00:00:00:0b:ad"
 _CLONE_NEWNET: Final = 0x40000000
@@ -56,9 +56,9 @@ class NetworkFailed(OperatorError):
 
 
 def missing() -> str:
-    """Why no namespaces can be made here. Empty: they can."""
+    """Why namespaces are unavailable here; empty if they are available."""
     if sys.platform != "linux":
-        return "namespaces are Linux's"
+        return "namespaces need Linux"
     if os.geteuid() != 0:
         return "not run as root"
     if shutil.which("ip") is None:
@@ -176,13 +176,13 @@ class Network:
         return f"198.18.0.{self._hosts[node_id]}"
 
     def command_prefix(self, node_id: NodeId) -> tuple[str, ...]:
-        """The words before a command that run it in the node's namespace, as the same process."""
+        """The prefix that runs a command in the node's namespace, in the same process."""
         return (shutil.which("ip") or "ip", "netns", "exec", self.namespace(node_id))
 
     # --- Faults
 
     def cut(self, source: NodeId, target: NodeId) -> None:
-        """From now on nothing that `source` sends reaches `target`. The other direction stays."""
+        """Drop everything that `source` sends to `target`. The other direction is unaffected."""
         if source in self._hosts and target in self._hosts:
             self._node_ip(
                 source,
@@ -266,7 +266,7 @@ class Network:
         if wire.stdout.readline() != b"ready\n":
             self.calm(node_id)
             raise NetworkFailed(
-                f"{node_id}: the wire that delays and loses packets did not start (is /dev/net/tun there?)"
+                f"{node_id}: the packet delay and loss process did not start (does /dev/net/tun exist?)"
             )
         self._hub_ip("link", "set", near, "netns", self.namespace(node_id))
         self._node_ip(node_id, "link", "set", near, "up")
@@ -288,9 +288,9 @@ class Network:
 
 
 def start_time(pid: int) -> int:
-    """When the process started, in clock ticks since the machine did. 0: there is no such process.
+    """The process's start time in clock ticks since boot; 0 if there is no such process.
 
-    With the pid it names a process for good.
+    Together with the pid, it identifies a process uniquely.
     """
     try:
         text = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")

@@ -1,6 +1,6 @@
-"""Nodes that can be broken on purpose: with a planted fault, or with a disk that has switches.
+"""Node processes with an injected bug, or with a disk whose faults can be switched on.
 
-The launcher starts the process by `command`, and the process makes its node by `maker`.
+The launcher starts the process with `command`, and the process creates its node with `maker`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def command(plant: str = "", *, switched_disk: bool = False) -> tuple[str, ...]:
 def check_fault(plant: str) -> None:
     """Raise `ConfigError` unless `plant` is empty or names a fault."""
     if plant and plant.partition("@")[0] not in FAULTS:
-        raise ConfigError("--plant", plant, "one of " + ", ".join(FAULTS) + ", with @NODE behind it or not")
+        raise ConfigError("--plant", plant, "one of " + ", ".join(FAULTS) + ", optionally followed by @NODE")
 
 
 def maker(plant: str = "", *, switched_disk: bool = False) -> MakeNode:

@@ -1,10 +1,10 @@
-"""The nodes of a chaos run: processes that may end only when the run ends them.
+"""The node processes of a chaos run.
 
-A process that ends by itself is a finding, unless its disk was broken on purpose. It is started
-again, so that the run goes on and can find more.
+An unexpected exit is a failure, unless a disk fault explains it. The node is restarted so that the
+run can continue.
 
-All notes are kept for a process run (its `Popen`) and not for a node. So a late thaw or restart
-never touches the next process of the same node.
+State is kept per process (its `Popen`), not per node, so a late SIGCONT or restart never affects
+the node's next process.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ _NODE_LIMITS: Final[Mapping[str, object]] = {
 }
 """Small segments and frequent snapshots.
 
-So there is a rollover each second, which is when a node meets a full disk. Nodes that were away
-need a snapshot.
+This gives a rollover every second, which is when a node notices a full disk, and makes lagging
+nodes need a snapshot.
 """
 _CLUSTER_LIMITS: Final[Mapping[str, object]] = {
     "tick_ms": 20,
@@ -58,7 +58,7 @@ States are compared about every second.
 
 @dataclass(slots=True)
 class Sighting:
-    """What a node said last."""
+    """A node's last reported status."""
 
     at: float
     """`time.monotonic`."""
@@ -75,9 +75,9 @@ class ChaosNodes:
         self.say = say
         self.failures: list[str] = []
         self.crashes = 0
-        """Processes that ended by themselves, without an excuse."""
+        """Unexpected exits that no fault explains."""
         self.disk_ends: Counter[str] = Counter()
-        """Ends that a broken disk explains, by the kind of fault."""
+        """Exits that a disk fault explains, by the kind of fault."""
         self.leaders: dict[int, NodeId] = {}
         """Leader by term, as the nodes reported it."""
         self.term_max = 0
@@ -86,13 +86,13 @@ class ChaosNodes:
         self.starts = 0
         """How many processes were started."""
         self.wipes = 0
-        """How many data directories were taken away."""
+        """How many data directories were wiped."""
         self._directory = str(Path(directory).resolve())
         self.count = count
         self._sightings: dict[NodeId, Sighting] = {}
         self._killed: set[subprocess.Popen[bytes]] = set()
         self._excused: dict[subprocess.Popen[bytes], str] = {}
-        """Processes that have met a broken disk, and how it was broken."""
+        """Processes that were exposed to a disk fault, and its kind."""
         self._reported: set[subprocess.Popen[bytes]] = set()
         self._broken: dict[NodeId, str] = {}
         """Nodes whose disk is broken now, and how. Starting them is pointless."""
@@ -129,7 +129,7 @@ class ChaosNodes:
         return self.cluster.addresses
 
     async def start_all(self) -> None:
-        """Start every node and what watches it. Returns when one leads.
+        """Start every node and its monitor, and wait for a leader.
 
         Raises `NodeNotStarted` and `OperatorError`.
         """
@@ -147,9 +147,9 @@ class ChaosNodes:
                 self._watchers[node_id] = asyncio.create_task(self._watch(node_id))
 
     async def revive(self, node_id: NodeId) -> None:
-        """Start the node unless it runs. Returns when it serves.
+        """Start the node unless it is running, and wait until it serves.
 
-        If it cannot start, that is a finding.
+        A failed start is recorded as a failure.
         """
         if node_id not in self.cluster.nodes:
             return
@@ -178,10 +178,7 @@ class ChaosNodes:
         self.cluster.kill(*running)
 
     def wipe(self, node_id: NodeId) -> None:
-        """Kill the node and take its data directory away.
-
-        It is kept, for whoever looks into a failure.
-        """
+        """Kill the node and move its data directory aside, where it is kept for debugging."""
         self.kill(node_id)
         self.wipes += 1
         data = Path(self.cluster.node(node_id).data_dir)
@@ -189,9 +186,9 @@ class ChaosNodes:
             data.rename(data.with_name(f"data.lost-{self.wipes}"))
 
     async def stop(self, node_id: NodeId) -> None:
-        """Stop the node by SIGTERM.
+        """Stop the node with SIGTERM.
 
-        Another exit code than 0 is a finding, unless its disk is broken.
+        A nonzero exit code is a failure, unless its disk is faulty.
         """
         if not self.cluster.is_running(node_id):
             return
@@ -204,8 +201,7 @@ class ChaosNodes:
         )  # before it serves, the interpreter may not have come to its handlers
         if codes[node_id] not in expected and self._excuse_of(node_id, process) is None:
             self.fail(
-                f"{node_id}, asked to stop, ended with exit code {codes[node_id]}:"
-                f" {self.cluster.last_log_line(node_id)}"
+                f"{node_id} exited with code {codes[node_id]} after SIGTERM: {self.cluster.last_log_line(node_id)}"
             )
 
     @contextlib.contextmanager
@@ -223,9 +219,10 @@ class ChaosNodes:
     def broken_disk(
         self, node_id: NodeId, kind: str, switches: Mapping[str, object], *, may_end: bool
     ) -> Iterator[None]:
-        """Turn the disk's switches, and turn them back at the end.
+        """Set the disk's switches for the duration of the block.
 
-        `may_end`: the node may end because of it. Nobody starts it before the disk is well again.
+        `may_end`: the fault may stop the node, which is then not restarted until the fault is
+        cleared.
         """
         local = self.cluster.node(node_id)
         if may_end:
@@ -277,10 +274,7 @@ class ChaosNodes:
     # --- Watching
 
     def leader(self) -> NodeId | None:
-        """The node that leads, as the nodes said within the last second.
-
-        The highest term counts.
-        """
+        """The leader of the highest term that any node reported within the last second."""
         since = time.monotonic() - 1.0
         leading = [
             (seen.status["term"], node_id)
@@ -307,7 +301,7 @@ class ChaosNodes:
         return node_id in self.cluster.nodes and self.cluster.is_running(node_id)
 
     async def _watch(self, node_id: NodeId) -> None:
-        """Ask the node how it is, and check that its process runs, until the node is forgotten."""
+        """Poll the node's status and process until the node is removed."""
         client: AdminClient | None = None
         asked = 0.0
         try:
@@ -333,7 +327,7 @@ class ChaosNodes:
                 self.fail(f"two leaders in term {status['term']}: {known} and {node_id}")
 
     async def _look_at(self, node_id: NodeId) -> None:
-        """A process has ended that nobody killed."""
+        """Handle an unexpected exit."""
         process = self.cluster.process(node_id)
         code = process.poll()
         if code is None or process in self._killed or process in self._reported:
@@ -343,10 +337,10 @@ class ChaosNodes:
         line = self.cluster.last_log_line(node_id)
         if excuse is not None:
             self.disk_ends[excuse] += 1
-            self.say(f"{node_id} ended because of its disk ({excuse}): {line}")
+            self.say(f"{node_id} exited because of its disk ({excuse}): {line}")
         else:
             self.crashes += 1
-            self.fail(f"{node_id} ended by itself with exit code {code}: {line}")
+            self.fail(f"{node_id} exited unexpectedly with code {code}: {line}")
         if self.may_start(node_id):
             self.start(node_id)
 

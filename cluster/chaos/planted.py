@@ -32,14 +32,14 @@ _FORGOTTEN: Final = encode_put(b"forgotten", b"")
 
 
 def open_lying_storage(cluster: ClusterConfig, node: NodeConfig) -> Storage:
-    """The node's storage on a disk that lies about syncs, for `replog.Node`'s `open_storage`."""
+    """Storage that acknowledges syncs without writing, for `replog.Node`'s `open_storage`."""
     return DiskStorage.open_for(cluster, node, filesystem=LyingFileSystem(HOLD_BACK_SECONDS))
 
 
 class ForgetfulStore(KeyValueStore):
-    """Does what it is told but for a put now and then: it puts something else instead.
+    """A store that occasionally replaces a put with a different one.
 
-    It drops `times_max` commands at most. None: no limit.
+    It drops at most `times_max` commands; None means no limit.
     """
 
     def __init__(self, times_max: int | None = None) -> None:
@@ -57,7 +57,7 @@ class ForgetfulStore(KeyValueStore):
         return True
 
     def _left(self, index: Index, payload: bytes) -> bytes:
-        """What is done in place of a put that is dropped, so that its answer looks right."""
+        """The substitute for a dropped put, so that its response looks right."""
         return _FORGOTTEN if payload[:1] == _FORGOTTEN[:1] and self._drops(index) else payload
 
     def apply(self, entry: Entry) -> bytes:
@@ -102,7 +102,7 @@ class LyingFile:
         return bytes(content)
 
     def sync(self) -> None:
-        """Write only what is old enough. This is the lie."""
+        """Write only the data that is old enough. This is the injected bug."""
         self._write_down(time.monotonic() - self._hold_back_seconds)
 
     def truncate(self, size: int) -> None:
@@ -163,7 +163,7 @@ class BorrowedFile:
 
 
 class LyingFileSystem:
-    """The operating system's files. Those of the log lie about their syncs."""
+    """The operating system's files, with fake syncs for those of the log."""
 
     def __init__(self, hold_back_seconds: float) -> None:
         self._inner: FileSystem = OsFileSystem()

@@ -39,37 +39,37 @@ class ChaosReport:
     starts: int
     """Processes that were started."""
     crashes: int
-    """Processes that ended by themselves, without a broken disk."""
+    """Unexpected exits that no disk fault explains."""
     disk_ends: Mapping[str, int]
-    """Processes that ended because their disk was broken, as they must."""
+    """Expected exits after a disk fault."""
     members_joined: int
     operations: Mapping[str, int]
-    """By outcome: ok, refused (certainly not done), unknown."""
+    """By outcome: ok, refused (not applied), unknown."""
     operations_by_kind: Mapping[str, int]
     elections: int
     """Terms that had a leader."""
     term_max: int
     longest_pause_seconds: float
-    """Time without an answer to any client, while there were faults."""
+    """Time without a response to any client during faults."""
     pauses: tuple[tuple[float, float], ...]
     """The longest such time: (seconds, when it ended)."""
     recoveries: int
     """How often all faults were healed and clients were served before the next fault."""
     recovery_seconds_max: float
-    """From the last healing to 30 answers."""
+    """From the last healing to 30 responses."""
     recovery_seconds_median: float
     histories: int
     history_keys: int
     history_operations: int
     """Operations that were checked for linearizability."""
     acknowledged_writes: int
-    """Writes to own keys, which were looked for on every node."""
+    """Writes to private keys, which were checked on every node."""
     items: Mapping[NodeId, int]
     """How many keys each node held in the end."""
     digest: str
     """Digest of the final state, if it was the same everywhere."""
     progress_seconds: float | None
-    """From the last healing to 50 answers and every node in step. None: it was not reached."""
+    """From the last healing until 50 responses and every node has caught up; None if never."""
     quiet_elections: int
     """Elections while all was healed and connected.
 
@@ -103,7 +103,7 @@ def print_report(report: ChaosReport) -> None:
             faults.add_row(
                 kind,
                 str(report.injected.get(kind, 0)),
-                meaning + (f" ({skipped} more found nobody to hit)" if skipped else ""),
+                meaning + (f" ({skipped} more had no target)" if skipped else ""),
             )
     console.print(faults)
     for reason in sorted(set(report.left_out.values())):
@@ -116,13 +116,13 @@ def print_report(report: ChaosReport) -> None:
         seen.add_row(what, found)
     console.print(seen)
     for note, times in report.notes.items():
-        console.print(f"Noted {times} times, and no fault: {note}")
+        console.print(f"Seen {times} times, not a failure: {note}")
     if report.ok:
         console.print(styled("It held:", "bold green"))
         for line in _held(report):
             console.print(f"  {line}")
     else:
-        console.print(styled("It did not hold:", "bold red"))
+        console.print(styled("Violations:", "bold red"))
         for failure in report.failures:
             console.print(f"  {failure}", soft_wrap=True)
         if report.directory:
@@ -130,7 +130,7 @@ def print_report(report: ChaosReport) -> None:
 
 
 def _held(report: ChaosReport) -> list[str]:
-    """What was found to hold, in sentences."""
+    """The verified guarantees, as sentences."""
 
     def answered(*kinds: str) -> int:
         return sum(report.store_operations.get(f"{kind} ok", 0) for kind in kinds)
@@ -141,19 +141,19 @@ def _held(report: ChaosReport) -> list[str]:
             " are linearizable, and their revisions agree."
         ),
         (
-            f"{answered('txn'):,} transactions, {answered('grant', 'renew', 'revoke'):,} answers about leases and"
-            f" {answered('watch'):,} of watches are among them. No watch missed, repeated or mixed up an event, and no"
-            " lease ended early."
+            f"They include {answered('txn'):,} transactions, {answered('grant', 'renew', 'revoke'):,} lease responses"
+            f" and {answered('watch'):,} watch responses. No watch missed, repeated or reordered an event, and no"
+            " lease expired early."
         ),
         (
-            f"Each of {report.acknowledged_writes:,} acknowledged writes is on every node, with its revision, and"
-            " nothing that nobody wrote."
+            f"Each of {report.acknowledged_writes:,} acknowledged writes is on every node, with its revision, and no"
+            " node has data that was never written."
         ),
-        f"All {len(report.items)} nodes hold the same at the same revision (SHA-256 {report.digest[:16]}...).",
-        "No process ended by itself or logged an error that no fault explains, and no term had two leaders.",
+        f"All {len(report.items)} nodes have the same state at the same revision (SHA-256 {report.digest[:16]}...).",
+        "No process exited unexpectedly or logged an error that no fault explains, and no term had two leaders.",
         (
-            f"{report.progress_seconds or 0.0:.2f} s after the last healing every node was in step and clients were"
-            " served; then ten writes and ten reads succeeded."
+            f"{report.progress_seconds or 0.0:.2f} s after the last fault was healed, every node had caught up and"
+            " clients were served; then ten writes and ten reads succeeded."
         ),
     ]
 
@@ -162,12 +162,12 @@ def _rows(report: ChaosReport) -> dict[str, str]:
     operations = report.operations
     rows = {
         "operations answered": f"{operations.get('ok', 0):,}",
-        "... refused (certainly not done)": f"{operations.get('refused', 0):,}",
+        "... refused (not applied)": f"{operations.get('refused', 0):,}",
         "... of unknown outcome": f"{operations.get('unknown', 0):,}",
-        "faults put in": f"{sum(report.injected.values()):,}",
+        "faults injected": f"{sum(report.injected.values()):,}",
         "processes killed / started": f"{report.kills} / {report.starts}",
-        "processes ended by a broken disk": str(sum(report.disk_ends.values())),
-        "processes ended by themselves": str(report.crashes),
+        "processes stopped by a disk fault": str(sum(report.disk_ends.values())),
+        "unexpected process exits": str(report.crashes),
         "nodes that joined": str(report.members_joined),
         "terms with a leader / last term": f"{report.elections} / {report.term_max}",
         "elections after healing": str(report.quiet_elections),
@@ -175,13 +175,13 @@ def _rows(report: ChaosReport) -> dict[str, str]:
         "served again between faults: times, median, longest": (
             f"{report.recoveries}, {report.recovery_seconds_median:.2f} s, {report.recovery_seconds_max:.2f} s"
         ),
-        "in step and serving after healing": "never"
+        "caught up and serving after healing": "never"
         if report.progress_seconds is None
         else f"{report.progress_seconds:.2f} s",
         "histories / keys / operations checked": (
             f"{report.histories} / {report.history_keys:,} / {report.history_operations:,}"
         ),
-        "acknowledged writes looked for on every node": f"{report.acknowledged_writes:,}",
+        "acknowledged writes checked on every node": f"{report.acknowledged_writes:,}",
     }
     rows |= {f"items on {node_id}": f"{items:,}" for node_id, items in report.items.items()}
     return rows

@@ -42,13 +42,13 @@ from replog.types import NodeId
 PROGRESS_SECONDS_MAX: Final = 30.0
 PROGRESS_ANSWERS: Final = 50
 QUIET_SECONDS: Final = 2.0
-"""How long to look for elections after the healing. There should be none."""
+"""How long to watch for elections after healing. There should be none."""
 BREATH_ANSWERS: Final = 30
 BREATH_SECONDS_MAX: Final = 15.0
-"""How many answers to wait for before an episode that overlaps no other, and for how long.
+"""How many responses to wait for before a non-overlapping episode, and for how long.
 
-Otherwise a slow machine would meet the next fault before it got over the last one. A cluster that
-never serves shows nothing.
+Otherwise a slow machine would get the next fault before it has recovered, and a cluster that never
+serves tests nothing.
 """
 _FINAL_OPERATIONS: Final = 10
 _NEWS_SECONDS: Final = 5.0
@@ -66,12 +66,12 @@ class ChaosOptions:
     nodes: int = 3
     clients: int = 5
     rate: float = 60.0
-    """The largest number of operations a second for each client."""
+    """The maximum operations per second per client."""
     kinds: tuple[str, ...] = KINDS
     left_out: dict[str, str] = field(default_factory=dict)
     """Kinds that cannot be injected here, and why."""
     plant: str = ""
-    """A fault that is planted in the nodes, to see that it is noticed."""
+    """A bug injected into the nodes, to test the checkers."""
 
 
 class Chaos:
@@ -120,16 +120,17 @@ class Chaos:
         self._fault_seconds = 0.0
 
     async def run(self) -> ChaosReport:
-        """Make the run. What the nodes do wrong does not raise: it is in the report's `failures`.
+        """Perform the run. Violations are returned in the report's `failures`, not raised.
 
-        If it is cancelled, it kills every node.
+        Cancellation kills every node.
         """
         complete = False
         try:
             self._checker.start()
             await self.nodes.start_all()
             self._say(
-                f"{len(self.nodes.ids)} nodes run, {self.nodes.leader()} leads; {len(self._episodes)} faults to come"
+                f"{len(self.nodes.ids)} nodes are running, {self.nodes.leader()} leads; {len(self._episodes)} faults"
+                " scheduled"
             )
             self._workload.start()
             self._store_users.start()
@@ -139,7 +140,7 @@ class Chaos:
             await self._watch_quiet()
             await asyncio.gather(self._workload.stop(), self._store_users.stop())
             await self._read_states()
-            self._say("checking what is left of the histories")
+            self._say("checking the remaining histories")
             await self._checker.finish()
             complete = True
         except (ReplogError, TimeoutError, OSError) as error:
@@ -162,7 +163,7 @@ class Chaos:
         news = asyncio.create_task(self._report_news())
         tasks: list[asyncio.Task[None]] = []
         late = 0.0
-        """How far the schedule is behind, in seconds, because nobody was served."""
+        """How far the schedule is behind, in seconds, because no client was served."""
         try:
             for episode in self._episodes:
                 await asyncio.sleep(max(0.0, began + late + episode.at - time.monotonic()))
@@ -201,8 +202,8 @@ class Chaos:
             await asyncio.sleep(_NEWS_SECONDS)
             found = self._workload.outcomes()
             self._say(
-                f"{found['ok']:,} operations answered, {found['refused']:,} refused, {found['unknown']:,} unknown; "
-                f"{self.nodes.leader() or 'nobody'} leads, term {self.nodes.term_max}; {self._checker.segments}"
+                f"{found['ok']:,} operations succeeded, {found['refused']:,} refused, {found['unknown']:,} unknown;"
+                f" leader {self.nodes.leader() or 'none'}, term {self.nodes.term_max}; {self._checker.segments}"
                 " histories checked"
             )
 
@@ -214,7 +215,7 @@ class Chaos:
         await self._injector.readmit()
         if self._injector.wiped:
             self.nodes.fail(
-                f"{', '.join(self._injector.wiped)}, wiped, could not be readmitted although all else was healed"
+                f"the wiped node {', '.join(self._injector.wiped)} could not be readmitted after all faults were healed"
             )
         self._say("all faults are healed")
 
@@ -229,7 +230,7 @@ class Chaos:
                 f"no progress within {PROGRESS_SECONDS_MAX:.0f} s after all faults were healed: {error}"
             ) from None
         self._progress_seconds = time.monotonic() - began
-        self._say(f"clients are served and every node is in step {self._progress_seconds:.2f} s after the healing")
+        self._say(f"clients are served and every node has caught up {self._progress_seconds:.2f} s after healing")
 
     async def _watch_quiet(self) -> None:
         before = self.nodes.term_max
@@ -274,7 +275,7 @@ class Chaos:
     # --- The reckoning
 
     def _read_logs(self) -> None:
-        """Findings in the logs of all nodes, also of those that were removed."""
+        """Unexpected errors in the logs of all nodes, including removed ones."""
         for path in sorted(Path(self._directory).glob("*/node.log")):
             lines = path.read_text(encoding="utf-8", errors="replace").splitlines()
             found = [line for line in lines if _ALARMS.search(line)]
@@ -283,7 +284,7 @@ class Chaos:
 
     def _report(self) -> ChaosReport:
         workload, nodes, injector, checker = self._workload, self.nodes, self._injector, self._checker
-        surprises = [f"a client met {error} ({count} times)" for error, count in workload.surprises.most_common(5)]
+        surprises = [f"a client got {error} ({count} times)" for error, count in workload.surprises.most_common(5)]
         failures = (*nodes.failures, *checker.failures, *self._store_users.failures[:5], *surprises)
         pauses = sorted(workload.pauses, reverse=True)[:5]
         digests = {state.digest() for state in self._states.values()}
@@ -332,10 +333,7 @@ class Chaos:
 
 
 def _still_running(tasks: list[asyncio.Task[None]]) -> list[asyncio.Task[None]]:
-    """The tasks that still run.
-
-    If one has failed, the harness has a mistake, and it is raised here.
-    """
+    """The tasks that are still running. Re-raises the error of a failed one, a harness bug."""
     for task in tasks:
         if task.done():
             task.result()

@@ -26,22 +26,22 @@ CLUSTER_KINDS: Final = ("transfer", "membership", "wipe")
 KINDS: Final = (*PROCESS_KINDS, *NETWORK_KINDS, *DISK_KINDS, *CLUSTER_KINDS)
 
 MEANING: Final = {
-    "kill": "SIGKILL to one node, often the leader; started again",
-    "kill-two": "SIGKILL to two nodes; started again",
-    "kill-all": "SIGKILL to all nodes at once; started again",
+    "kill": "SIGKILL to one node, often the leader; then restarted",
+    "kill-two": "SIGKILL to two nodes; then restarted",
+    "kill-all": "SIGKILL to all nodes simultaneously; then restarted",
     "freeze": "SIGSTOP, then SIGCONT",
-    "stop": "SIGTERM to one node (a clean end); started again",
-    "cut": "nothing passes between two halves, in both directions",
-    "cut-one-way": "nothing passes from one node to another; the way back is open",
-    "isolate-leader": "the leader is cut off from all nodes, not from the clients",
-    "deafen-leader": "the leader is heard, but hears no node",
-    "mute-leader": "the leader hears, but no node hears it",
-    "delay": "what one node sends is late",
-    "loss": "a part of what one node sends is lost",
-    "disk-full": "nothing on one node's disk can grow",
-    "disk-slow": "each sync of one node takes long",
-    "disk-failing": "each sync of one node fails",
-    "transfer": "leadership is handed over",
+    "stop": "SIGTERM to one node (graceful shutdown); then restarted",
+    "cut": "a partition into two halves, in both directions",
+    "cut-one-way": "a one-way partition between two nodes",
+    "isolate-leader": "the leader is isolated from all nodes, but not from the clients",
+    "deafen-leader": "the leader can send, but not receive",
+    "mute-leader": "the leader can receive, but not send",
+    "delay": "one node's packets are delayed",
+    "loss": "some of one node's packets are lost",
+    "disk-full": "one node's disk is full",
+    "disk-slow": "one node's syncs are slow",
+    "disk-failing": "one node's syncs fail",
+    "transfer": "leadership is transferred",
     "membership": "a node joins, is promoted, and one (it, the leader or another) is removed",
     "wipe": "a node is killed and loses its data directory; it is readmitted as a learner, and promoted",
 }
@@ -49,9 +49,9 @@ MEANING: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Episode:
-    """One fault: its begin (seconds from the start) and its length, before it is healed.
+    """One fault, with its start (seconds into the run) and duration.
 
-    `draw` is a number to draw its details from.
+    `draw` is the seed for its details.
     """
 
     at: float

@@ -28,7 +28,7 @@ _IFF_TUN: Final = 0x0001
 _IFF_NO_PI: Final = 0x1000
 _PACKET_BYTES_MAX: Final = 65_536
 _HELD_MAX: Final = 20_000
-"""Packets on their way. When there are more, they are lost, as in any full queue."""
+"""Packets in flight. Further ones are dropped."""
 _PARENT_LOOK_SECONDS: Final = 1.0
 
 

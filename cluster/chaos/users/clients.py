@@ -1,13 +1,13 @@
-"""The clients of a chaos run: they read and write together, and record each call and answer.
+"""The clients of a chaos run: they read and write concurrently, and record every operation.
 
-There are two kinds of keys. *Shared* keys are for linearizability: all clients use the same few.
-After so many operations these keys are closed, and their operations go to the checker as a *history
-segment*. Then new keys come, so a run can last as long as it likes. *Own* keys are written only
-once. So in the end each acknowledged write can be looked for on every node.
+*Shared* keys test linearizability: all clients use the same few. After a fixed number of operations
+they are replaced by new keys, and their operations go to the checker as a *history segment*, so a
+run can be of any length. *Own* keys are written only once, so each acknowledged write can be
+checked on every node at the end.
 
 Outcomes are those of `replog.testing.histories.history`. A write that raised `OutcomeUnknown` may
-have been done. After any other error of the client it was not done. A read that failed says
-nothing. After an unknown outcome the client gets a new name, because its operation never ended.
+have been applied; after any other error it was not. A failed read is ignored. After an unknown
+outcome the client takes a new name, because its operation never completed.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from replog.testing.histories.history import NEVER, Operation, Outcome, dump
 
 SEGMENT_KEYS: Final = 4
 SEGMENT_OPERATIONS: Final = 800
-"""Operations in a history segment, some 200 for a key. The checker judges it in under a second."""
+"""Operations per history segment, about 200 per key. It is checked in under a second."""
 OPERATION_SECONDS_MAX: Final = 3.0
 _CLIENT_LIFE_OPERATIONS: Final = 150
-"""After so many operations a client connects again, to another node."""
+"""Operations after which a client reconnects to another node."""
 _REFUSED_PAUSE_SECONDS: Final = 0.05
 _OWN: Final = b"own/"
 
@@ -46,7 +46,7 @@ class HistorySegment:
     begun: int = 0
     running: int = 0
     seen: dict[str, str | None] = field(default_factory=dict)
-    """What some client saw last. It is the guess for a compare-and-set."""
+    """The last value that any client saw, used as the expected value of a compare-and-set."""
 
     def keys(self) -> list[str]:
         return [f"shared/{self.number:05d}/{key}" for key in range(SEGMENT_KEYS)]
@@ -61,7 +61,7 @@ class Kept:
     start: float = 0.0
     """When that write was called."""
     deleted: float = -1.0
-    """The latest time at which a delete may have been done. -1: nobody deleted the key."""
+    """The latest time at which a delete may have been applied; -1 if there was none."""
 
 
 class Workload:
@@ -81,9 +81,9 @@ class Workload:
         directory: Path,
         on_segment: Callable[[Path, list[Operation]], None],
     ) -> None:
-        """`addresses` returns those of the present members.
+        """`addresses` returns those of the current members.
 
-        `rate` is the largest number of operations a second for each client.
+        `rate` is the maximum operations per second per client.
         """
         self.record = Record()
         self.kept: dict[str, Kept] = {}
@@ -92,7 +92,7 @@ class Workload:
         self.surprises: Counter[str] = Counter()
         """Errors that no client of a cluster with these faults should get."""
         self.pauses: list[tuple[float, float]] = []
-        """Gaps of more than half a second without any answer: (seconds, when it ended)."""
+        """Gaps of more than half a second without any response: (seconds, when it ended)."""
         self.origin = time.monotonic()
         self._addresses = addresses
         self._cluster_id = cluster_id
@@ -111,7 +111,7 @@ class Workload:
         self._tasks = [asyncio.create_task(self._work(number)) for number in range(self._count)]
 
     async def stop(self) -> None:
-        """Wait for the operations that are under way, and close the last segment."""
+        """Wait for the operations in flight, and close the last segment."""
         self._stopping.set()
         await asyncio.gather(*self._tasks)
         self._close_segment()
@@ -127,7 +127,7 @@ class Workload:
         }
 
     async def wait_answered(self, more: int, seconds: float) -> float:
-        """Wait for `more` further answers, and return how many seconds that took.
+        """Wait for `more` further responses, and return how many seconds that took.
 
         Raises TimeoutError.
         """
@@ -239,7 +239,7 @@ class Workload:
         return outcome
 
     async def _ask(self, kind: str, call: Any, *, read: bool = False) -> tuple[Outcome, Any]:
-        """Make a call. Returns (outcome, answer), and no answer unless the outcome is ok."""
+        """Make a call, and return (outcome, response). Only the outcome ok has a response."""
         answer: Any = None
         outcome: Outcome
         try:

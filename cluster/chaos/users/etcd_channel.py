@@ -1,4 +1,4 @@
-"""gRPC's own client library, for users who reach the store by etcd's API."""
+"""A grpcio channel for workloads that use etcd's API."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _OPTIONS: Final = (
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.use_local_subchannel_pool", 1),
 )
-"""Who is silent for two seconds is gone."""
+"""Keepalives detect an unresponsive node within two seconds."""
 _CONNECT_SECONDS_MAX: Final = 2.0
 _GONE: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 

@@ -1,7 +1,8 @@
-"""Users of transactions, leases and watches in a chaos run, by replog's client and by etcd's API.
+"""Chaos workloads for transactions, leases and watches, over the native and etcd APIs.
 
-They share a few keys, whose history is judged as a whole (`replog.testing.histories.store_model`).
-After so many operations the history is closed: every watch has to see its end. Then new keys come.
+They share a few keys, whose history is checked as a whole (`replog.testing.histories.store_model`).
+After a fixed number of operations the history is closed, every watch must see its end, and new keys
+are used.
 """
 
 from __future__ import annotations
@@ -21,12 +22,12 @@ from replog.testing.histories.history import Operation, dump
 from replog.testing.stores import EtcdStore, NativeStore, SharedKeys, Store
 
 HISTORY_OPERATIONS: Final = 500
-"""Beside what watches have seen. It is judged in some seconds."""
+"""Operations per history, excluding watch events. It is checked in a few seconds."""
 USERS: Final = 4
 WATCHES: Final = 3
 OPERATION_SECONDS_MAX: Final = 3.0
 END_SECONDS_MAX: Final = 60.0
-"""For all watches to see the end of a history, whatever strikes meanwhile."""
+"""How long all watches may take to see the end of a history, during faults."""
 _LEASES_LATE_SECONDS_MAX: Final = 5.0
 """After the last faults. A new leader gives all leases their full time again."""
 _THINK_SECONDS: Final = 0.1
@@ -34,7 +35,7 @@ _LOOK_SECONDS: Final = 0.2
 
 
 class StoreUsers:
-    """They work from `start` to `stop`. `on_history` gets the file of each history."""
+    """The workloads, from `start` to `stop`. `on_history` gets the file of each history."""
 
     def __init__(
         self,
@@ -125,7 +126,7 @@ class StoreUsers:
                     if self._is_over(keys) or self._addresses() != members:
                         break  # an application is told, or looks again
             except ReplogError as error:
-                self._complain(f"{user} of the store met {error!r}")
+                self._complain(f"{user} of the store got {error!r}")
             finally:
                 await store.close()
 
@@ -133,7 +134,7 @@ class StoreUsers:
         return self._stopping or sum(keys.counts.values()) - keys.counts["watch", "ok"] >= HISTORY_OPERATIONS
 
     async def _watch(self, keys: SharedKeys, number: int) -> None:
-        """Begins anew when there are other members."""
+        """Restarts when the membership changes."""
         while True:
             members = self._addresses()
             store = self._store(keys, number)
@@ -144,7 +145,7 @@ class StoreUsers:
                     if task.done():
                         task.result()
             except ReplogError as error:
-                self._complain(f"a watch of the store met {error!r}")
+                self._complain(f"a watch of the store got {error!r}")
                 await asyncio.sleep(_LOOK_SECONDS)
             finally:
                 task.cancel()

@@ -26,5 +26,5 @@ def test_the_page_has_medians_their_ratio_and_whether_it_is_what_is_wanted() -> 
 
 
 def test_a_program_that_is_missing_is_named(tmp_path: Path) -> None:
-    with pytest.raises(OperatorError, match="no-etcd is not here"):
+    with pytest.raises(OperatorError, match="no-etcd is not installed"):
         compare_with_etcd(str(tmp_path / "no-etcd"), rounds=1, seconds=1, say=print)

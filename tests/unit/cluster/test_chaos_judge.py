@@ -44,7 +44,7 @@ def test_equal_states_with_all_that_was_acknowledged_hold(workload: Workload) ->
 def test_a_lost_write_is_named_with_its_node(workload: Workload) -> None:
     (lost, differ) = judge_states({"n1": state(OWN, SHARED), "n2": state(SHARED)}, workload)
 
-    assert lost.startswith("n2: of the acknowledged writes 1 are lost")
+    assert lost.startswith("n2: 1 acknowledged writes are lost")
     assert "own/1" in lost
     assert differ.startswith("the states differ: n1")
 
@@ -54,7 +54,7 @@ def test_a_shared_key_that_went_back_or_away_is_named(workload: Workload) -> Non
     gone = state(OWN)
 
     assert "older than its acknowledged write at revision 9" in judge_states({"n1": old}, workload)[0]
-    assert "is gone, although" in judge_states({"n1": gone}, workload)[0]
+    assert "is missing, although" in judge_states({"n1": gone}, workload)[0]
 
 
 def test_a_shared_key_that_a_late_delete_may_have_removed_may_be_gone(workload: Workload) -> None:

@@ -48,14 +48,14 @@ def test_a_run_that_held_says_what_was_checked(capsys: pytest.CaptureFixture[str
 
     out = capsys.readouterr().out
     assert "What was injected (seed 7, 3 nodes, 5 clients, 60 s)" in out
-    assert "started again (2 more found nobody to hit)" in out
+    assert "then restarted (2 more had no target)" in out
     assert "Left out (not run as root): cut, loss" in out
-    assert "Noted 3 times, and no fault: transfer: Busy" in out
+    assert "Seen 3 times, not a failure: transfer: Busy" in out
     held = out[out.index("It held:") :]
     assert "4,000 operations on 24 keys, in 6 histories, are linearizable" in held
     assert "Each of 1,000 acknowledged writes is on every node" in held
-    assert "All 3 nodes hold the same at the same revision (SHA-256 abababababababab...)." in held
-    assert "0.40 s after the last healing" in held
+    assert "All 3 nodes have the same state at the same revision (SHA-256 abababababababab...)." in held
+    assert "0.40 s after the last fault was healed" in held
 
 
 def test_a_run_that_did_not_hold_says_why_and_where_everything_lies(capsys: pytest.CaptureFixture[str]) -> None:
@@ -63,4 +63,4 @@ def test_a_run_that_did_not_hold_says_why_and_where_everything_lies(capsys: pyte
 
     out = capsys.readouterr().out
     assert "It held" not in out
-    assert "It did not hold:\n  n2: [lost] 3 writes\nLogs, data directories and histories: /tmp/run" in out
+    assert "Violations:\n  n2: [lost] 3 writes\nLogs, data directories and histories: /tmp/run" in out
