@@ -33,19 +33,24 @@ def _find(package, path):
 
 
 def public_paths(package, tree):
-    """What the public modules export, and every path that the documentation or an example uses."""
+    """Every path that the docs or an example use, and what those and the public modules export."""
     paths = set()
-    for name in _PUBLIC_MODULES:
-        if module := _find(package, name):
+    for name in (*_PUBLIC_MODULES, *_mentioned(tree)):
+        if (module := _find(package, name)) is not None and module.is_module:
             own = [each for each, member in module.members.items() if not member.is_alias and member.is_class]
             paths |= {f"{name}.{each}" for each in module.exports or (own if name.endswith("errors") else ())}
-    pages = [tree / "README.md", *tree.glob("docs/*.md")]
+    return sorted(path for path in paths | _mentioned(tree) if _find(package, path) is not None)
+
+
+def _mentioned(tree):
+    paths = set()
+    pages = [tree / "README.md", *tree.glob("docs/**/*.md")]
     programs = [path.read_text(encoding="utf-8") for path in tree.glob("examples/*.py")]
     for text in (*programs, *(page.read_text(encoding="utf-8") for page in pages)):
         paths |= set(re.findall(r"\breplog(?:\.\w+)+", text))
         for module, names in re.findall(r"from (replog[\w.]*) import (\([^)]*|.*)", text):
-            paths |= {f"{module}.{name}" for name in re.findall(r"\w+", names)}
-    return sorted(path for path in paths if _find(package, path) is not None)
+            paths |= {module, *(f"{module}.{name}" for name in re.findall(r"\w+", names))}
+    return paths
 
 
 def breakages(old, tree, present):

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from replog.server.local import LocalCluster
+from replog.server.local_files import plan_nodes
 from tests import ROOT, test_example_servers
 from tests.compat.releases import RELEASES, extract, python_blocks
 
@@ -71,6 +72,11 @@ def test_the_examples(tree, tmp_path_factory, monkeypatch):
 
 async def test_the_readme_program(tree, tmp_path, monkeypatch):
     (program,) = python_blocks(tree / "README.md")
+    if "Visits" in program:
+        (node,) = plan_nodes(str(tmp_path), 1, 0)
+        program = program.replace("127.0.0.1:7000", node.address)  # the fixed port may be in use
+        assert [run(tree, tmp_path, "-c", program) for _ in range(2)] == ["1\n", "2\n"]
+        return
     if "KeyValueClient" not in program:
         assert run(tree, tmp_path, "-c", program).splitlines() == ["b'3'", "[b'4', b'6']", "6"]
         return

@@ -15,6 +15,7 @@ import pytest
 from cluster.writers import Writers, judge, read_everything
 from replog import AddLearner, ClusterConfig, Node, NodeConfig, ReplogError
 from replog.client.admin import AdminClient
+from replog.cluster_version import NEWEST_VERSION
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.server.local import LocalCluster, NodeNotStarted
@@ -25,6 +26,7 @@ from tests.fault.conftest import MakeCluster
 
 FORMAT_1: Final = "37cadf2"
 FORMAT_2: Final = "62e0f62"
+FORMAT_3: Final = "927b6a93"
 OLDEST: Final = "df1c4bf953ce"
 """The oldest commit from which one can upgrade node by node.
 
@@ -88,7 +90,7 @@ async def versions(cluster: LocalCluster) -> set[int]:
     return found
 
 
-@pytest.mark.parametrize("commit", [FORMAT_2, OLDEST])
+@pytest.mark.parametrize("commit", [FORMAT_3, FORMAT_2, OLDEST])
 async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, old_cli = make_cluster(), old_program(commit, tmp_path)
     new, old = cluster.command, (*old_cli, "serve")
@@ -98,12 +100,13 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
     leader = await cluster.wait_leader()
     first, second, _ = sorted(cluster.nodes, key=lambda name: name == leader)
     # In the first round a new node leads old ones, and is then rolled back.
-    trial = [(first, new), (first, old)] if commit == FORMAT_2 else []
+    trial = [(first, new), (first, old)] if commit != OLDEST else []
+    version, refusal = (3, "newer than this release supports") if commit == FORMAT_3 else (2, "nothing is damaged")
 
     async with Writers(cluster.client, clients=2) as writers:
         await writers.wait_acknowledged(100)
         for step, (name, command) in enumerate([*trial, (first, new), (second, new), (leader, new)]):
-            assert await versions(cluster) == {2}
+            assert await versions(cluster) == {version}
             await restart(cluster, name, command)
             await writers.wait_acknowledged(200)
             if trial and step == 0:
@@ -112,7 +115,7 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
                 for cli in (old_cli, new[:-1]):
                     assert " leads" in await output_of(*cli, "status", "--endpoints", ",".join(cluster.addresses))
         async with asyncio.timeout(60):
-            while await versions(cluster) != {3}:
+            while await versions(cluster) != {NEWEST_VERSION}:
                 await asyncio.sleep(0.05)
         await writers.wait_acknowledged(200)
 
@@ -131,7 +134,7 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
     before = files_in(Path(cluster.nodes[first].data_dir))
     cluster.command = old
     cluster.start(first)
-    with pytest.raises(NodeNotStarted, match="written in format 4, this replog reads 3; nothing is damaged"):
+    with pytest.raises(NodeNotStarted, match=refusal):
         await cluster.wait_serving(first)
     assert files_in(Path(cluster.nodes[first].data_dir)) == before
 
@@ -172,7 +175,7 @@ async def test_a_node_of_format_2_that_joins_after_the_rise_gets_nothing(tmp_pat
             address = (await asyncio.to_thread(old.stdout.readline)).strip()
             await node.change_membership([AddLearner(node="n2", address=address)])
             async with asyncio.timeout(60):
-                while "3 or newer: upgrade replog" not in node.status().peer_errors.get("n2", ""):
+                while f"{NEWEST_VERSION} or newer: upgrade replog" not in node.status().peer_errors.get("n2", ""):
                     await asyncio.sleep(0.05)
         assert old.communicate()[0] == "0\n"
 
