@@ -257,6 +257,7 @@ class CommandError:
 
     @classmethod
     def of(cls, error: BaseException) -> CommandError:
+        """Describe `error` as a command's result."""
         return cls(type(error).__name__, readable(error), error)
 
     def __repr__(self) -> str:

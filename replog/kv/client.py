@@ -285,6 +285,7 @@ class KeyValueClient:
             since, skipped, goes_on = changed.following, changed.skipped, True
 
     async def close(self) -> None:
+        """Close the underlying `ReplogClient`."""
         await self.client.close()
 
     async def __aenter__(self) -> Self:

@@ -33,6 +33,7 @@ class EntryRange(Struct, frozen=True, kw_only=True):
 
     @property
     def count(self) -> int:
+        """The number of entries."""
         return self.last_index - self.first_index + 1
 
 

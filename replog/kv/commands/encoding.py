@@ -39,6 +39,7 @@ _OTHER: Final = bytes((OTHER,))
 
 
 def encode_put(key: bytes, value: bytes) -> bytes:
+    """Encode a put without a lease, in the compact form."""
     size = len(key)
     if 0 < size < _LONG_KEY_BYTES_MIN:
         return b"\x01%c%b%b" % (size, key, value)
@@ -80,6 +81,7 @@ def decode_command(payload: bytes) -> Command:
 
 
 def encode_get(key: bytes) -> bytes:
+    """Encode a query for one key."""
     return bytes((GET,)) + check_key(key)
 
 
@@ -102,6 +104,7 @@ def decode_query(request: bytes) -> bytes | Range | Changes | Transaction:
 
 
 def encode_answer(answer: Answer) -> bytes:
+    """Encode a response. The inverse of `decode_answer`."""
     return _encoder.encode(answer)
 
 

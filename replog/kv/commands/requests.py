@@ -52,6 +52,8 @@ class Item(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Order(IntEnum):
+    """The sort order of a `Range`."""
+
     NONE = 0
     ASCENDING = 1
     DESCENDING = 2
@@ -69,6 +71,8 @@ class Field(IntEnum):
 
 
 class Relation(IntEnum):
+    """How a `Compare` relates a key's field to the expected value."""
+
     EQUAL = 0
     GREATER = 1
     LESS = 2
@@ -112,6 +116,8 @@ class Changes(Struct, frozen=True, array_like=True, tag=11):
 
 
 class Put(Struct, frozen=True, array_like=True, tag=2):
+    """Set the value of a key, creating the key if it is absent."""
+
     key: bytes
     value: bytes | None
     """None keeps the current value."""
@@ -122,6 +128,8 @@ class Put(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Delete(Struct, frozen=True, array_like=True, tag=3):
+    """Delete `key`, or the range from `key` to `end`. `previous` returns the deleted items."""
+
     key: bytes
     end: bytes = b""
     previous: bool = False
@@ -157,10 +165,14 @@ class Grant(Struct, frozen=True, array_like=True, tag=5):
 
 
 class Renew(Struct, frozen=True, array_like=True, tag=6):
+    """Restart the TTL of a lease."""
+
     lease: int
 
 
 class Revoke(Struct, frozen=True, array_like=True, tag=7):
+    """End a lease, and delete the keys that are attached to it."""
+
     lease: int
 
 
@@ -247,6 +259,7 @@ def only_reads(transaction: Transaction) -> bool:
 
 
 def is_too_deep(transaction: Transaction, depth: int = 1) -> bool:
+    """Return whether `transaction` exceeds the nesting limit."""
     return depth > _NESTED_MAX or any(
         is_too_deep(each, depth + 1)
         for each in (*transaction.success, *transaction.failure)

@@ -10,6 +10,8 @@ from replog.kv.commands.requests import Item
 
 
 class Found(Struct, frozen=True, array_like=True, tag=1):
+    """The result of a `Range`."""
+
     items: list[Item]
     count: int
     """The number of keys in the whole range, regardless of limits."""
@@ -18,27 +20,37 @@ class Found(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Written(Struct, frozen=True, array_like=True, tag=2):
+    """The result of a `Put`, with the replaced item if it was requested and existed."""
+
     previous: Item | None = None
 
 
 class Deleted(Struct, frozen=True, array_like=True, tag=3):
+    """The result of a `Delete`: the number of deleted keys, and their items if requested."""
+
     count: int
     previous: list[Item] = []
 
 
 class Decided(Struct, frozen=True, array_like=True, tag=4):
+    """The result of a `Transaction`, with one result per operation of the branch that ran."""
+
     succeeded: bool
     """True if the `success` branch ran, False if the `failure` branch did."""
     results: list[Found | Written | Deleted | Decided]
 
 
 class Leased(Struct, frozen=True, array_like=True, tag=5):
+    """The result of granting or renewing a lease."""
+
     lease: int
     ttl: int
     """The TTL in seconds; 0 if the lease does not exist."""
 
 
 class Changed(Struct, frozen=True, array_like=True, tag=7):
+    """The result of a `Changes` query: one page of the history."""
+
     items: list[Item]
     """The writes in revision order. A deletion has version 0."""
     following: int
@@ -55,12 +67,16 @@ Result = Found | Written | Deleted | Decided | Leased | Changed | Done
 
 
 class Answer(Struct, frozen=True, array_like=True):
+    """The response to a command or query."""
+
     revision: int
     """The store's revision after the request."""
     result: Result
 
 
 class CasResult(NamedTuple):
+    """The result of a compare-and-set."""
+
     swapped: bool
     revision: int
     """The new revision if swapped, otherwise the key's current revision (0 if absent)."""

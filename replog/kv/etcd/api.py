@@ -55,6 +55,7 @@ class EtcdApi(Backend):
         self.missing_rights = self.guard.missing_rights
 
     def start(self, audit: AuditLog) -> None:
+        """Start the background work. The node calls this."""
         self._audit = audit
         self.spawn(self._poll())
 
@@ -74,6 +75,7 @@ class EtcdApi(Backend):
 
     @property
     def refused_for_room(self) -> int:
+        """The number of requests rejected because a memory quota was exhausted."""
         return self.answers.requests_refused + sum(room.refused for room in (self.hub.room, *self.rooms.values()))
 
     async def _poll(self) -> None:

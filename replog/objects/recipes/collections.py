@@ -35,18 +35,22 @@ class Counter(Replicated):
 
     @command(undo=False)
     def add(self, value: int) -> int:
+        """Add `value`, and return the new value."""
         return self.set(self.value + value)
 
     @command(undo=False)
     def sub(self, value: int) -> int:
+        """Subtract `value`, and return the new value."""
         return self.set(self.value - value)
 
     @command(undo=False)
     def inc(self) -> int:
+        """Add 1, and return the new value."""
         return self.set(self.value + 1)
 
     @query
     def get(self) -> int:
+        """Return the current value."""
         return self.value
 
 
@@ -71,6 +75,7 @@ class Dict(Replicated, Generic[_K, _V]):
 
     @command(undo=False)
     def set(self, key: _K, value: _V) -> None:
+        """Set `key` to `value`."""
         self.data[key] = value
 
     @command(undo=False)
@@ -80,6 +85,7 @@ class Dict(Replicated, Generic[_K, _V]):
 
     @command(undo=False)
     def update(self, other: dict[_K, _V]) -> None:
+        """Set all items of `other` atomically."""
         self.data.update(other)
 
     @command(undo=False)
@@ -89,26 +95,32 @@ class Dict(Replicated, Generic[_K, _V]):
 
     @command(undo=False)
     def clear(self) -> None:
+        """Remove all items."""
         self.data.clear()
 
     @query
     def get(self, key: _K, default: _V | None = None) -> _V | None:
+        """Return the value of `key`, or `default` if it is absent."""
         return self.data.get(key, default)
 
     @query
     def keys(self) -> list[_K]:
+        """Return all keys, in insertion order."""
         return list(self.data)
 
     @query
     def values(self) -> list[_V]:
+        """Return all values, in insertion order."""
         return list(self.data.values())
 
     @query
     def items(self) -> list[tuple[_K, _V]]:
+        """Return all (key, value) pairs, in insertion order."""
         return list(self.data.items())
 
     @query
     def size(self) -> int:
+        """Return the number of items."""
         return len(self.data)
 
     def __getitem__(self, key: _K) -> _V:
@@ -153,6 +165,7 @@ class Set(Replicated, Generic[_T]):
 
     @command(undo=False)
     def update(self, items: Collection[_T]) -> None:
+        """Add all `items` atomically."""
         self.data.update(dict.fromkeys(items))
 
     @command(undo=False)
@@ -186,6 +199,7 @@ class Set(Replicated, Generic[_T]):
 
     @command(undo=False)
     def clear(self) -> None:
+        """Remove all items."""
         self.data.clear()
         self._replog_cache = None
 
@@ -198,14 +212,17 @@ class Set(Replicated, Generic[_T]):
 
     @query
     def contains(self, item: _T) -> bool:
+        """Return whether `item` is in the set."""
         return item in self.data
 
     @query
     def items(self) -> list[_T]:
+        """Return all items, in insertion order."""
         return list(self.data)
 
     @query
     def size(self) -> int:
+        """Return the number of items."""
         return len(self.data)
 
     def __contains__(self, item: object) -> bool:

@@ -64,6 +64,7 @@ class MemoryDisk:
 
     @property
     def last_index(self) -> Index:
+        """The index of the last log entry."""
         return self.batches[-1].last_index if self.batches else self.first_index - 1
 
     def cut(self, first_lost: Index) -> None:

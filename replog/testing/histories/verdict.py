@@ -9,6 +9,8 @@ from replog.testing.histories.history import Operation
 
 
 class Verdict(Enum):
+    """The outcome of a linearizability check."""
+
     LINEARIZABLE = "linearizable"
     NOT_LINEARIZABLE = "not linearizable"
     UNDECIDED = "undecided"
@@ -49,6 +51,8 @@ class KeyResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckResult:
+    """The verdict on a history, and the result for each key."""
+
     verdict: Verdict
     keys: tuple[KeyResult, ...]
     """Non-linearizable keys first, then undecided ones, then the others by name."""

@@ -82,6 +82,7 @@ class MachineReport:
     notes: list[str] = field(default_factory=list)
 
     def describe(self) -> str:
+        """Return a human-readable summary of what was checked."""
         met = self.coverage.counts
         lines = [
             f"{self.machine}: all rules hold",
