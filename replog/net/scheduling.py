@@ -36,7 +36,7 @@ _READ_BYTES_MIN: Final = 1024
 """Each read counts as at least this many bytes."""
 TASKS_SECONDS_MAX: Final = 0.005
 """The time per iteration for all tasks that share a `TaskBudget`."""
-_LOOKING_MAX: Final = 64
+_POLLING_MAX: Final = 64
 """This many waiting tasks poll in each iteration; the others queue behind them."""
 HANDSHAKES_SECONDS_MAX: Final = 0.002
 """The time for handshakes per iteration."""
@@ -56,7 +56,7 @@ class DecodeBudget:
         self.is_left = True
         """Invariant: False while connections are queued, except during the callback of one."""
         self._spent_seconds = 0.0
-        self._lines: dict[tuple[str, bool], dict[object, Callable[[], None]]] = {}
+        self._queues: dict[tuple[str, bool], dict[object, Callable[[], None]]] = {}
         self._bursts: set[object] = set()
         self._uncounted: set[object] = set()
         self._small_bytes = 0
@@ -90,31 +90,31 @@ class DecodeBudget:
     def enqueue(self, client: str, connection: object, waiting_bytes: int, resume: Callable[[], None]) -> None:
         """Call `resume` when it is the turn of `connection`. The budget must be exhausted."""
         assert not self.is_left
-        self._lines.setdefault((client, waiting_bytes <= SHORT_BYTES_MAX), {})[connection] = resume
+        self._queues.setdefault((client, waiting_bytes <= SHORT_BYTES_MAX), {})[connection] = resume
 
     def leave(self, client: str, connection: object) -> None:
         """Drop all references to a closed connection."""
         self._uncounted.discard(connection)
         for is_short in (False, True):
-            self._lines.get((client, is_short), {}).pop(connection, None)
+            self._queues.get((client, is_short), {}).pop(connection, None)
 
     def _begin(self) -> None:
         if not self._is_begun:
             self._is_begun = True
-            asyncio.get_running_loop().call_soon(self._begin_anew)
+            asyncio.get_running_loop().call_soon(self._next_iteration)
 
-    def _begin_anew(self) -> None:
+    def _next_iteration(self) -> None:
         self.is_left, self._spent_seconds, self._is_begun = True, 0.0, False
         self._bursts.clear()
         self._small_bytes = 0
-        lines = self._lines
-        while lines and self.is_left:
+        queues = self._queues
+        while queues and self.is_left:
             self._begin()  # so that the others are served even if a callback raises
-            key = next(iter(lines))
-            line = lines.pop(key)
-            if line:
-                lines[key] = line
-                line.pop(next(iter(line)))()
+            key = next(iter(queues))
+            queue = queues.pop(key)
+            if queue:
+                queues[key] = queue
+                queue.pop(next(iter(queue)))()
 
 
 class TaskBudget:
@@ -122,21 +122,21 @@ class TaskBudget:
 
     def __init__(self) -> None:
         self._ends = 0.0
-        self._looking = asyncio.Semaphore(_LOOKING_MAX)
-        self._line: deque[object] = deque()
+        self._polling = asyncio.Semaphore(_POLLING_MAX)
+        self._queue: deque[object] = deque()
         """The polling tasks in FIFO order. Otherwise the first to run would take every slice."""
 
     async def wait(self) -> None:
         """Return when the budget has time, now or in a later iteration."""
-        if not self._line and self._is_time():
+        if not self._queue and self._is_time():
             return
-        async with self._looking:
-            self._line.append(ticket := object())
+        async with self._polling:
+            self._queue.append(ticket := object())
             try:
-                while self._line[0] is not ticket or not self._is_time():  # noqa: ASYNC110 - once an iteration
+                while self._queue[0] is not ticket or not self._is_time():  # noqa: ASYNC110 - once an iteration
                     await asyncio.sleep(0)
             finally:
-                self._line.remove(ticket)
+                self._queue.remove(ticket)
 
     async def finish(self, steps: Generator[object, None, _T]) -> _T:
         """Run a generator of short steps to completion, within the budget."""
@@ -154,14 +154,14 @@ class TaskBudget:
         loop = asyncio.get_running_loop()
         if not self._ends:
             self._ends = loop.time() + TASKS_SECONDS_MAX
-            loop.call_soon(self._begin_anew)
+            loop.call_soon(self._next_iteration)
         return loop.time() < self._ends
 
     @property
     def is_left(self) -> bool:
         return asyncio.get_running_loop().time() < self._ends
 
-    def _begin_anew(self) -> None:
+    def _next_iteration(self) -> None:
         self._ends = 0.0
 
 
@@ -206,12 +206,12 @@ class HandshakeQueue:
 class CancellationQueue:
     """Spreads cancellations over iterations. Ten thousand at once would delay heartbeats."""
 
-    _AT_ONCE: Final = 256
+    _BATCH: Final = 256
     _PART: Final = 32
     """At least 1/n of the queue is cancelled per iteration, so it cannot grow without bound."""
 
     def __init__(self) -> None:
-        self._line: deque[asyncio.Task[None]] = deque()
+        self._queue: deque[asyncio.Task[None]] = deque()
         self._count = 0
         """Cancelled in this iteration."""
 
@@ -219,17 +219,17 @@ class CancellationQueue:
         """Cancel `task`: now, or in a later iteration."""
         if not self._count:
             task.get_loop().call_soon(self._resume)
-        if self._count < self._AT_ONCE:
+        if self._count < self._BATCH:
             self._count += 1
             task.cancel()
         else:
-            self._line.append(task)
+            self._queue.append(task)
 
     def _resume(self) -> None:
-        line = self._line
-        self._count = min(len(line), max(self._AT_ONCE, len(line) // self._PART))
+        queue = self._queue
+        self._count = min(len(queue), max(self._BATCH, len(queue) // self._PART))
         for _ in range(self._count):
-            line.popleft().cancel()
+            queue.popleft().cancel()
         if self._count:
             asyncio.get_running_loop().call_soon(self._resume)
 
@@ -256,7 +256,7 @@ class BackgroundBudget:
         future = loop.create_future()
         self._queue.append(future)
         if len(self._queue) == 1:
-            loop.call_soon(self._let_go_on)
+            loop.call_soon(self._resume)
         await future
 
     def _is_time(self, now: float) -> bool:
@@ -265,17 +265,17 @@ class BackgroundBudget:
             self._pause_ends = self._turn_ends + _BACKGROUND_PAUSE_SECONDS
         return now < self._turn_ends
 
-    def _let_go_on(self) -> None:
+    def _resume(self) -> None:
         loop = asyncio.get_running_loop()
         if not self._is_time(loop.time()):
-            loop.call_at(self._pause_ends, self._let_go_on)
+            loop.call_at(self._pause_ends, self._resume)
             return
         for _ in range(min(_BACKGROUND_WAKEUPS_MAX, len(self._queue))):
             future = self._queue.popleft()
             if not future.done():
                 future.set_result(None)
         if self._queue:
-            loop.call_soon(self._let_go_on)
+            loop.call_soon(self._resume)
 
 
 CONNECTING_MAX: Final = 16

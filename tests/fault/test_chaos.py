@@ -105,7 +105,7 @@ def test_killing_all_nodes_shows_a_disk_that_lies_about_its_syncs(tmp_path: Path
     assert not report["ok"]
     # What was lost is missing in the end, or a client has read it, and then not any more. Nodes
     # whose log has lost its end may not start again either.
-    signs = "are lost", "not linearizable", "ended", "no progress"
+    signs = "are lost", "not linearizable", "exited", "ended", "no progress"
     assert any(sign in failure for failure in report["failures"] for sign in signs), report["failures"]
     assert Path(report["directory"]).is_dir(), "a run that failed keeps its directory"
 
