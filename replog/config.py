@@ -5,6 +5,7 @@ Both are immutable and validated on construction. An invalid value raises `Confi
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -306,6 +307,15 @@ class NodeConfig:
     """Maximum number of unacknowledged snapshot chunks per receiver."""
     snapshot_bytes_per_second: int = 0
     """Rate limit for sending snapshots, in bytes per second; 0 means unlimited."""
+    backup_to: str | PurePath = ""
+    """Where the leader continuously uploads backups: a folder, or `s3://BUCKET/PREFIX`.
+
+    Set the same location on every node. Empty disables continuous backup.
+    """
+    backup_interval_seconds: float = 3.0
+    """Time between uploads of the log. A disaster loses about this much, plus one upload."""
+    backup_retention_seconds: float = 7 * 86_400.0
+    """How far back a continuous backup can be restored (7 days by default); `inf` keeps it all."""
     promote_lag_entries: int = 1_000
     """Maximum lag, in entries, at which a learner counts as caught up."""
     auto_promote: bool = True
@@ -342,6 +352,7 @@ class NodeConfig:
         for flag in ("preallocate", "auto_promote", "insecure_anywhere", "assume_version_2_log"):
             check_flag(flag, getattr(self, flag))
         self._check_certificates()
+        self._check_backup()
         check_choice("sync_mode", self.sync_mode, _SYNC_MODES)
         check_whole("segment_bytes_max", self.segment_bytes_max, 4 * KIB, 16 * 1024 * MIB)
         check_whole("cluster_version_max", self.cluster_version_max, VERSION_2, NEWEST_VERSION)
@@ -373,6 +384,15 @@ class NodeConfig:
             "snapshot_chunks_in_flight",
         ):
             check_whole(name, getattr(self, name), 1, 2**40)
+
+    def _check_backup(self) -> None:
+        """The node checks the syntax of `backup_to`."""
+        if isinstance(self.backup_to, PurePath):
+            object.__setattr__(self, "backup_to", str(self.backup_to))
+        if not isinstance(self.backup_to, str):
+            raise ConfigError("backup_to", self.backup_to, "a path, or s3://BUCKET/PREFIX")
+        check_range("backup_interval_seconds", self.backup_interval_seconds, 0.01, 86_400)
+        check_range("backup_retention_seconds", self.backup_retention_seconds, 1, math.inf)
 
     def _check_certificates(self) -> None:
         if isinstance(self.certificates, PurePath):

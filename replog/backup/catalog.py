@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from itertools import pairwise
 from typing import NamedTuple
 
 from replog.backup.archive import MAGIC, SUFFIX, ArchiveReader
@@ -14,6 +16,7 @@ from replog.backup.location import parse_location
 from replog.backup.manifest import EPOCH, Manifest, Source, datetime_of, format_time, unix_ms_of
 from replog.backup.point import RestorePoint
 from replog.backup.store import Store, open_store
+from replog.backup.verify import Verification, verify_files
 from replog.errors import BackupCorrupt, BackupNotFound, ConfigError, FormatUnknown
 from replog.types import Entry, EntryKind, Index
 
@@ -74,15 +77,15 @@ class Backup:
             _log=log,
         )
 
-    def _missing_tail(self) -> BackupCorrupt | None:
-        """The error for log files that no snapshot leads to."""
-        end = self.ranges[-1].last_index
-        later = next((part for part in self._log if part.base_index > end), None)
-        if later is None:
-            return None
+    def _missing_after(self, end: Index, before: float = math.inf) -> BackupCorrupt | None:
+        """The error for log files between a range's `end` and `before`, which nothing leads to."""
+        later = next((part for part in self._log if end < part.base_index < before), None)
+        return self._incomplete(end, later.base_index) if later is not None else None
+
+    def _incomplete(self, end: Index, last_missing: Index) -> BackupCorrupt:
         return BackupCorrupt(
-            f"{self.path}: the backup is incomplete: entries {end + 1} to {later.base_index} are missing; "
-            f"it can be restored up to index {end}"
+            f"{self.path}: the backup is incomplete: entries {end + 1} to {last_missing} are missing; "
+            f"the last point before them is index {end}"
         )
 
 
@@ -184,7 +187,7 @@ class Catalog:
         if time is not None and time < newest[-1].ranges[-1].last_time:
             return self._point_at(newest, time)
         latest = max(reversed(newest), key=lambda each: each.ranges[-1].last_index)
-        if (incomplete := latest._missing_tail()) is not None:
+        if (incomplete := latest._missing_after(latest.ranges[-1].last_index)) is not None:
             raise incomplete
         return self._point(latest, latest.ranges[-1].last_index)
 
@@ -205,6 +208,27 @@ class Catalog:
                 if entry.index > done:
                     yield entry, datetime_of(unix_ms)
             done = part.last_index
+
+    def verify(self, advance: Callable[[int], None] | None = None) -> Verification:
+        """Read every file, and check its checksums and that none is missing.
+
+        `advance` receives the size of each file that was read.
+        """
+        defects, gaps = list(map(str, self.unreadable.values())), []
+        for backup in self.backups:
+            parts = [*backup._snapshots, *backup._log]
+            found, after_gaps = verify_files(self._store, parts, advance or (lambda _: None))
+            defects += found
+            for before, after in pairwise(backup.ranges):
+                missing = backup._missing_after(before.last_index, after.first_index)
+                if missing is None and after.first_index in after_gaps:
+                    times = f"{format_time(before.last_time)} and {format_time(after.first_time)}"
+                    gaps.append(f"{backup.path}: an outage left no restore points between {times}")
+                else:
+                    defects.append(str(missing or backup._incomplete(before.last_index, after.first_index)))
+            if (missing := backup._missing_after(backup.ranges[-1].last_index)) is not None:
+                defects.append(str(missing))
+        return Verification(defects=tuple(defects), gaps=tuple(gaps))
 
     def _named(self, name: str) -> list[Backup]:
         name = name.rstrip("/")

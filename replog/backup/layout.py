@@ -23,7 +23,7 @@ from replog.backup.archive import SUFFIX, ArchiveReader
 from replog.backup.manifest import Manifest
 from replog.backup.store import Store, join
 from replog.errors import BackupCorrupt
-from replog.types import Index
+from replog.types import INDEX_MAX, Index
 
 SNAPSHOTS: Final = "snapshots"
 LOG: Final = "log"
@@ -73,11 +73,11 @@ def list_snapshots(store: Store, folder: str) -> list[Part]:
     )
 
 
-def list_log(store: Store, folder: str, after: Index = 0) -> list[Part]:
-    """The files with entries after the index `after`, ordered by their first entry."""
+def list_log(store: Store, folder: str, after: Index = 0, upto: Index = INDEX_MAX) -> list[Part]:
+    """The files whose last index is after `after` and at most `upto`, ordered by their first."""
     return sorted(
         Part(int(found[2]) - 1, int(found[1]), int(found[3]), join(folder, LOG, name), size)
-        for name, size in store.files(join(folder, LOG), f"{after + 1:020d}").items()
+        for name, size in store.files(join(folder, LOG), f"{after + 1:020d}", f"{upto + 1:020d}").items()
         if (found := _LOG_NAME.fullmatch(name))
     )
 
@@ -91,3 +91,12 @@ def chain(snapshot: Part, log: Iterable[Part]) -> list[Part]:
         if part.last_index > parts[-1].last_index:
             parts.append(part)
     return parts
+
+
+def prune(store: Store, folder: str, oldest_ms: float) -> None:
+    """Delete what is not needed to restore any point since the Unix time `oldest_ms`."""
+    expired = [snapshot for snapshot in list_snapshots(store, folder) if snapshot.unix_ms <= oldest_ms]
+    if len(expired) > 1:
+        # Snapshots go first, so that an interruption never leaves one without its log.
+        store.delete([snapshot.name for snapshot in expired[:-1]])
+        store.delete([part.name for part in list_log(store, folder, upto=expired[-1].last_index)])

@@ -62,11 +62,11 @@ class RestorePoint:
         for part in self._parts[1:]:
             reader = part.open(self._store)
             if part.base_index == done:
-                _check_continues(reader.path, done, mark, reader.manifest.base_mark)
+                check_continues(reader.path, done, mark, reader.manifest.base_mark)
             joint = done
             for frames in reader.entries():
                 if frames.first_index <= joint <= frames.last_index:
-                    _check_continues(reader.path, joint, mark, EntryMark.of(frames, joint))
+                    check_continues(reader.path, joint, mark, EntryMark.of(frames, joint))
                 if done < (last := min(frames.last_index, self.index)):
                     yield frames.slice(done + 1, last)
                     done = last
@@ -74,7 +74,8 @@ class RestorePoint:
         assert done == self.index
 
 
-def _check_continues(path: str, index: Index, expected: EntryMark, found: EntryMark) -> None:
+def check_continues(path: str, index: Index, expected: EntryMark, found: EntryMark) -> None:
+    """Raise `BackupCorrupt` unless two files agree on the entry at `index`."""
     if not expected.matches(found):
         raise BackupCorrupt(
             f"{path}: the backup is corrupt: entry {index} differs from that of the preceding file, so another "

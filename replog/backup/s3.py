@@ -11,18 +11,19 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from itertools import takewhile
 from typing import Any, Final
 
 import obstore
 from obstore.exceptions import BaseError
 
 from replog.backup.location import Location
-from replog.backup.store import Upload, join
+from replog.backup.store import LAST_NAME, Upload, join
 from replog.config import MIB
 from replog.errors import BackupStoreFailed
 
 _PART_BYTES: Final = 8 * MIB
-_REQUEST_TIMEOUT: Final = timedelta(seconds=60)
+_REQUEST_TIMEOUT: Final = timedelta(seconds=30)
 _CONNECT_TIMEOUT: Final = timedelta(seconds=5)
 _RETRIES: Final = 4
 _CREDENTIAL_VARIABLES: Final = (
@@ -97,11 +98,16 @@ class S3Store:
         files = {_base_name(each["path"]): each["size"] for each in found["objects"] if each["path"] != self._key("")}
         return files, [_base_name(prefix) for prefix in found["common_prefixes"]]
 
-    def files(self, folder: str, after: str = "") -> dict[str, int]:
+    def is_folder(self) -> bool:
+        with self._translated("", "list"):
+            return any(obstore.list(self._client, self._key(""), chunk_size=1))
+
+    def files(self, folder: str, after: str = "", before: str = LAST_NAME) -> dict[str, int]:
         prefix = self._key(folder)
         with self._translated(folder, "list"):
             pages = obstore.list(self._client, prefix, offset=join(prefix, after) if after else None, chunk_size=1000)
-            return {each["path"][len(prefix) + 1 :]: each["size"] for page in pages for each in page}
+            found = ((each["path"][len(prefix) + 1 :], each["size"]) for page in pages for each in page)
+            return dict(takewhile(lambda file: file[0] < before, found))  # S3 lists in order
 
     def size(self, name: str) -> int | None:
         if self._key(name):
@@ -113,8 +119,8 @@ class S3Store:
         with self._translated(name, "read"):
             return bytes(obstore.get_range(self._client, self._key(name), start=offset, length=length))
 
-    def upload(self, name: str) -> Upload:
-        return _ObjectUpload(self, name)
+    def upload(self, name: str, *, replace: bool = True) -> Upload:
+        return _ObjectUpload(self, name, replace=replace)
 
     def delete(self, names: Sequence[str]) -> None:
         if names:
@@ -125,7 +131,8 @@ class S3Store:
 class _ObjectUpload:
     """One PUT, or a multipart upload if the object is larger than a part."""
 
-    def __init__(self, store: S3Store, name: str) -> None:
+    def __init__(self, store: S3Store, name: str, *, replace: bool) -> None:
+        self._replace = replace
         self._store = store
         self._name = name
         with store._translated(name, "write"):
@@ -138,6 +145,8 @@ class _ObjectUpload:
             self._file.write(data)
 
     def commit(self) -> None:
+        if not self._replace and self._store.size(self._name) is not None:
+            raise BackupStoreFailed(f"{self._store.describe(self._name)}: cannot write: the object exists")
         with self._store._translated(self._name, "write"):
             self._file.close()
 

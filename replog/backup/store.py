@@ -16,6 +16,7 @@ from typing import Final, Protocol
 from replog.backup.location import Location
 from replog.errors import BackupStoreFailed
 
+LAST_NAME: Final = "\U0010ffff"
 _PARTIAL_SUFFIX: Final = ".partial"
 _ABANDONED_SECONDS: Final = 3600
 """A partial file that was not written to for this long belongs to a process that has died."""
@@ -29,7 +30,7 @@ class Upload(Protocol):
     def write(self, data: bytes) -> None: ...
 
     def commit(self) -> None:
-        """Publish the file atomically and durably, replacing one of the same name."""
+        """Publish the file atomically and durably."""
         ...
 
     def abort(self) -> None:
@@ -48,8 +49,12 @@ class Store(Protocol):
         """The files (with their sizes) and the folders directly in the store."""
         ...
 
-    def files(self, folder: str, after: str = "") -> dict[str, int]:
-        """The sizes of the files in `folder` whose names sort after `after`, by their base name."""
+    def is_folder(self) -> bool:
+        """Whether the location exists as a folder."""
+        ...
+
+    def files(self, folder: str, after: str = "", before: str = LAST_NAME) -> dict[str, int]:
+        """The sizes of the files in `folder` between two names, by their base name."""
         ...
 
     def size(self, name: str) -> int | None:
@@ -58,7 +63,9 @@ class Store(Protocol):
 
     def read(self, name: str, offset: int, length: int) -> bytes: ...
 
-    def upload(self, name: str) -> Upload: ...
+    def upload(self, name: str, *, replace: bool = True) -> Upload:
+        """Begin a file. Without `replace`, its commit fails if the name is taken by then."""
+        ...
 
     def delete(self, names: Sequence[str]) -> None:
         """Delete files. A missing one is not an error."""
@@ -99,21 +106,24 @@ class FolderStore:
         return os.path.join(self._path, name) if name else self._path
 
     def children(self) -> tuple[dict[str, int], list[str]]:
-        return self._scan("", "")
+        return self._scan("", "", LAST_NAME)
 
-    def files(self, folder: str, after: str = "") -> dict[str, int]:
-        return self._scan(folder, after)[0]
+    def is_folder(self) -> bool:
+        return os.path.isdir(self._path)
 
-    def _scan(self, folder: str, after: str) -> tuple[dict[str, int], list[str]]:
+    def files(self, folder: str, after: str = "", before: str = LAST_NAME) -> dict[str, int]:
+        return self._scan(folder, after, before)[0]
+
+    def _scan(self, folder: str, after: str, before: str) -> tuple[dict[str, int], list[str]]:
         files: dict[str, int] = {}
         folders: list[str] = []
         path = self.describe(folder)
         with _translated(path, "list"), suppress(FileNotFoundError), os.scandir(path) as entries:
-            for entry in entries:
+            for entry in (each for each in entries if after < each.name < before):
                 with suppress(FileNotFoundError):  # deleted meanwhile
                     if entry.is_dir():
                         folders.append(entry.name)
-                    elif entry.name > after and entry.is_file() and not entry.name.endswith(_PARTIAL_SUFFIX):
+                    elif entry.is_file() and not entry.name.endswith(_PARTIAL_SUFFIX):
                         files[entry.name] = entry.stat().st_size
         return files, folders
 
@@ -130,9 +140,9 @@ class FolderStore:
             file.seek(offset)
             return file.read(length)
 
-    def upload(self, name: str) -> Upload:
+    def upload(self, name: str, *, replace: bool = True) -> Upload:
         with _translated(self.describe(name), "write"):
-            return _FileUpload(self.describe(name))
+            return _FileUpload(self.describe(name), replace=replace)
 
     def delete(self, names: Sequence[str]) -> None:
         for path in map(self.describe, names):
@@ -143,8 +153,9 @@ class FolderStore:
 
 
 class _FileUpload:
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, *, replace: bool) -> None:
         self._path = path
+        self._replace = replace
         self._folder = os.path.dirname(os.path.abspath(path))
         _make_folders(self._folder)
         self._partial = os.path.join(self._folder, f".replog-{secrets.token_hex(8)}{_PARTIAL_SUFFIX}")
@@ -166,6 +177,8 @@ class _FileUpload:
         with _translated(self._path, "write"):
             self._sync()
             self._file.close()
+            if not self._replace and os.path.lexists(self._path):
+                raise BackupStoreFailed(f"{self._path}: cannot write: the file exists")
             os.rename(self._partial, self._path)
             _sync_folder(self._folder)
 

@@ -2,13 +2,172 @@
 
 from __future__ import annotations
 
+import asyncio
+import sys
+import time
+from typing import Annotated, Final, Self
+
 import typer
+
+from replog.backup import Backup, Catalog
+from replog.backup.location import parse_location
+from replog.backup.manifest import format_time
+from replog.cli.cluster.calls import ClusterCalls
+from replog.cli.exit_codes import EXIT_DAMAGE
+from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
+from replog.cli.output import JSON_OPTION, Form, Json, emit, emit_one, format_size, progress, say, say_progress
+from replog.client.admin import AdminClient
+from replog.errors import NodeStopped, PeerRefused, ReplogError, TryLater
+from replog.security.discovery import DIRECTORY_DEFAULT
+
+_PROGRESS_SECONDS: Final = 5.0
+"""The interval of progress lines when standard error is not a terminal."""
 
 backup = typer.Typer(
     name="backup", help="Create, list, verify and restore backups.", no_args_is_help=True, rich_markup_mode=None
 )
+SourceArgument = Annotated[
+    str, typer.Argument(metavar="SOURCE", help="A backup file, a folder, or s3://BUCKET/PREFIX.", show_default=False)
+]
 
 
 def register(root: typer.Typer) -> None:
     """Add `backup` to the command line."""
     root.add_typer(backup)
+
+
+@backup.command()
+def create(
+    destination: Annotated[
+        str,
+        typer.Argument(
+            metavar="DEST",
+            help="A new file, as a path or s3://BUCKET/KEY. In a folder, or after a trailing /, the name is generated.",
+            show_default=False,
+        ),
+    ],
+    endpoints: Endpoints = None,
+    directory: Directory = DIRECTORY_DEFAULT,
+    certificates: ClientCertificates = None,
+    timeout: Timeout = 300.0,
+    as_json: bool = JSON_OPTION,
+) -> None:
+    """Back up a running cluster without pausing writes.
+
+    The backup contains every write that was acknowledged before the command began. It needs the
+    admin role. --timeout limits each request, and not the whole transfer.
+    """
+    parse_location("DEST", destination)
+    where = find_cluster(endpoints, directory, certificates)
+    created = asyncio.run(_create(where, destination, timeout))
+    if as_json:
+        emit_one(Form.JSON, _as_json(created))
+    else:
+        say(
+            f"created {created.path}: cluster {created.source.cluster_id} at index {created.ranges[-1].last_index}, "
+            f"{format_size(created.size_bytes)}"
+        )
+
+
+async def _create(where: Where, destination: str, timeout: float) -> Backup:
+    """Try each node in turn. Followers come first, which spares the leader the work."""
+    async with ClusterCalls(where.addresses, timeout, tls=where.tls) as calls:
+        statuses = await calls.statuses()
+    ranks = {address: 2 if isinstance(each, str) else each["role"] == "leader" for address, each in statuses.items()}
+    addresses = sorted(ranks, key=ranks.__getitem__)
+    errors: list[ReplogError] = []
+    for address in addresses:
+        try:
+            async with AdminClient(address, timeout=timeout, tls=where.tls) as admin:
+                with _ProgressLine() as line:
+                    return await admin.create_backup(destination, progress=line.show)
+        except (TryLater, NodeStopped, PeerRefused) as error:
+            errors.append(error)
+    raise errors[0]
+
+
+class _ProgressLine:
+    def __init__(self) -> None:
+        self._text = ""
+        self._logged_at = time.monotonic()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._text:
+            say_progress(self._text, is_last=True)
+
+    def show(self, done: float, size_bytes: int) -> None:
+        self._text = f"{done:4.0%}, {format_size(size_bytes)} written"
+        is_due = time.monotonic() - self._logged_at >= _PROGRESS_SECONDS and not sys.stderr.isatty()
+        say_progress(self._text, is_last=is_due)
+        if is_due:
+            self._logged_at = time.monotonic()
+
+
+@backup.command(name="list")
+def list_backups(source: SourceArgument, as_json: bool = JSON_OPTION) -> None:
+    """List the backups at a location, and the points that can be restored.
+
+    It reads only names and manifests. Exits with 1 if there is no backup, or one is unreadable.
+    """
+    catalog = Catalog(source)
+    if as_json:
+        emit(Form.JSON, map(_as_json, catalog.backups))
+    else:
+        _print_backups(catalog)
+    for error in catalog.unreadable.values():
+        say(f"! {error}", stderr=True)
+    if catalog.unreadable:
+        raise typer.Exit(EXIT_DAMAGE)
+
+
+@backup.command()
+def verify(source: SourceArgument, as_json: bool = JSON_OPTION) -> None:
+    """Read every backup at a location and check it.
+
+    Exits with 1 if a file is corrupt, truncated, missing or of a newer format.
+    """
+    catalog = Catalog(source)
+    with progress("verifying", sum(each.size_bytes for each in catalog.backups)) as advance:
+        result = catalog.verify(advance)
+    if as_json:
+        backups = [_as_json(each) for each in catalog.backups]
+        emit_one(
+            Form.JSON, {"ok": not result.defects, "defects": result.defects, "gaps": result.gaps, "backups": backups}
+        )
+    else:
+        for problem in (*result.gaps, *result.defects):
+            say(f"! {problem}", stderr=True)
+        if not result.defects:
+            _print_backups(catalog)
+            say("ok: all checksums match, and no file is missing")
+    if result.defects:
+        raise typer.Exit(EXIT_DAMAGE)
+
+
+def _print_backups(catalog: Catalog) -> None:
+    for each in catalog.backups:
+        kind = "continuous backup" if each.is_continuous else "backup"
+        source, size = each.source, format_size(each.size_bytes)
+        say(f"{each.name}: {kind} of cluster {source.cluster_id} ({source.state_machine}), {size}")
+        for covered in each.ranges:
+            say(f"  {covered}")
+
+
+def _as_json(found: Backup) -> Json:
+    return {
+        "name": found.name,
+        "path": found.path,
+        "continuous": found.is_continuous,
+        "cluster_id": found.source.cluster_id,
+        "state_machine": found.source.state_machine,
+        "cluster_version": found.source.cluster_version,
+        "size_bytes": found.size_bytes,
+        "index": found.ranges[-1].last_index,
+        "ranges": [
+            {**each._asdict(), "first_time": format_time(each.first_time), "last_time": format_time(each.last_time)}
+            for each in found.ranges
+        ],
+    }

@@ -49,6 +49,15 @@ def serve(
             show_default=False,
         ),
     ] = None,
+    backup_to: Annotated[
+        str | None,
+        typer.Option(
+            "--backup-to",
+            metavar="LOCATION",
+            help="Folder or s3://BUCKET/PREFIX for continuous backup. Use the same on every node.",
+            show_default=False,
+        ),
+    ] = None,
     insecure: Annotated[
         bool, typer.Option("--insecure", help="Disable TLS. Allowed only on a loopback address.")
     ] = False,
@@ -69,6 +78,7 @@ def serve(
         check_machine("MACHINE", machine)
     given = {
         "REPLOG_CERTIFICATES": certificates,
+        "REPLOG_BACKUP_TO": backup_to,
         "REPLOG_INSECURE": "true" if insecure else None,
         "REPLOG_INSECURE_ANYWHERE": "true" if insecure_anywhere else None,
     }

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import PurePath
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from google.protobuf.message import DecodeError, Message
 
@@ -34,6 +36,9 @@ from replog.security.trust import Trust
 from replog.types import NodeId
 from replog.validation.arguments import check_seconds, check_sequence, check_type
 
+if TYPE_CHECKING:
+    from replog.backup.catalog import Backup
+
 
 class Unreachable(Unavailable):
     """The node could not be reached, and nothing was changed. Retry, or use another node."""
@@ -45,7 +50,7 @@ Kind = pb.MemberChange.Kind
 
 
 class AdminClient:
-    """A client for the status, membership, leadership and snapshots of one node.
+    """A client for the status, membership, leadership, snapshots and backups of one node.
 
     Use it as `async with AdminClient(address) as admin:`, or call `close`. It can be created
     anywhere, and then belongs to the event loop of its first call.
@@ -159,6 +164,19 @@ class AdminClient:
     async def take_snapshot(self) -> str:
         """Make the node write a snapshot now, and return a readable summary."""
         return await self._do(methods.SNAPSHOT_TAKE, pb.SnapshotTakeRequest())
+
+    async def create_backup(
+        self, destination: str | PurePath, *, progress: Callable[[float, int], None] | None = None
+    ) -> Backup:
+        """Download a backup from the node, as `Node.create_backup` writes it. Any member will do.
+
+        `destination` is on this machine, or is accessed with its credentials. `timeout` limits each
+        request; the first one may have to wait for a snapshot.
+        """
+        from replog.backup.create import create_backup  # other clients need no storage code
+        from replog.client.backup import download
+
+        return await create_backup(partial(download, partial(self._ask, harmless=True)), destination, progress)
 
     async def close(self) -> None:
         """Close the connection, failing any calls in flight. Closing twice is harmless."""

@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from datetime import timedelta
-from typing import Any
+from typing import Any, Final
 
 from replog.compat import attributes
 from replog.compat.status import completed
 from replog.objects.versions import are_alike
 from replog.security.description import WARNING_DAYS, remaining
+
+_BACKUP_DELAY_SECONDS: Final = 7.0
+"""A backup may be this much older than its interval without a note."""
 
 Status = dict[str, Any]
 """Fields of `replog.node.status.NodeStatus`."""
@@ -83,6 +86,8 @@ class ClusterReport:
     voters_outgoing: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
     transfer_target: str | None = None
+    backup: Mapping[str, Any] | None = None
+    """The leader's `BackupStatus`; None without continuous backup."""
     nodes: tuple[NodeRow, ...] = ()
     notes: tuple[str, ...] = ()
     """Problems that need attention."""
@@ -135,6 +140,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         voters_outgoing=tuple(membership["voters_outgoing"]),
         learners=tuple(sorted({*membership["learners"], *membership["learners_next"]})),
         transfer_target=best["transfer_target"],
+        backup=best.get("backup") if best["role"] == "leader" else None,
         nodes=rows,
         notes=tuple(_notes(best, rows, found)),
     )
@@ -277,7 +283,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         if not row.answers:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
-    notes += _different_machines(found) + _different_releases(found)
+    notes += _different_machines(found) + _different_releases(found) + _backup_notes(found)
     notes += [
         f"{node}: cannot read the whole revocation list, so a revoked certificate may be accepted: {error}"
         for node, status in sorted(found.by_node.items())
@@ -294,6 +300,27 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
                 notes.append(f"{node}: {peer} was removed, but is unreachable and cannot be notified: {_cause(error)}")
             else:
                 notes.append(f"{node}: not connected to {peer}: {_cause(error)}")
+    return notes
+
+
+def _backup_notes(found: _Sorted) -> list[str]:
+    backups = {node: status["backup"] for node, status in sorted(found.by_node.items()) if status.get("backup")}
+    notes = [
+        f"{node}: backup_to is not set, so nothing is backed up while it leads"
+        for node, status in sorted(found.by_node.items())
+        if backups and node not in backups and node in status["membership"]["voters"]
+    ]
+    if len({backup["destination"].rstrip("/") for backup in backups.values()}) > 1:
+        destinations = ", ".join(f"{node} has {backup['destination']}" for node, backup in backups.items())
+        notes.append(f"backup_to differs between nodes: {destinations}")
+    for node, backup in backups.items():
+        age = backup["age_seconds"] or 0.0
+        if backup["error"]:
+            notes.append(f"{node}: backup {backup['error']} (last complete {duration(age)} ago)")
+        elif age > _BACKUP_DELAY_SECONDS + backup["interval_seconds"]:
+            notes.append(f"{node}: the backup is {duration(age)} behind: the store is slow or does not respond")
+        if backup["gap"]:
+            notes.append(f"{node}: backup gap: {backup['gap']}")
     return notes
 
 

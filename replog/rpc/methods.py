@@ -22,6 +22,9 @@ CHANGE_MEMBERSHIP: Final = "ChangeMembership"
 REPLACE_MEMBER: Final = "ReplaceMember"
 TRANSFER_LEADERSHIP: Final = "TransferLeadership"
 SNAPSHOT_TAKE: Final = "SnapshotTake"
+BACKUP_BEGIN: Final = "BackupBegin"
+BACKUP_READ: Final = "BackupRead"
+BACKUP_END: Final = "BackupEnd"
 
 
 def admin_method(name: str) -> str:

@@ -7,7 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from replog.cli.rendering import print_table, styled
-from replog.client.cluster_report import ClusterReport
+from replog.client.cluster_report import ClusterReport, duration
 
 _GROUPED_MAX = 10_000_000
 """From here on, five columns of numbers with separators are wider than 80 characters."""
@@ -43,6 +43,10 @@ def print_status(console: Console, report: ClusterReport) -> None:
         numbers = (row.committed_index, row.applied_index, row.last_index, row.snapshot_index, row.lag)
         table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
     print_table(console, table)
+    if report.backup is not None and report.backup["index"]:
+        backup = report.backup
+        age = duration(backup["age_seconds"] or 0.0)
+        console.print(f"backup: index {backup['index']:,} in {backup['destination']}, {age} ago", soft_wrap=True)
     _print_notes(console, report)
 
 

@@ -1,4 +1,4 @@
-"""The admin service: status, health, membership, leadership and snapshots.
+"""The admin service: status, health, membership, leadership, snapshots and backups.
 
 All calls are unary. A follower answers leader-only calls with the leader's id and address.
 Multi-step changes are in `replog.node.services.membership_plans`; repeating an interrupted call
@@ -18,6 +18,7 @@ from replog.config import check_address, check_name
 from replog.errors import ConfigError, MalformedMessage, ReplogError
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall, seconds_of
+from replog.node.services.backups import BackupDownloads
 from replog.node.services.interfaces import ServedForOperators
 from replog.node.services.membership_plans import MembershipPlan
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
@@ -45,6 +46,7 @@ class AdminService:
     def __init__(self, node: ServedForOperators, audit: AuditLog | None = None) -> None:
         self._node = node
         self._audit = audit if audit is not None else AuditLog(node.config.node_id)
+        self._backups = BackupDownloads(lambda *, fresh: node._export_backup(fresh=fresh))
         self.refused_for_room = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -59,6 +61,9 @@ class AdminService:
                 pb.TransferLeadershipRequest, self._transfer_leadership, pb.AdminReply
             ),
             methods.SNAPSHOT_TAKE: self._unary(pb.SnapshotTakeRequest, self._snapshot_take, pb.AdminReply),
+            methods.BACKUP_BEGIN: self._unary(pb.BackupBeginRequest, self._backups.begin, pb.BackupBeginReply),
+            methods.BACKUP_READ: self._unary(pb.BackupReadRequest, self._backups.read, pb.BackupReadReply),
+            methods.BACKUP_END: self._unary(pb.BackupEndRequest, self._backups.end, pb.AdminReply),
         }
         return {methods.admin_method(name): answer for name, answer in found.items()}
 
@@ -71,7 +76,7 @@ class AdminService:
         """Wrap a handler. A `ReplogError` is sent in the reply; malformed input gets a status."""
 
         def tell(call: UnaryCall, result: str) -> None:
-            if reply_type is pb.AdminReply:  # the other calls only read
+            if reply_type in (pb.AdminReply, pb.BackupBeginReply):  # the others only report or continue
                 stream = call.stream
                 self._audit.called(stream.peer, stream.caller, stream.head.path, result)
 
@@ -89,7 +94,7 @@ class AdminService:
             except BaseException:
                 tell(call, GIVEN_UP)
                 raise
-            if isinstance(reply, pb.AdminReply):
+            if isinstance(reply, pb.AdminReply | pb.BackupBeginReply):
                 tell(call, reply.failure.message or reply.message)
             call.reply(reply.SerializeToString())
 
@@ -126,6 +131,7 @@ class AdminService:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
+        await self._backups.close()
 
     # -- handlers ---------------------------------------------------------------------------------
 

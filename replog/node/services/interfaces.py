@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol, TypeVar
 
+from replog.backup.create import Export
 from replog.config import ClusterConfig, NodeConfig
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
@@ -136,6 +137,8 @@ class ServedForOperators(Served, Protocol):
 
     async def take_snapshot(self, *, timeout: float | None = None) -> SnapshotMeta | None: ...
 
+    def _export_backup(self, *, fresh: bool) -> AbstractAsyncContextManager[Export]: ...
+
 
 class MoreServices(Protocol):
     """Additional services on the node's address, such as etcd's API."""
@@ -182,3 +185,7 @@ class ServedNode(ServedForClients, ServedForOperators, Protocol):
 
     @property
     def _observations(self) -> Observations: ...
+
+    def _sample_wall_clock(self) -> None:
+        """Record the wall-clock time of the latest entries, for backups."""
+        ...

@@ -57,6 +57,9 @@ NEEDS: Final[Mapping[str, Need]] = {
     admin_method(methods.REPLACE_MEMBER): Role.ADMIN,
     admin_method(methods.TRANSFER_LEADERSHIP): Role.ADMIN,
     admin_method(methods.SNAPSHOT_TAKE): Role.ADMIN,
+    admin_method(methods.BACKUP_BEGIN): Role.ADMIN,
+    admin_method(methods.BACKUP_READ): Role.ADMIN,
+    admin_method(methods.BACKUP_END): Role.ADMIN,
 }
 """An unlisted call or request needs the admin role."""
 _READS: Final = ("query", "barrier", "follow")

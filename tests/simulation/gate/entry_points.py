@@ -22,7 +22,7 @@ from replog.objects.access import query_of
 from replog.rpc import admin_pb2, client_pb2
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.failures import error_of
-from replog.rpc.methods import HEALTH, PROTOCOL_VERSION, SESSION, admin_method
+from replog.rpc.methods import BACKUP_BEGIN, HEALTH, PROTOCOL_VERSION, SESSION, admin_method
 from replog.testing.shell.cluster import PORT
 from replog.testing.stores import ChannelFailed
 from tests.simulation.gate.states import COUNTER, KEY, LOCKS
@@ -229,6 +229,13 @@ async def _admin_health(scene):
         raise Refused(reply.reason)
 
 
+async def _backup(scene):
+    answer = await grpc(admin_method(BACKUP_BEGIN), admin_pb2.BackupBeginRequest(), scene)
+    reply = admin_pb2.BackupBeginReply.FromString(answer)
+    if reply.HasField("failure"):
+        raise error_of(reply.failure)
+
+
 async def _not_ready_reason(scene):
     if reason := scene.node.not_ready_reason():
         raise Refused(reason)
@@ -280,6 +287,7 @@ OTHERS = [
     Entry(CHECK, partial(_grpc_health, CHECK)),
     Entry(WATCH, partial(_grpc_health, WATCH)),
     Entry(admin_method(HEALTH), _admin_health),
+    Entry(admin_method(BACKUP_BEGIN), _backup),
 ]
 
 EXEMPT = {
@@ -303,6 +311,7 @@ EXEMPT = {
         Node.bound_address Node.cluster_time Node.is_leader Node.leader_hint Node.other_addresses Node.term
         Node.staleness_seconds
     """,
+    "it continues, or begins like, `Admin/BackupBegin`": "Admin/BackupRead Admin/BackupEnd Node.create_backup",
     "it opens a connection": "hello Client/Session replog-client replog-peer",
 }
 """Why an entry point needs no gate, and the ends of their names."""

@@ -1,0 +1,34 @@
+"""`BackupStatus`, a part of `NodeStatus`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from replog.types import Index
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupStatus:
+    """The state of continuous backup on one node. Only the leader uploads."""
+
+    destination: str
+    """The configured path or URL, without its options."""
+    interval_seconds: float
+    """The configured time between uploads."""
+    age_seconds: float | None = None
+    """On the leader, the time since the store last had every committed entry; None elsewhere.
+
+    It counts from the election until a new leader's first upload.
+    """
+    index: Index = 0
+    """On the leader, the last index that can be restored; 0 if not known yet."""
+    error: str = ""
+    """Why the last upload or cleanup failed; empty once one succeeds."""
+    gap: str = ""
+    """The latest entries that were compacted before this node could upload them; empty if none."""
+    failures: int = 0
+    """Failed uploads and cleanups since the node started."""
+    gaps: int = 0
+    """Gaps since the node started."""
+    uploaded_bytes: int = 0
+    """Compressed bytes uploaded since the node started."""

@@ -1,0 +1,65 @@
+"""Downloads a backup from a node, for `AdminClient.create_backup`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+import msgspec
+from google.protobuf.message import Message
+
+from replog.backup.create import Block, Export
+from replog.backup.manifest import Manifest
+from replog.cluster_version import check_supported
+from replog.errors import MalformedMessage, ReplogError
+from replog.rpc import admin_pb2 as pb
+from replog.rpc import methods
+from replog.rpc.failures import error_of
+
+_END_SECONDS: Final = 2.0
+
+Call = Callable[[str, Message, Message], Awaitable[None]]
+"""Sends a request to a method, and fills the reply."""
+
+
+@asynccontextmanager
+async def download(call: Call, *, fresh: bool) -> AsyncIterator[Export]:
+    """See `replog.backup.create.OpenExport`."""
+    begun = pb.BackupBeginReply()
+    await call(methods.BACKUP_BEGIN, pb.BackupBeginRequest(fresh=fresh), begun)
+    if begun.HasField("failure"):
+        raise error_of(begun.failure)
+    end = pb.BackupEndRequest(id=begun.id)
+    try:
+        yield Export(_manifest(begun.manifest), _blocks(call, begun.id))
+        end.is_complete = True
+    finally:
+        with suppress(ReplogError, TimeoutError):  # the node also closes it after a while
+            async with asyncio.timeout(_END_SECONDS):
+                await call(methods.BACKUP_END, end, pb.AdminReply())
+
+
+def _manifest(data: bytes) -> Manifest:
+    try:
+        manifest = msgspec.json.decode(data, type=Manifest)
+    except msgspec.DecodeError as error:
+        raise MalformedMessage(f"the node's backup manifest is invalid: {error}") from None
+    check_supported(manifest.source.cluster_version, manifest.source.node_id)
+    return manifest
+
+
+async def _blocks(call: Call, number: int) -> AsyncIterator[Block]:
+    pieces: list[bytes] = []
+    while True:
+        reply = pb.BackupReadReply()
+        await call(methods.BACKUP_READ, pb.BackupReadRequest(id=number), reply)
+        if reply.HasField("failure"):
+            raise error_of(reply.failure)
+        pieces.append(reply.data)
+        if not pieces[-1]:
+            return
+        if not reply.continues:
+            data, pieces = b"".join(pieces), []
+            yield Block(data, reply.done, reply.is_loaded, reply.cpu_seconds)

@@ -1,0 +1,197 @@
+"""Reads a running node's snapshot and committed log for a backup.
+
+A snapshot stays readable through its open file. The log is not pinned: a reader that is too slow
+gets `HistoryCompacted`, so no backup can make the log grow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import BinaryIO, Final, TypeVar, cast
+
+from replog.backup.create import Block, Export
+from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
+from replog.config import MIB
+from replog.errors import HistoryCompacted, SnapshotDamaged
+from replog.node.backup.wall_clock import WallClock
+from replog.node.group import Group
+from replog.node.status import machine_name
+from replog.replica.replica import Replica
+from replog.types import Index, SnapshotMeta, Time
+
+_T = TypeVar("_T")
+_SNAPSHOT_BLOCK_BYTES: Final = MIB
+_LOG_BLOCK_BYTES: Final = 2 * MIB
+"""Read in one turn. It must exceed what a turn typically appends, or a reader never catches up."""
+_LOADED_ENTRIES_PER_SECOND: Final = 100
+_ENTRY_BYTES_GUESS: Final = 200
+"""Weighs the log against the snapshot, for the progress."""
+
+
+class Exporter:
+    """The source of every backup file that this node contributes to."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._wall_clock = WallClock()
+
+    @property
+    def _replica(self) -> Replica:
+        return self._group.started().replica
+
+    def sample_clock(self) -> None:
+        """Call it periodically. On a leader it is exact within a turn, and else within a tick."""
+        replica = self._replica
+        core = replica.core
+        if core.is_leader:  # more entries may get the current time, even much later
+            self._wall_clock.record(core.term, replica.cluster_time - 1, time.time() - 0.001)
+        else:
+            self._wall_clock.record(core.term_at(replica.applied_index) or 0, replica.cluster_time, time.time())
+
+    @asynccontextmanager
+    async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[Export]:
+        """A snapshot and the log after it, which include every write acknowledged before the call.
+
+        `fresh` takes a new snapshot, which needs no log. Otherwise the latest one is used, which
+        costs the node far less. Raises `Unavailable`, `NodeStopped` or a `StorageError`.
+        """
+        await self._group.read_barrier()
+        gate = self._group.running().gate
+        await gate.enter()
+        try:
+            meta, checksum, body = await self._open_snapshot(fresh=fresh)
+        except SnapshotDamaged:  # it is corrupt, or was just pruned
+            meta, checksum, body = await self._open_snapshot(fresh=True)
+        with body:
+            await gate.enter()
+            last = max(meta.index, self._replica.applied_index) if with_log and not fresh else meta.index
+            manifest = await self._in_turn(lambda: self._manifest(meta.index, last, meta, checksum))
+            yield Export(manifest, self._blocks(manifest, body))
+
+    async def log_after(self, base: Index, bytes_max: int) -> Export:
+        """The applied entries after `base`: at least one, and about `bytes_max` at most."""
+        last, blocks = self._replica.applied_index, []
+        index, room = base, bytes_max
+        while index < last and room > 0:
+            data, index, _ = await self._read_log(index, last)
+            blocks.append(data)
+            room -= len(data)
+
+        async def stream() -> AsyncIterator[Block]:
+            while blocks:
+                yield Block(blocks.pop(0))
+
+        return Export(await self._in_turn(lambda: self._manifest(base, index)), stream())
+
+    async def has_written(self, manifest: Manifest) -> bool:
+        """Whether a file that existed before this call is from this cluster's log."""
+        await self._group.read_barrier()
+
+        def check() -> bool:
+            index = manifest.last_index
+            if index > self._replica.applied_index or not self._source().is_same_cluster(manifest.source):
+                return False
+            return self._replica.core.term_at(index) is None or self._entry(index)[0].matches(manifest.last_mark)
+
+        return await self._in_turn(check)
+
+    async def _open_snapshot(self, *, fresh: bool) -> tuple[SnapshotMeta, int, BinaryIO]:
+        storage = self._replica.storage
+        meta = self._replica.snapshot_meta
+        if fresh or meta is None:
+            (meta,) = await self._group.request(
+                list, None, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
+            )
+        assert meta is not None, "a read barrier has passed, so an entry is applied"
+        checksum = storage.snapshot_checksum(meta)
+        opening = asyncio.get_running_loop().run_in_executor(None, storage.open_snapshot, meta)
+        try:
+            return meta, checksum, await asyncio.shield(opening)
+        except asyncio.CancelledError:
+            opening.add_done_callback(lambda _: opening.exception() or opening.result().close())
+            raise
+
+    async def _blocks(self, manifest: Manifest, body: BinaryIO) -> AsyncIterator[Block]:
+        assert manifest.snapshot is not None
+        began, applied_before = self._group.clock(), self._replica.applied_index
+        total = manifest.snapshot.size_bytes + _ENTRY_BYTES_GUESS * (manifest.last_index - manifest.base_index)
+
+        def block(data: bytes, done: int, cpu_seconds: float = 0.0) -> Block:
+            self._group.running().gate.check()
+            applied = self._replica.applied_index - applied_before
+            is_loaded = applied > _LOADED_ENTRIES_PER_SECOND * (self._group.clock() - began)
+            return Block(data, done / total, is_loaded, cpu_seconds)
+
+        position, index = 0, manifest.base_index
+        while data := await asyncio.to_thread(body.read, _SNAPSHOT_BLOCK_BYTES):
+            position += len(data)
+            yield block(data, position)
+        while index < manifest.last_index:
+            data, index, cpu_seconds = await self._read_log(index, manifest.last_index)
+            yield block(data, position + _ENTRY_BYTES_GUESS * (index - manifest.base_index), cpu_seconds)
+
+    async def _read_log(self, base: Index, last: Index) -> tuple[bytes, Index, float]:
+        """A block of frames after `base`, its last index, and the CPU time of the read."""
+
+        def read() -> tuple[bytes, Index, float]:
+            storage, began = self._replica.storage, time.thread_time()
+            if base + 1 < storage.first_index:
+                raise HistoryCompacted(base, storage.first_index - 1)
+            frames = storage.read_frames(base + 1, last, _LOG_BLOCK_BYTES)
+            return bytes(frames.buffer), frames.last_index, time.thread_time() - began
+
+        return await self._in_turn(read)
+
+    async def _in_turn(self, call: Callable[[], _T]) -> _T:
+        """Only the owner may touch the log."""
+        result = await self._group.request(object, None, lambda inputs, waiter: inputs.requests.append((call, waiter)))
+        return cast("_T", result)
+
+    def _manifest(self, base: Index, last: Index, snapshot: SnapshotMeta | None = None, checksum: int = 0) -> Manifest:
+        self.sample_clock()
+        base_mark, base_time = self._entry(base, snapshot)
+        last_mark, last_time = self._entry(last, snapshot)
+        anchors = self._wall_clock.since(base_mark.term, base_time if base_mark.digest else 0)
+        return Manifest(
+            source=self._source(),
+            base_index=base,
+            base_mark=base_mark,
+            last_index=last,
+            last_mark=last_mark,
+            last_unix_ms=unix_ms_of(anchors, last_mark.term, last_time),
+            anchors=anchors,
+            snapshot=snapshot,
+            snapshot_checksum=checksum,
+            snapshot_unix_ms=unix_ms_of(anchors, base_mark.term, base_time) if snapshot is not None else 0,
+        )
+
+    def _entry(self, index: Index, snapshot: SnapshotMeta | None = None) -> tuple[EntryMark, Time]:
+        """The mark and time of an applied entry. For a compacted one the time is too high."""
+        replica, storage = self._replica, self._replica.storage
+        term = snapshot.term if snapshot is not None and snapshot.index == index else replica.core.term_at(index)
+        if term is None:
+            raise HistoryCompacted(index, storage.first_index - 1)
+        nearest = max(index, storage.first_index)
+        if nearest > replica.applied_index:
+            return EntryMark(term), replica.application.sessions.time
+        frames = storage.read_frames(nearest, nearest, 1)
+        return EntryMark.of(frames, index) if nearest == index else EntryMark(term), frames.origins[0].time
+
+    def _source(self) -> Source:
+        replica, cluster = self._replica, self._group.cluster
+        membership = replica.core.membership
+        incarnations = {replica.storage.recovered.incarnation, *(m.incarnation for m in membership.members.values())}
+        return Source(
+            cluster_id=cluster.cluster_id,
+            node_id=self._group.config.node_id,
+            epoch=membership.epoch,
+            incarnations=tuple(sorted(incarnations - {0})),
+            state_machine=machine_name(replica.application.state_machine),
+            cluster_version=replica.application.cluster_version,
+            length_encoding=cluster.length_encoding,
+            checksum_type=cluster.checksum_type,
+            entry_bytes_max=cluster.entry_bytes_max,
+        )
