@@ -46,6 +46,9 @@ replog-client                               trusted          reader writer admin
 /replog.admin.v1.Admin/ReplaceMember        trusted                        admin member
 /replog.admin.v1.Admin/TransferLeadership   trusted                        admin member
 /replog.admin.v1.Admin/SnapshotTake         trusted                        admin member
+/replog.admin.v1.Admin/BackupBegin          trusted                        admin member
+/replog.admin.v1.Admin/BackupRead           trusted                        admin member
+/replog.admin.v1.Admin/BackupEnd            trusted                        admin member
 /a.new.Service/Method                       trusted                        admin member
 """
 
