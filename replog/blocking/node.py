@@ -115,6 +115,7 @@ class Node(NodeInThread, BlockingAccess):
     change_membership = blocking(AsyncNode.change_membership)
     replace_member = blocking(AsyncNode.replace_member)
     readmit_member = blocking(AsyncNode.readmit_member)
+    create_backup = blocking(AsyncNode.create_backup)
     take_snapshot = blocking(AsyncNode.take_snapshot)
     status = blocking(AsyncNode.status)
     not_ready_reason = blocking(AsyncNode.not_ready_reason)

@@ -49,6 +49,7 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     change_membership = threaded(Node.change_membership)
     replace_member = threaded(Node.replace_member)
     readmit_member = threaded(Node.readmit_member)
+    create_backup = threaded(Node.create_backup)
     take_snapshot = threaded(Node.take_snapshot)
     status = threaded(Node.status)
     not_ready_reason = threaded(Node.not_ready_reason)

@@ -9,14 +9,17 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import cached_property
+from pathlib import PurePath
 from threading import get_ident
 from types import TracebackType
 from typing import ParamSpec, Self
 
 from prometheus_client import CollectorRegistry
 
+from replog.backup.catalog import Backup
+from replog.backup.create import Export, create_backup
 from replog.client.requests import Consistency
 from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
@@ -28,6 +31,8 @@ from replog.errors import (
 )
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.node import on_sigterm, operations
+from replog.node.backup.exporter import Exporter
+from replog.node.backup.shipper import Shipper
 from replog.node.deadlines import within
 from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.driver.owner import Observer
@@ -126,6 +131,8 @@ class Node(ObjectAccess):
             self._objects = NodeObjects(config.node_id, state_machine)
             self._observers += (self._objects.observe,)
         self._query_waiters = state_machine._query_waiters(config.caller_bytes_max)
+        self._exporter = Exporter(self._group)
+        self._shipper = Shipper(self._group, self._exporter) if config.backup_to else None
         self._host: Host | None = None
         self._stop: asyncio.Task[None] | None = None
         self._start_is_over: asyncio.Event | None = None
@@ -183,6 +190,8 @@ class Node(ObjectAccess):
         self._group.start()
         if self._objects is not None:
             self._objects.start(self._group)
+        if self._shipper is not None:
+            self._shipper.start()
         on_sigterm.stop_on_sigterm(self.stop, self._group.loop_affinity.leave_to_parent)
 
     async def stop(self) -> None:
@@ -203,6 +212,8 @@ class Node(ObjectAccess):
         try:
             if self._objects is not None:
                 await self._objects.stop()
+            if self._shipper is not None:
+                await self._shipper.stop()
             if self._group.is_running:
                 await operations.hand_over(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
@@ -576,6 +587,27 @@ class Node(ObjectAccess):
             list, timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
         )
         return taken[0]
+
+    async def create_backup(
+        self, destination: str | PurePath, *, progress: Callable[[float, int], None] | None = None
+    ) -> Backup:
+        """Back up the cluster, with every write acknowledged before this call. Writes continue.
+
+        `destination` is a new file, as a path or `s3://BUCKET/KEY`. In a folder, or after a
+        trailing slash, the name is generated. `progress` receives the completed fraction and the
+        bytes written. After an error or a cancellation there is no file.
+
+        Raises `ConfigError` if the file exists, `BackupStoreFailed` if it cannot be written, and
+        `Unavailable` if no leader confirms that this node is up to date.
+        """
+        self._group.running()
+        return await create_backup(self._export_backup, destination, progress)
+
+    def _export_backup(self, *, fresh: bool) -> AbstractAsyncContextManager[Export]:
+        return self._exporter.export(fresh=fresh)
+
+    def _sample_wall_clock(self) -> None:
+        self._exporter.sample_clock()
 
     # -- status -----------------------------------------------------------------------------------
 
