@@ -295,6 +295,7 @@ class Host:
     async def _renew_health(self) -> None:
         while True:
             self._repair_log.report()
+            self._node._sample_wall_clock()
             self._audit.say_left_out()
             say_left_out()
             if self._certificates is not None:
