@@ -66,6 +66,8 @@ class Source(Struct, frozen=True, kw_only=True):
     cluster_id: str
     node_id: NodeId
     epoch: int
+    history: int = 0
+    """As in `Membership`."""
     incarnations: tuple[int, ...]
     """The ids of the members' data directories."""
     state_machine: str
@@ -78,7 +80,7 @@ class Source(Struct, frozen=True, kw_only=True):
 
     def is_same_cluster(self, other: Source) -> bool:
         """Whether both have one log. A restored or recovered cluster does not, whatever its id."""
-        is_alike = (self.cluster_id, self.epoch) == (other.cluster_id, other.epoch)
+        is_alike = (self.cluster_id, self.epoch, self.history) == (other.cluster_id, other.epoch, other.history)
         return is_alike and not set(self.incarnations).isdisjoint(other.incarnations)
 
 

@@ -188,6 +188,7 @@ class Exporter:
             cluster_id=cluster.cluster_id,
             node_id=self._group.config.node_id,
             epoch=membership.epoch,
+            history=membership.history,
             incarnations=tuple(sorted(incarnations - {0})),
             state_machine=machine_name(replica.application.state_machine),
             cluster_version=replica.application.cluster_version,

@@ -32,6 +32,9 @@ class _Download:
         self.block = Block(b"")
         """The unsent rest of the current block."""
 
+    async def next_block(self) -> Block:
+        return await anext(self.export.blocks, None) or Block(b"")
+
 
 class BackupDownloads:
     """The backups that clients are reading from this node."""
@@ -66,7 +69,7 @@ class BackupDownloads:
         async with download.reading:
             try:
                 with _storage_errors():
-                    block = download.block if download.block.data else await anext(download.export.blocks, Block(b""))
+                    block = download.block if download.block.data else await download.next_block()
             except BaseException:
                 await self._close(request.id)  # another read would look like a regular end
                 raise

@@ -1,0 +1,59 @@
+"""What the backup tests share."""
+
+import asyncio
+import io
+from pathlib import Path
+
+from replog.backup import Catalog
+from replog.config import KIB
+from replog.replica.application import Application
+from replog.types import EntryKind
+from tests.integration.cluster_of_nodes import until
+from tests.unit.replica.harness import Register
+
+COMPACTING = {"segment_bytes_max": 4 * KIB, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
+"""A snapshot discards the log before it."""
+
+
+def commands_at(location, **point):
+    """The commands that a `Register` has at a point of a backup."""
+    found = Catalog(location).select(**point)
+    machine = Register()
+    with found.open_snapshot() as stream:
+        body = io.BytesIO(stream.read())
+    Application.quiet(machine).restore(found.snapshot.index, body, cluster_version=found.snapshot.cluster_version)
+    commands = machine.commands
+    for frames in found.entries():
+        commands += [
+            data for kind, data in zip(frames.kinds, frames.payloads, strict=True) if kind == EntryKind.COMMAND
+        ]
+    return commands
+
+
+class Writer:
+    """Proposes numbered commands, and remembers them."""
+
+    def __init__(self):
+        self.commands = []
+
+    async def write(self, node, count=1, padding=b""):
+        batch = [b"c%d" % number + padding for number in range(len(self.commands), len(self.commands) + count)]
+        await node.propose_many(batch)
+        self.commands += batch
+        return list(self.commands)
+
+
+async def shipped(node):
+    """Wait until the store has all that the leader `node` has applied."""
+    await node.read_barrier()
+    index = node.applied_index
+    await until(lambda: node.status().backup.index >= index)
+
+
+async def wait_for_path(folder, pattern):
+    await until(lambda: any(Path(folder).glob(pattern)))
+
+
+async def a_moment():
+    """Longer than the error of the mapping from cluster time to wall-clock time."""
+    await asyncio.sleep(0.05)
