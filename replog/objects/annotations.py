@@ -10,44 +10,27 @@ from __future__ import annotations
 import ast
 import inspect
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from textwrap import dedent
-from typing import Any, ClassVar, Final, Generic, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, ClassVar, Final, get_origin, get_type_hints
 
-import msgspec
 from msgspec import inspect as types
 
 from replog.errors import WrongClass
+from replog.objects.generics import Variables as Variables
+from replog.objects.generics import class_variables, substitute
+from replog.objects.records import is_frozen
 from replog.objects.replicated import Replicated
+from replog.objects.values import Codec, name_of, parts
 
-_CONTAINERS: Final = (list, dict, set, frozenset, tuple)
-Variables = Mapping[Any, Any]
-"""The bindings of a generic class's type variables for one instance."""
+_CONTAINERS: Final = (list, dict, set, frozenset, tuple, deque)
 
 
 def type_variables(instance: Replicated) -> Variables:
     """The bindings given by `Dict[str, int]()` or `class Prices(Dict[str, int])`."""
-    found: dict[Any, Any] = {}
-    aliases = [getattr(instance, "__orig_class__", None)]
-    for cls in type(instance).__mro__:
-        aliases += cls.__dict__.get("__orig_bases__", ())
-    for alias in aliases:
-        origin = get_origin(alias)
-        if origin is not None and origin is not Generic:
-            for variable, value in zip(getattr(origin, "__parameters__", ()), get_args(alias), strict=False):
-                found.setdefault(variable, substitute(value, found))
-    return found
-
-
-def substitute(hint: Any, variables: Variables) -> Any:
-    """Replace the type variables in `hint`; unbound ones become `Any`."""
-    if isinstance(hint, TypeVar):
-        return variables.get(hint, Any)
-    parameters = getattr(hint, "__parameters__", ())
-    if not parameters or isinstance(hint, type):
-        return hint
-    return hint[tuple(variables.get(each, Any) for each in parameters)]
+    return class_variables(type(instance), getattr(instance, "__orig_class__", None))
 
 
 def method_types(cls: type[Replicated], function: Callable[..., Any], variables: Variables) -> dict[str, Any]:
@@ -56,7 +39,7 @@ def method_types(cls: type[Replicated], function: Callable[..., Any], variables:
         hints = get_type_hints(function, localns=dict(cls._replog_names), include_extras=True)
     except Exception as error:
         raise WrongClass(
-            f"{cls.__name__}.{function.__name__}: an annotation cannot be read: {error}; import its names outside of"
+            f"{cls.__name__}.{function.__name__}: cannot evaluate an annotation: {error}; import its names outside of"
             " TYPE_CHECKING, and define them at the top level of a module"
         ) from error
     return {name: substitute(hint, variables) for name, hint in hints.items()}
@@ -98,9 +81,9 @@ def check_constants(cls: type[Replicated]) -> None:
             constant = name.isupper() or name.startswith(("__", "_replog")) or "ClassVar" in str(annotations.get(name))
             if isinstance(value, list | dict | set | bytearray) and not constant:
                 raise WrongClass(
-                    f"{cls.__name__}.{name}: a {type(value).__name__} in the body of a class is shared by all objects,"
-                    f" and no snapshot has it; set it in __init__: `self.{name}: {_example(value)} = ...`. If nothing"
-                    " changes it, annotate it as a ClassVar"
+                    f"{cls.__name__}.{name}: a {type(value).__name__} in the class body is shared by all instances"
+                    f" and is not part of the state; set it in __init__: `self.{name}: {_example(value)} = ...`. If"
+                    " nothing changes it, annotate it as a ClassVar"
                 )
 
 
@@ -152,7 +135,7 @@ def _evaluate(cls: type, name: str, hint: str, scope: dict[str, Any]) -> Any:
         raise
     except Exception as error:
         raise WrongClass(
-            f"{cls.__name__}.{name}: the annotation `{hint}` cannot be read: {error}; import its names outside of"
+            f"{cls.__name__}.{name}: cannot evaluate the annotation `{hint}`: {error}; import its names outside of"
             " TYPE_CHECKING, and define them at the top level of a module"
         ) from error
 
@@ -162,12 +145,11 @@ def _type_of(cls: type, name: str, value: object) -> Any:
         return type(value)
     begins = "None" if value is None else f"a {type(value).__name__}"
     example = "int | None = None" if value is None else f"{_example(value)} = ..."
-    where = "in __init__, or in the body of the class"
+    where = "in __init__ or in the class body"
     if all(_source_of(each) is None for each in vars(cls).values() if inspect.isfunction(each)):
-        where = "in the body of the class, as the source of its methods cannot be read"
+        where = "in the class body, because the source of its methods is unavailable"
     raise WrongClass(
-        f"{cls.__name__}.{name}: begins as {begins}, which does not say what it will hold; annotate it {where}:"
-        f" `{name}: {example}`"
+        f"{cls.__name__}.{name}: cannot infer the type from {begins}; annotate it {where}: `{name}: {example}`"
     )
 
 
@@ -177,35 +159,22 @@ def _example(value: object) -> str:
 
 def check_encodable(where: str, hint: Any) -> types.Type:
     """Return msgspec's description of `hint`. Raises `WrongClass` if it cannot be encoded."""
-    try:
-        found = types.type_info(hint)
-        msgspec.msgpack.Decoder(hint)
-    except Exception as error:
-        raise WrongClass(f"{where}: the type {_name(hint)} cannot be encoded: {error}") from error
-    for part in _parts(found, set()):
-        if isinstance(part, types.CustomType):
-            raise WrongClass(
-                f"{where}: the type {_name(hint)} cannot be encoded"
-                + (f", because of {_name(part.cls)}" if part.cls is not hint else "")
-                + "; use basic types, dataclasses, msgspec.Struct, enums, datetimes, and lists, dicts, sets and tuples"
-                " of them"
-            )
-    return found
+    return Codec(where, hint).info
 
 
 def check_no_cache(where: str, hint: types.Type) -> None:
-    """Raise `WrongClass` if a mutable dataclass has a `cached_property`.
+    """Raise `WrongClass` if a mutable record class has a `cached_property`.
 
     Snapshots do not include the cached value, so it would differ between nodes.
     """
-    for part in _parts(hint, set()):
+    for part in parts(hint):
         cls: Any = part.cls if isinstance(part, types.DataclassType) else None
-        if cls is None or cls.__dataclass_params__.frozen:
+        if cls is None or is_frozen(cls):
             continue
         for name in dir(cls):
-            if isinstance(inspect.getattr_static(cls, name), cached_property):
+            if isinstance(inspect.getattr_static(cls, name, None), cached_property):
                 raise WrongClass(
-                    f"{where}: {_name(cls)}.{name} is a cached_property; make it a method, or {_name(cls)} frozen"
+                    f"{where}: {name_of(cls)}.{name} is a cached_property; make it a method, or {name_of(cls)} frozen"
                 )
 
 
@@ -215,48 +184,21 @@ def check_keys(where: str, hint: types.Type) -> None:
     Only their own class can decode such keys. Another application version lacks that class, and
     would reject a call that the other nodes apply.
     """
-    keys = (part.key_type for part in _parts(hint, set()) if isinstance(part, types.DictType))
-    for part in (part for key in keys for part in _parts(key, set())):
+    keys = (part.key_type for part in parts(hint) if isinstance(part, types.DictType))
+    for part in (part for key in keys for part in parts(key)):
         is_list = isinstance(part, types.StructType) and part.array_like
         if isinstance(part, types.StructType | types.DataclassType) and not is_list:
             raise WrongClass(
-                f"{where}: {_name(part.cls)} is the key of a dict, which another version of your program could not"
-                f" read; make {_name(part.cls)} a NamedTuple, or take a list of pairs"
+                f"{where}: {name_of(part.cls)} is the key of a dict, which another application version could not"
+                f" decode; make {name_of(part.cls)} a NamedTuple, or take a list of pairs"
             )
 
 
 def has_sets(hint: types.Type) -> bool:
     """Whether a value of this type may have a set in it, whose order differs between processes."""
-    return any(isinstance(part, types.SetType | types.FrozenSetType | types.AnyType) for part in _parts(hint, set()))
+    return any(isinstance(part, types.SetType | types.FrozenSetType | types.AnyType) for part in parts(hint))
 
 
 def has_floats(hint: types.Type) -> bool:
     """Whether a value of this type may contain a float, which may be an int on some nodes."""
-    return any(isinstance(part, types.FloatType) for part in _parts(hint, set()))
-
-
-def _parts(hint: types.Type, seen: set[type]) -> Iterator[types.Type]:
-    """`hint` and all types inside it."""
-    yield hint
-    match hint:
-        case types.StructType() | types.DataclassType() | types.TypedDictType() | types.NamedTupleType():
-            if hint.cls in seen:
-                return
-            seen.add(hint.cls)
-            inside = [each.type for each in hint.fields]
-        case types.UnionType():
-            inside = list(hint.types)
-        case types.TupleType():
-            inside = list(hint.item_types)
-        case types.DictType():
-            inside = [hint.key_type, hint.value_type]
-        case types.CollectionType():
-            inside = [hint.item_type]
-        case _:
-            inside = []
-    for each in inside:
-        yield from _parts(each, seen)
-
-
-def _name(hint: Any) -> str:
-    return hint.__qualname__ if isinstance(hint, type) and not get_args(hint) else str(hint).replace("typing.", "")
+    return any(isinstance(part, types.FloatType) for part in parts(hint))

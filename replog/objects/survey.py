@@ -11,24 +11,25 @@ A survey records the types found at each path of a state, such as `Board.jobs[..
 from __future__ import annotations
 
 import datetime
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from itertools import chain, islice
 from operator import attrgetter
 from sys import getrefcount
 from typing import Any, Final
 
-import msgspec
+from replog.objects.converters import PLAIN as PLAIN
+from replog.objects.records import field_names as field_names
+from replog.objects.records import is_frozen, is_record
+from replog.objects.scalars import REGISTERED
 
 Survey = dict[str, set[object]]
 """For each path, the types of its values and the time zones of its times."""
 
-PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _UNORDERED: Final = (set, frozenset)
 """Their order changes on restore, so they are inspected in full rather than sampled."""
-_SEQUENCES: Final = (list, tuple, *_UNORDERED)
+_SEQUENCES: Final = (list, tuple, deque, *_UNORDERED)
 _ZONED: Final = (datetime.datetime, datetime.time)
 _DEPTH_MAX: Final = 250
 """Python can decode about three times this depth."""
@@ -151,25 +152,12 @@ def _parts(kind: Any, values: Sequence[Any]) -> Iterator[tuple[str, Iterator[Any
 
 
 @lru_cache(maxsize=1_000)
-def field_names(kind: Any) -> tuple[str, ...]:
-    """The field names of a struct, dataclass or attrs class; empty for any other type."""
-    if issubclass(kind, msgspec.Struct):
-        return tuple(kind.__struct_fields__)
-    if is_dataclass(kind):
-        return tuple(field.name for field in fields(kind))
-    return tuple(field.name for field in getattr(kind, "__attrs_attrs__", ()))
-
-
-@lru_cache(maxsize=1_000)
 def _can_change(kind: Any) -> bool:
-    if issubclass(kind, msgspec.Struct):
-        return not kind.__struct_config__.frozen
-    if issubclass(kind, list | dict | set | bytearray):
+    if issubclass(kind, list | dict | set | bytearray | deque):
         return True
-    of_dataclass = getattr(kind, "__dataclass_params__", None)
-    if of_dataclass is not None:
-        return not of_dataclass.frozen
-    return bool(field_names(kind)) and kind.__setattr__.__name__ != "_frozen_setattrs"  # attrs gives this one
+    if is_record(kind):
+        return not is_frozen(kind)
+    return kind in REGISTERED and (kind.__hash__ is None or kind.__eq__ is object.__eq__)
 
 
 def _names(kinds: set[object]) -> str:

@@ -142,7 +142,7 @@ class Silent(replog.Replicated):
 @pytest.mark.parametrize(
     ("wrong", "said"),
     [
-        (Untyped, r"Untyped\.names: begins as a dict.*in __init__.*`names: dict\[str, int\] = "),
+        (Untyped, r"Untyped\.names: cannot infer the type from a dict.*in __init__.*`names: dict\[str, int\] = "),
         (Locked, r"Locked\.check: the type .*Callable.* cannot be encoded"),
         (Mistyped, r"Mistyped\.limit is not what its annotation says: Expected `int`, got `str`"),
         (Stranger, r"Stranger\.add: parameter `when`: the type .*Iterator\[int\] cannot be encoded"),

@@ -321,7 +321,7 @@ class OfTheClass(replog.Replicated):
     [
         (Shared, r"the same list stands in Shared\.\w+ and in Shared\.\w+.*this is how it begins"),
         (Shop, r"Shop\.carts: Cart\.total is a cached_property; make it a method, or Cart frozen"),
-        (OfTheClass, r"OfTheClass\.jobs: a dict in the body of a class .* set it in __init__"),
+        (OfTheClass, r"OfTheClass\.jobs: a dict in the class body .* set it in __init__"),
     ],
 )
 def test_a_state_that_begins_wrong_is_refused_when_the_node_is_made(wrong: type[replog.Replicated], said: str) -> None:

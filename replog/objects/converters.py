@@ -1,0 +1,575 @@
+"""Converters between the values of one declared type and their encoding (`replog.objects.tags`).
+
+`replog.objects.values` builds a tree of these from an annotation.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain
+from operator import attrgetter
+from typing import Any, Final, Literal
+
+import msgspec
+from msgspec import inspect as types
+
+from replog.objects import records, scalars
+from replog.objects.tags import Pairs, Tagged, write
+
+PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
+ORDERED: Final = (list, tuple, deque)
+UNORDERED: Final = (set, frozenset)
+MAPPINGS: Final = (dict, OrderedDict, Counter, defaultdict)
+_CONTAINERS: Final[dict[str, Any]] = {cls.__name__: cls for cls in (*ORDERED, *UNORDERED, *MAPPINGS)}
+_FACTORIES: Final[dict[Any, Any]] = {None: None} | {
+    cls.__name__: cls for cls in (bool, int, float, str, bytes, *_CONTAINERS.values())
+}
+"""The default factories that a `defaultdict` may have."""
+Role = Literal["argument", "result", "state"]
+
+
+@dataclass(slots=True)
+class Options:
+    """Shared by the converters of one tree."""
+
+    role: Role
+    sorts_sets: bool
+    """Equal sets must have equal encodings."""
+
+
+class Mismatch(msgspec.ValidationError):
+    """A value does not have its declared type, or cannot be encoded."""
+
+    path = ""
+
+    def within(self, step: str) -> Mismatch:
+        self.path = step + self.path
+        return self
+
+
+class Converter(ABC):
+    """Converts the values of one declared type."""
+
+    name: str
+    """For messages, and for telling the members of a union apart."""
+    info: types.Type
+    """Describes the untagged encoding."""
+    classes: tuple[type, ...]
+    """The types of the values that the annotation names."""
+    encodings: frozenset[object]
+    """The msgpack types that it produces. Union members need no label if these are disjoint."""
+    unchecked: frozenset[type] = frozenset()
+    """Every value of these types `fits`."""
+
+    def fits(self, values: list[Any]) -> bool:
+        """Whether msgspec encodes all `values` correctly, so that `encode` can be skipped.
+
+        This takes all values of one path together, which keeps the loops in C.
+        """
+        return self.unchecked.issuperset(map(type, values))
+
+    @abstractmethod
+    def encode(self, value: Any) -> Any:
+        """Convert `value` to input for `tags.write`. Raises `Mismatch`."""
+
+    @abstractmethod
+    def decode(self, tree: Any) -> Any:
+        """Convert output of `tags.parse` to a value. Raises `Mismatch`."""
+
+    def expected(self, found: object) -> Mismatch:
+        name = found.name if type(found) is Tagged else type(found).__name__
+        is_subclass = isinstance(found, self.classes) and type(found) not in self.classes
+        advice = f"; it would arrive as `{self.name}`, so convert it or change the annotation" * is_subclass
+        return Mismatch(f"Expected `{self.name}`, got `{name}`{advice}")
+
+
+def _each(convert: Callable[[Any], Any], values: Iterable[Any], keys: Iterable[Any] | None = None) -> list[Any]:
+    """Convert `values`, adding the position or key of a failing one to the error."""
+    done: list[Any] = []
+    try:
+        for value in values:
+            done.append(convert(value))  # noqa: PERF401 - the partial result gives the position
+    except Mismatch as error:
+        raise error.within(f"[{len(done) if keys is None else list(keys)[len(done)]!r:.40}]") from error.__cause__
+    return done
+
+
+def _attempt(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a constructor or hook, and report any failure as a `Mismatch`."""
+    try:
+        return function(*arguments)
+    except (Mismatch, RecursionError):
+        raise
+    except Exception as error:
+        raise Mismatch(str(error) or type(error).__name__) from error
+
+
+class Native(Converter):
+    """A single value of a type that msgspec supports."""
+
+    def __init__(self, cls: type, hint: Any, substitutes: tuple[type, ...] = ()) -> None:
+        """`hint` is `cls` with its constraints. Values of `substitutes` are accepted and tagged."""
+        self.name, self.info, self.classes = cls.__name__, types.type_info(hint), (cls,)
+        self._substitutes = substitutes
+        self._decode = msgspec.msgpack.Decoder(hint).decode
+        self._as_is = cls if cls in PLAIN and hint is cls else None
+        self._is_clock = cls in scalars.CLOCK_TYPES
+        self.unchecked = frozenset(() if self._is_clock else self.classes)
+        is_number = isinstance(self.info, types.EnumType) and all(type(each.value) is int for each in self.info.cls)
+        self.encodings = frozenset([int if is_number else cls if cls in (int, float, bool, type(None)) else str])
+
+    def fits(self, values: list[Any]) -> bool:
+        if self._is_clock:
+            return {*map(type, values)} <= {*self.classes} and all(map(scalars.needs_no_tag, values))
+        return super().fits(values)
+
+    def encode(self, value: Any) -> Any:
+        cls = type(value)
+        if cls in self.unchecked or (cls in self.classes and scalars.needs_no_tag(value)):
+            return value
+        if cls in self.classes or cls in self._substitutes:
+            return _attempt(scalars.tagged, value)
+        raise self.expected(value)
+
+    def decode(self, tree: Any) -> Any:
+        if type(tree) is self._as_is:
+            return tree
+        if type(tree) is not Tagged:
+            return _attempt(self._decode, write(tree))
+        scalar = scalars.BY_NAME.get(tree.name)
+        if scalar is None or scalar.cls not in (*self.classes, *self._substitutes):
+            raise self.expected(tree)
+        _attempt(self._decode, write(tree.content))  # checks the constraints
+        return _attempt(scalars.from_tag, tree)
+
+
+class Choice(Converter):
+    """A `Literal`."""
+
+    def __init__(self, values: tuple[Any, ...]) -> None:
+        self.name = f"Literal{list(values)!r:.80}"
+        self.info = types.LiteralType(values)
+        self.classes = tuple({type(each) for each in values})
+        self.encodings = frozenset(self.classes)
+        if not self.encodings <= {int, str, bool, type(None)}:
+            raise TypeError(f"{self.name} may contain only None, booleans, integers and strings")
+        self._values = {(type(each), each) for each in values}
+
+    def fits(self, values: list[Any]) -> bool:
+        return all(type(each) in self.encodings and (type(each), each) in self._values for each in values)
+
+    def encode(self, value: Any) -> Any:
+        if not self.fits([value]):
+            raise Mismatch(f"Invalid enum value {value!r:.80}")
+        return value
+
+    decode = encode
+
+
+class Text(Converter):
+    """A path or an IP address, encoded as a string."""
+
+    encodings = frozenset([str])
+
+    def __init__(self, cls: type, default: type, info: types.Type) -> None:
+        """An untagged string is decoded as `default`, which is `cls` or a subclass of it."""
+        self.name, self.info, self.classes = cls.__name__, info, (default,)
+        self._accepted = {each for each in scalars.BY_CLASS if issubclass(each, cls)}
+
+    def encode(self, value: Any) -> Any:
+        if type(value) not in self._accepted:
+            raise self.expected(value)
+        return str(value) if type(value) in self.classes else scalars.tagged(value)
+
+    def decode(self, tree: Any) -> Any:
+        if type(tree) is str:
+            return _attempt(self.classes[0], tree)
+        scalar = scalars.BY_NAME.get(tree.name) if type(tree) is Tagged else None
+        if scalar is None or scalar.cls not in self._accepted:
+            raise self.expected(tree)
+        return _attempt(scalars.from_tag, tree)
+
+
+class Registered(Converter):
+    """A class with conversion functions; see `replog.register_type`."""
+
+    def __init__(self, cls: type, custom: scalars.Custom, stored: Converter) -> None:
+        self.name, self.info, self.classes, self.encodings = cls.__name__, stored.info, (cls,), stored.encodings
+        self._custom, self._stored = custom, stored
+
+    def encode(self, value: Any) -> Any:
+        if type(value) not in self.classes:
+            raise self.expected(value)
+        stored = _attempt(self._custom.encode, value)
+        again = _attempt(self._custom.decode, stored)
+        has_equality = type(value).__eq__ is not object.__eq__
+        pair = (again, value) if has_equality else (_attempt(self._custom.encode, again), stored)
+        if type(again) is not type(value) or _differs(*pair):
+            raise Mismatch(f"{value!r:.80} would arrive as {again!r:.80}; check the functions registered for it")
+        return self._stored.encode(stored)
+
+    def decode(self, tree: Any) -> Any:
+        return _attempt(self._custom.decode, self._stored.decode(tree))
+
+
+def _differs(one: Any, other: Any) -> bool:
+    """An `==` that returns something else than a bool, as an array's does, proves nothing."""
+    return (one == other) is False and (other == other) is True
+
+
+class Items(Converter):
+    """A list, set, deque or variable-length tuple."""
+
+    encodings = frozenset([list])
+
+    def __init__(self, cls: type, accepted: tuple[type, ...], item: Converter, info: Any, options: Options) -> None:
+        """An untagged array is decoded as `cls`. The other `accepted` containers are tagged."""
+        self.name, self.info, self.classes = cls.__name__, info, (cls,)
+        self._cls, self._accepted, self._item, self._options = cls, accepted, item, options
+
+    def fits(self, values: list[Any]) -> bool:
+        if not values:
+            return True
+        if self._cls is deque or {*map(type, values)} != {self._cls}:
+            return False
+        if self._cls in UNORDERED and self._options.sorts_sets and max(map(len, values)) > 1:
+            return False
+        return self._item.fits(list(chain.from_iterable(values)))
+
+    def encode(self, value: Any) -> Any:
+        cls = type(value)
+        if cls not in self._accepted:
+            raise self.expected(value)
+        items = list(value)
+        if not self._item.fits(items):
+            items = _each(self._item.encode, items)
+        if cls in UNORDERED and self._options.sorts_sets:
+            items.sort(key=write)
+        details = [value.maxlen] if cls is deque and value.maxlen is not None else []
+        return items if cls is self._cls and not details else Tagged(cls.__name__, items, *details)
+
+    def decode(self, tree: Any) -> Any:
+        cls, content, details = _container(self, tree, self._accepted)
+        if type(content) not in (list, tuple):
+            raise self.expected(content)
+        _check_length(self.info, len(content))
+        items = _each(self._item.decode, content)
+        return _attempt(cls, items, *details)
+
+
+def _container(converter: Converter, tree: Any, accepted: tuple[type, ...]) -> tuple[Any, Any, tuple[Any, ...]]:
+    """The class, content and details of a container that may be tagged."""
+    if type(tree) is not Tagged:
+        return converter.classes[0], tree, ()
+    cls = _CONTAINERS.get(tree.name)
+    if cls not in accepted:
+        raise converter.expected(tree)
+    return cls, tree.content, tree.details
+
+
+def _check_length(info: Any, length: int) -> None:
+    if info.min_length is not None and length < info.min_length:
+        raise Mismatch(f"Expected a length >= {info.min_length}")
+    if info.max_length is not None and length > info.max_length:
+        raise Mismatch(f"Expected a length <= {info.max_length}")
+
+
+class FixedTuple(Converter):
+    """A tuple with a type for each position."""
+
+    name, classes, encodings = "tuple", (tuple,), frozenset([list])
+
+    def __init__(self, items: Sequence[Converter]) -> None:
+        self.info = types.TupleType(tuple(each.info for each in items))
+        self._items = items
+
+    def fits(self, values: list[Any]) -> bool:
+        if not values:
+            return True
+        if {*map(type, values)} != {tuple} or {*map(len, values)} != {len(self._items)}:
+            return False
+        return all(item.fits([each[at] for each in values]) for at, item in enumerate(self._items))
+
+    def encode(self, value: Any) -> Any:
+        if type(value) not in (tuple, list):
+            raise self.expected(value)
+        items = _each(lambda pair: pair[0].encode(pair[1]), self._paired(value))
+        return items if type(value) is tuple else Tagged("list", items)
+
+    def decode(self, tree: Any) -> Any:
+        cls, content, _ = _container(self, tree, (tuple, list))
+        if type(content) not in (list, tuple):
+            raise self.expected(content)
+        return cls(_each(lambda pair: pair[0].decode(pair[1]), self._paired(content)))
+
+    def _paired(self, values: Sequence[Any]) -> Iterable[tuple[Converter, Any]]:
+        if len(values) != len(self._items):
+            raise Mismatch(f"Expected `array` of length {len(self._items)}, got {len(values)}")
+        return zip(self._items, values, strict=True)
+
+
+class Map(Converter):
+    """A dict, `OrderedDict`, `Counter` or `defaultdict`."""
+
+    encodings = frozenset([dict])
+
+    def __init__(self, cls: type, key: Converter, value: Converter, info: Any) -> None:
+        self.name, self.info, self.classes = cls.__name__, info, (cls,)
+        self._key, self._value = key, value
+
+    def fits(self, values: list[Any]) -> bool:
+        if not values:
+            return True
+        return (
+            {*map(type, values)} == {dict} == {*self.classes}
+            and self._key.fits(list(chain.from_iterable(values)))
+            and self._value.fits(list(chain.from_iterable(map(dict.values, values))))
+        )
+
+    def encode(self, value: Any) -> Any:
+        cls = type(value)
+        if cls not in MAPPINGS:
+            raise self.expected(value)
+        keys, values = list(value), list(value.values())
+        if not self._value.fits(values):
+            values = _each(self._value.encode, values, keys)
+        if self._key.fits(keys):
+            content: Any = dict(zip(keys, values, strict=True))
+        else:
+            content = Pairs(zip(_each(self._key.encode, keys, keys), values, strict=True))
+        if cls is not defaultdict:
+            return content if cls in self.classes else Tagged(cls.__name__, content)
+        factory = value.default_factory
+        name = getattr(factory, "__name__", None)
+        if _FACTORIES.get(name) is not factory:
+            raise Mismatch(f"the default factory {factory!r:.80} cannot be encoded; use a built-in type such as list")
+        return Tagged(cls.__name__, content, name)
+
+    def decode(self, tree: Any) -> Any:
+        cls, content, details = _container(self, tree, MAPPINGS)
+        if type(content) not in (dict, Pairs):
+            raise self.expected(content)
+        pairs = content.items()
+        _check_length(self.info, len(pairs))
+        keys = _each(self._key.decode, [key for key, _ in pairs])
+        found = _attempt(dict, zip(keys, _each(self._value.decode, [each for _, each in pairs], keys), strict=True))
+        if cls is defaultdict:
+            return defaultdict(_attempt(_FACTORIES.__getitem__, *details) if details else None, found)
+        return found if cls is dict else cls(found)
+
+
+class Record(Converter):
+    """A class with fields (`replog.objects.records`), a `NamedTuple` or a `TypedDict`."""
+
+    def __init__(self, cls: Any, options: Options) -> None:
+        """`set_fields` completes it, because a field may refer to the class itself."""
+        self.name, self.classes = cls.__name__, (dict if records.is_typed_dict(cls) else cls,)
+        self._cls, self._options = cls, options
+        self._fields: list[tuple[records.Field, Converter]] = []
+        self._tag: Any = None
+        self._tag_field: Any = None
+        self._is_array = self._forbids_unknown = records.is_named_tuple(cls)
+        self.info: Any
+        if issubclass(cls, msgspec.Struct):
+            config = cls.__struct_config__
+            self._tag, self._tag_field = config.tag, config.tag_field
+            self._is_array, self._forbids_unknown = config.array_like, config.forbid_unknown_fields
+            self.info = types.StructType(cls, (), self._tag_field, self._tag, self._is_array, self._forbids_unknown)
+        elif records.is_typed_dict(cls):
+            self.info = types.TypedDictType(cls, ())
+        else:
+            self.info = (types.NamedTupleType if self._is_array else types.DataclassType)(cls, ())
+        self.encodings = frozenset([list if self._is_array else dict])
+        self.tag = None if self._tag is None else (self._tag_field, self._tag)
+
+    def set_fields(self, fields: list[tuple[records.Field, Converter]]) -> None:
+        self._fields = fields
+        self._by_name = {field.name: (field, converter) for field, converter in fields}
+        self._required = {field.name for field, _ in fields if field.is_required}
+        self.info.fields = tuple(
+            types.Field(field.name, field.encoded_name, converter.info, field.is_required)
+            for field, converter in fields
+        )
+        cls = self._cls
+        # msgspec does not know pydantic, and skips the private fields of attrs classes.
+        self._may_fit = not records.is_model(cls) and not (
+            hasattr(cls, "__attrs_attrs__") and any(name.startswith("_") for name in self._by_name)
+        )
+        # `__post_init__` restores attributes that are not fields; `survey` checks the state's.
+        self._checks_attributes = (
+            self._options.role != "state" and bool(cls.__dictoffset__) and records.is_record(cls)
+        ) and records.post_init(cls) is None
+
+    def fits(self, values: list[Any]) -> bool:
+        if not values:
+            return True
+        if not self._may_fit or {*map(type, values)} != {*self.classes}:
+            return False
+        if dict in self.classes:
+            return all(self._required <= each.keys() <= self._by_name.keys() for each in values) and all(
+                converter.fits([each[field.name] for each in values if field.name in each])
+                for field, converter in self._fields
+            )
+        if self._checks_attributes and not self._by_name.keys() >= {*chain.from_iterable(map(vars, values))}:
+            return False
+        try:
+            return all(converter.fits([*map(attrgetter(field.name), values)]) for field, converter in self._fields)
+        except AttributeError:
+            return False
+
+    def encode(self, value: Any) -> Any:
+        if type(value) not in self.classes:
+            raise self.expected(value)
+        if self._checks_attributes:
+            for name in vars(value).keys() - self._by_name.keys() - {"__orig_class__"}:
+                if not isinstance(getattr(self._cls, name, None), cached_property):
+                    raise Mismatch(f"`{name}` is not a field of {self.name} and would be lost; declare it")
+        encoded = self._convert(records.values_of(value), "encode")
+        if self._is_array:
+            return [self._tag] * (self._tag is not None) + list(encoded.values())
+        named = {self._by_name[name][0].encoded_name: each for name, each in encoded.items()}
+        return named if self._tag is None else {self._tag_field: self._tag, **named}
+
+    def decode(self, tree: Any) -> Any:
+        if type(tree) not in ((list, tuple) if self._is_array else (dict,)):
+            raise self.expected(tree)
+        if self._is_array:
+            names = [self._tag_field] * (self._tag is not None) + [field.encoded_name for field, _ in self._fields]
+            given = dict(zip(chain(names, range(len(tree))), tree, strict=False))
+        else:
+            given = dict(tree)
+        if self._tag is not None and given.pop(self._tag_field, self._tag) != self._tag:
+            raise Mismatch(f"Expected the tag {self._tag!r}")
+        known = {self._names[key]: each for key, each in given.items() if key in self._names}
+        if self._forbids_unknown and len(known) < len(given):
+            raise Mismatch(f"{self.name} has an unknown field")
+        return _attempt(records.build, self._cls, self._convert(known, "decode"))
+
+    @cached_property
+    def _names(self) -> dict[str, str]:
+        return {field.encoded_name: field.name for field, _ in self._fields}
+
+    def _convert(self, values: Mapping[str, Any], direction: str) -> dict[str, Any]:
+        if not self._required <= values.keys():
+            raise Mismatch(f"Object missing required field `{min(self._required - values.keys())}`")
+        converted = {}
+        for name, value in values.items():
+            if name not in self._by_name:
+                raise Mismatch(f"{name!r:.80} is not a field of {self.name} and would be lost; declare it")
+            try:
+                converted[name] = getattr(self._by_name[name][1], direction)(value)
+            except Mismatch as error:
+                raise error.within(f".{name}") from error.__cause__
+        return converted
+
+
+class Alternatives(Converter):
+    """A union. If the encodings of its members overlap, a value is `[member's name, value]`."""
+
+    def __init__(self, members: Sequence[Converter], *, is_labelled: bool) -> None:
+        self.name = " | ".join("None" if each.name == "NoneType" else each.name for each in members)
+        self.classes = tuple(cls for each in members for cls in each.classes)
+        self._members = sorted(members, key=lambda each: float in each.classes)  # a float would read an int
+        self._labels: dict[Converter, str] = {}
+        if is_labelled:
+            seen = Counter[str]()
+            for each in members:
+                seen[each.name] += 1
+                if each.classes != (type(None),):
+                    self._labels[each] = each.name + f"#{seen[each.name]}" * (seen[each.name] > 1)
+        self._by_label = {label: each for each, label in self._labels.items()}
+        bare = [each for each in members if each not in self._labels]
+        self.unchecked = frozenset().union(*(each.unchecked for each in bare))
+        self.encodings = frozenset([list] * is_labelled).union(*(each.encodings for each in bare))
+        self.info = types.UnionType(tuple(map(self._info_of, members)))
+
+    def _info_of(self, member: Converter) -> types.Type:
+        label = self._labels.get(member)
+        if label is None:
+            return member.info
+        fields = (types.Field("value", "value", member.info),)
+        return types.StructType(msgspec.defstruct("Member", []), fields, "type", label, True, True)
+
+    def fits(self, values: list[Any]) -> bool:
+        for cls in {*map(type, values)} - self.unchecked:
+            same = [each for each in values if type(each) is cls]
+            if self._labels or not any(cls in each.classes and each.fits(same) for each in self._members):
+                return False
+        return True
+
+    def encode(self, value: Any) -> Any:
+        failure = None
+        for member in sorted(self._members, key=lambda each: type(value) not in each.classes):
+            try:
+                encoded = member.encode(value)
+            except Mismatch as error:
+                failure = failure or (error if isinstance(value, member.classes) else None)
+            else:
+                return [self._labels[member], encoded] if member in self._labels else encoded
+        raise failure or self.expected(value)
+
+    def decode(self, tree: Any) -> Any:
+        if self._labels:
+            match tree:
+                case None if len(self._labels) < len(self._members):
+                    return None
+                case [str(label), content] if label in self._by_label:
+                    return self._by_label[label].decode(content)
+            raise self.expected(tree)
+        failure = None
+        for member in self._members:
+            try:
+                return member.decode(tree)
+            except Mismatch as error:
+                failure = failure or (error if error.path else None)
+        raise failure or self.expected(tree)
+
+
+class Anything(Converter):
+    """`Any`: the standard types, with a tag on each value that msgpack has no type for.
+
+    Application classes are refused. Decoding them would depend on what a node has imported.
+    """
+
+    name, info, classes, unchecked = "Any", types.AnyType(), (), PLAIN
+    encodings = PLAIN | {list, dict}
+
+    def __init__(self, options: Options) -> None:
+        self._items = Items(list, ORDERED + UNORDERED, self, types.ListType(self.info), options)
+        self._map = Map(dict, self, self, types.DictType(self.info, self.info))
+
+    def fits(self, values: list[Any]) -> bool:
+        others = {*map(type, values)} - PLAIN
+        return not others or (
+            others <= {list, dict}
+            and self._items.fits([each for each in values if type(each) is list])
+            and self._map.fits([each for each in values if type(each) is dict])
+        )
+
+    def encode(self, value: Any) -> Any:
+        cls = type(value)
+        if cls in PLAIN:
+            return value
+        if cls in scalars.BY_CLASS:
+            return _attempt(scalars.tagged, value)
+        if cls in MAPPINGS:
+            return self._map.encode(value)
+        if cls in ORDERED or cls in UNORDERED:
+            return self._items.encode(value)
+        raise Mismatch(f"`{cls.__name__}` cannot be encoded as `Any`; name its type in the annotation")
+
+    def decode(self, tree: Any) -> Any:
+        cls = type(tree)
+        if cls is Tagged and tree.name in scalars.BY_NAME:
+            return _attempt(scalars.from_tag, tree)
+        if cls is Tagged:
+            cls = _CONTAINERS.get(tree.name, list)
+        elif cls is tuple:  # an untagged key
+            return tuple(map(self.decode, tree))
+        if cls in MAPPINGS or cls is Pairs:
+            return self._map.decode(tree)
+        return self._items.decode(tree) if cls in ORDERED or cls in UNORDERED else tree

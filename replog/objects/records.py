@@ -1,0 +1,181 @@
+"""Uniform access to classes with fields: dataclasses, attrs, msgspec and pydantic classes.
+
+attrs and pydantic are optional, so their classes are recognized by their attributes.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from replog.objects.generics import class_variables, substitute
+
+UNSET_KEY: Final = "__unset__"
+EXTRA_KEY: Final = "__extra__"
+PRIVATE_KEY: Final = "__private__"
+"""The parts of a pydantic model besides its fields. They are encoded like optional fields."""
+
+
+class Field(NamedTuple):
+    name: str
+    hint: Any
+    is_required: bool
+    encoded_name: str
+
+
+def is_model(cls: type) -> bool:
+    """Whether `cls` is a pydantic v2 model."""
+    return hasattr(cls, "__pydantic_fields_set__") and hasattr(cls, "model_fields")
+
+
+def is_named_tuple(cls: type) -> bool:
+    return issubclass(cls, tuple) and hasattr(cls, "_fields")
+
+
+def is_typed_dict(cls: type) -> bool:
+    return issubclass(cls, dict) and hasattr(cls, "__required_keys__")
+
+
+def is_record(cls: type) -> bool:
+    return (
+        issubclass(cls, msgspec.Struct)
+        or dataclasses.is_dataclass(cls)
+        or hasattr(cls, "__attrs_attrs__")
+        or is_model(cls)
+    )
+
+
+@lru_cache(maxsize=1_000)
+def field_names(cls: Any) -> tuple[str, ...]:
+    """The field names of a record class; empty for any other type."""
+    if issubclass(cls, msgspec.Struct):
+        return tuple(cls.__struct_fields__)
+    if dataclasses.is_dataclass(cls):
+        return tuple(field.name for field in dataclasses.fields(cls))
+    if is_model(cls):
+        return tuple(cls.model_fields)
+    return tuple(field.name for field in getattr(cls, "__attrs_attrs__", ()))
+
+
+@lru_cache(maxsize=1_000)
+def is_frozen(cls: Any) -> bool:
+    """Whether the record class `cls` forbids assignment to its fields."""
+    if issubclass(cls, msgspec.Struct):
+        return bool(cls.__struct_config__.frozen)
+    if dataclasses.is_dataclass(cls):
+        return bool(cls.__dataclass_params__.frozen)  # type: ignore[union-attr]  # typeshed lacks it
+    if is_model(cls):
+        return bool(cls.model_config.get("frozen")) and not cls.__private_attributes__
+    return bool(cls.__setattr__.__name__ == "_frozen_setattrs")  # attrs installs this function
+
+
+def post_init(cls: type) -> Callable[[Any], None] | None:
+    """The hook that runs whenever an instance is decoded."""
+    return getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
+
+
+def fields_of(hint: Any) -> list[Field]:
+    """The fields of a record, `NamedTuple` or `TypedDict` class, with type variables replaced."""
+    cls = get_origin(hint) or hint
+    if issubclass(cls, msgspec.Struct):
+        return [Field(each.name, each.type, each.required, each.encode_name) for each in msgspec.structs.fields(hint)]
+    if is_model(cls):
+        cls.model_rebuild()  # resolves forward references, unless that has been done
+        own = [Field(name, each.annotation, each.is_required(), name) for name, each in cls.model_fields.items()]
+        hidden = {UNSET_KEY: list[str], EXTRA_KEY: dict[str, Any], PRIVATE_KEY: dict[str, Any]}
+        return own + [Field(name, each, False, name) for name, each in hidden.items()]
+    hints = get_type_hints(cls, include_extras=True)
+    if is_typed_dict(cls):
+        required = {name: _is_required_key(cls, name, each) for name, each in hints.items()}
+    elif is_named_tuple(cls):
+        required = {name: name not in cls._field_defaults for name in cls._fields}
+    else:
+        required = {name: name not in _defaults(cls) for name in field_names(cls)}
+        hints = {**{each.name: each.type for each in getattr(cls, "__attrs_attrs__", ()) if each.type}, **hints}
+    variables = class_variables(cls, hint if get_args(hint) else None)
+    return [Field(name, substitute(hints.get(name, Any), variables), each, name) for name, each in required.items()]
+
+
+def _is_required_key(cls: Any, name: str, hint: Any) -> bool:
+    """`__required_keys__` is wrong under `from __future__ import annotations`."""
+    marker = getattr(get_origin(hint), "_name", None)
+    return marker == "Required" or (marker != "NotRequired" and name in cls.__required_keys__)
+
+
+@lru_cache(maxsize=1_000)
+def _defaults(cls: Any) -> dict[str, Callable[[Any], Any]]:
+    """For each optional field of a dataclass or attrs class, its default given the instance."""
+    found: dict[str, Callable[[Any], Any]] = {}
+    for field in getattr(cls, "__attrs_attrs__", None) or dataclasses.fields(cls):
+        default = field.default
+        factory = getattr(field, "default_factory", None) or getattr(default, "factory", dataclasses.MISSING)
+        if getattr(default, "takes_self", False):
+            found[field.name] = factory
+        elif factory is not dataclasses.MISSING:
+            found[field.name] = lambda _, make=factory: make()  # type: ignore[misc]  # binds the loop variable
+        elif default is not dataclasses.MISSING and repr(default) != "NOTHING":
+            found[field.name] = lambda _, value=default: value  # type: ignore[misc]  # as above
+    return found
+
+
+def values_of(record: Any) -> Mapping[str, Any]:
+    """The values of `fields_of` in one instance. Unset ones are left out."""
+    cls = type(record)
+    if cls is dict:
+        return record  # type: ignore[no-any-return]  # a TypedDict
+    if is_named_tuple(cls):
+        return dict(zip(cls._fields, record, strict=True))
+    names = field_names(cls)
+    found = {name: value for name in names if (value := getattr(record, name, msgspec.UNSET)) is not msgspec.UNSET}
+    if is_model(cls):
+        unset = [name for name in names if name not in record.__pydantic_fields_set__]
+        hidden = {UNSET_KEY: unset, EXTRA_KEY: record.__pydantic_extra__, PRIVATE_KEY: record.__pydantic_private__}
+        found.update((name, value) for name, value in hidden.items() if value)
+    return found
+
+
+def build(cls: Any, values: dict[str, Any]) -> Any:
+    """The inverse of `values_of`. Missing fields get their defaults."""
+    if is_typed_dict(cls):
+        return values
+    if issubclass(cls, msgspec.Struct):
+        return cls(**values)
+    if is_named_tuple(cls):
+        return cls._make([values[name] if name in values else cls._field_defaults[name] for name in cls._fields])
+    if is_model(cls):
+        return _build_model(cls, values)
+    record = object.__new__(cls)
+    for name in field_names(cls):
+        object.__setattr__(record, name, values[name] if name in values else _defaults(cls)[name](record))
+    hook = post_init(cls)
+    if hook is not None:
+        hook(record)
+    return record
+
+
+def _build_model(cls: Any, values: dict[str, Any]) -> Any:
+    """Validators do not run again: they have run at the caller, and may change a value."""
+    extra = values.pop(EXTRA_KEY, {})
+    private = values.pop(PRIVATE_KEY, {})
+    unset = values.pop(UNSET_KEY, ())
+    fields = {
+        name: values[name] if name in values else field.get_default(call_default_factory=True)
+        for name, field in cls.model_fields.items()
+    }
+    for name, attribute in cls.__private_attributes__.items():
+        if name not in private and (attribute.default_factory or repr(attribute.default) != "PydanticUndefined"):
+            private[name] = attribute.default_factory() if attribute.default_factory else attribute.get_default()
+    model = cls.__new__(cls)
+    model.__setstate__(
+        {
+            "__dict__": fields,
+            "__pydantic_fields_set__": {*values, *extra}.difference(unset),
+            "__pydantic_extra__": extra if extra or cls.model_config.get("extra") == "allow" else None,
+            "__pydantic_private__": private if cls.__private_attributes__ else None,
+        }
+    )
+    return model

@@ -1,0 +1,117 @@
+"""Tags: msgpack extension values that record what a declared type does not say about a value.
+
+A value is encoded as msgspec encodes it. If that would decode to something else, such as a list for
+a tuple or UTC for Asia/Tokyo, it is wrapped in a tag::
+
+    Ext(82, ["tuple", [1, 2]])
+    Ext(82, ["datetime", "2026-03-01T01:00:00+09:00", 0, "Asia/Tokyo"])
+
+The second item, the content, is always the untagged encoding. Tags require cluster version 4.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+import msgspec
+from msgspec.msgpack import Decoder, Encoder, Ext
+
+CODE: Final = 82
+_MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
+"""The length of a msgpack map's header, by its first byte."""
+
+
+class Tagged:
+    """A value with the name of its type, and the `details` that its content lacks."""
+
+    __slots__ = ("content", "details", "name")
+
+    def __init__(self, name: str, content: Any, *details: Any) -> None:
+        self.name, self.content, self.details = name, content, details
+
+
+class Pairs:
+    """A map whose keys a dict cannot hold, because they are maps or lists themselves."""
+
+    __slots__ = ("_pairs",)
+
+    def __init__(self, pairs: Iterable[tuple[Any, Any]]) -> None:
+        self._pairs = list(pairs)
+
+    def items(self) -> list[tuple[Any, Any]]:
+        return self._pairs
+
+
+def parse(data: bytes | memoryview | msgspec.Raw) -> Any:
+    """Decode msgpack to plain values, `Tagged` and `Pairs`. Raises `msgspec.DecodeError`."""
+    try:
+        return _parse(data)
+    except (msgspec.DecodeError, TypeError) as error:
+        if "hashable" not in str(error):
+            raise
+        return _parse_parts(bytes(data), error)
+
+
+def _parse_parts(data: bytes, error: Exception) -> Any:
+    header = _MAP_HEADERS.get(data[0])
+    if header is None:
+        try:
+            parts = _split(data)
+        except msgspec.ValidationError:
+            raise msgspec.ValidationError(str(error)) from None
+        return [parse(each) for each in parts]
+    count = data[0] - 0x80 if header == 1 else int.from_bytes(data[1:header])
+    flat = map(parse, _split(b"\xdd" + (2 * count).to_bytes(4) + data[header:]))  # the same bytes as an array
+    return Pairs(zip(flat, flat, strict=True))
+
+
+def parse_extension(code: int, data: memoryview) -> Tagged | Ext:
+    """The `ext_hook` of a msgpack decoder."""
+    if code != CODE:
+        return Ext(code, bytes(data))
+    match parse(data):
+        case [str(name), content, *details]:
+            return Tagged(name, content, *details)
+    raise msgspec.ValidationError("malformed type tag")
+
+
+def _write_part(part: object) -> Any:
+    if type(part) is Tagged:
+        return Ext(CODE, write([part.name, part.content, *part.details]))
+    return _as_map(part, write)
+
+
+def _strip_part(part: object) -> Any:
+    return part.content if type(part) is Tagged else _as_map(part, _write_untagged)
+
+
+def _as_map(part: object, encode: Any) -> msgspec.Raw:
+    if type(part) is not Pairs:
+        raise TypeError(f"Encoding objects of type {type(part).__name__} is unsupported")
+    pairs = part.items()
+    count = len(pairs)
+    header = bytes([0x80 + count]) if count < 16 else b"\xdf" + count.to_bytes(4)
+    return msgspec.Raw(header + b"".join([encode(each) for pair in pairs for each in pair]))
+
+
+_parse: Final = Decoder(ext_hook=parse_extension).decode
+_split: Final = Decoder(list[msgspec.Raw]).decode
+_write_untagged: Final = Encoder(enc_hook=_strip_part).encode
+write: Final = Encoder(enc_hook=_write_part).encode
+"""The inverse of `parse`."""
+
+
+def untagged(data: bytes | msgspec.Raw) -> bytes:
+    """`data` with each tag replaced by its content. Raises `msgspec.DecodeError`."""
+    return _write_untagged(parse(data))
+
+
+def tag_names(tree: Any) -> Iterator[str]:
+    """The names of all tags in the output of `parse`."""
+    if type(tree) is Tagged:
+        yield tree.name
+        yield from tag_names(tree.content)
+    elif isinstance(tree, dict | Pairs | list | tuple):
+        for part in tree if isinstance(tree, list | tuple) else tree.items():
+            yield from tag_names(part)
