@@ -52,10 +52,7 @@ class LocalCluster:
         self.command: tuple[str, ...] = SERVE
         """What starts a node; ``--config FILE`` is added."""
         self.stdout = subprocess.DEVNULL
-        """Where a node's standard output goes.
-
-        `subprocess.PIPE`: whoever sets it reads from `process`.
-        """
+        """Where a node's standard output goes. With `subprocess.PIPE`, read it from `process`."""
         self.command_prefixes: dict[NodeId, tuple[str, ...]] = {}
         """Per-node command prefix, such as ``ip netns exec NAME``. It must exec the command."""
         self._processes: dict[NodeId, subprocess.Popen[bytes]] = {}

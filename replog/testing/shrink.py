@@ -25,7 +25,7 @@ class Shrunk:
     report: Report
     runs: int
     steps: tuple[str, ...]
-    """What was taken away, in order."""
+    """What was removed, in order."""
 
 
 def shrink(report: Report, run: Callable[[Plan], Report], *, runs_max: int = RUNS_MAX) -> Shrunk:
@@ -53,13 +53,13 @@ def shrink(report: Report, run: Callable[[Plan], Report], *, runs_max: int = RUN
 
 
 def _size(report: Report) -> tuple[int, int, int, int, int]:
-    """How long the failure is to read. The first number matters most."""
+    """The size of a failure, for lexicographic comparison."""
     weather = report.weather
     return (len(weather.active()), weather.nodes, report.coverage.strikes, report.operations, report.events)
 
 
 def _smaller(report: Report) -> Iterator[tuple[str, Plan]]:
-    """Plans with something taken away, the largest steps first."""
+    """Smaller plans, the largest reductions first."""
     plan, weather = report.plan, report.weather
     faults_us = min(report.virtual_us, int(plan.storm_seconds * SECOND))
     if plan.faults_until_us is not None:

@@ -39,10 +39,10 @@ class Sweep:
     seeds_max: int | None = None
     """Seeds of each profile. None: no limit."""
     seconds_max: float | None = None
-    """Real time, after which no run begins. None: no limit."""
+    """The wall-clock time after which no run starts; None for no limit."""
     processes: int = 1
     mutant: str | None = None
-    """Name of a mutant to plant first. The sweep then looks for seeds that find it."""
+    """A mutant to inject first. The sweep then searches for seeds that detect it."""
 
     def plans(self) -> Iterator[Plan]:
         seeds = (
@@ -62,9 +62,9 @@ class Outcome:
     profile: str
     seed: int
     broken: str
-    """Name of the broken property. Empty if all held."""
+    """The name of the violated property; empty if all held."""
     text: str
-    """The run for people, if a property was broken."""
+    """The report of the run, if a property was violated."""
     events: int
     virtual_us: int
     operations: int
@@ -101,7 +101,7 @@ class Totals:
         return self.virtual_us / SECOND / 3600
 
     def lines(self) -> list[str]:
-        """The totals for people."""
+        """The totals as text."""
         rate = self.events / self.cpu_seconds if self.cpu_seconds else 0.0
         lines = [
             (
@@ -118,7 +118,7 @@ class Totals:
         return lines
 
     def as_json(self) -> dict[str, Any]:
-        """The totals for programs."""
+        """The totals as JSON."""
         return {
             "runs": self.runs,
             "simulated_hours": round(self.simulated_hours, 3),

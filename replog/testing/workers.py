@@ -1,8 +1,7 @@
-"""Worker processes that end with the process that started them, however that ends.
+"""Worker processes that exit with their parent, however it ends.
 
-The parent holds the only writing end of a pipe. A thread of the worker waits for the end of that
-pipe. It comes when the parent closes the pipe or dies, even of SIGKILL, and the worker ends at
-once.
+The parent holds the only write end of a pipe, and a thread of the worker waits for end-of-file.
+That arrives when the parent closes the pipe or dies, even of SIGKILL.
 """
 
 from __future__ import annotations
@@ -32,10 +31,7 @@ def _wait_for_the_end(descriptor: int) -> None:
 
 @contextmanager
 def deaf_to_interrupts() -> Iterator[None]:
-    """Processes started here ignore ctrl-C.
-
-    The terminal sends it to all, but only the parent answers.
-    """
+    """Processes started in this block ignore Ctrl-C, which only the parent handles."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         yield
@@ -56,10 +52,7 @@ class Stopped(BaseException):
 
 @contextmanager
 def stopped_by_signals() -> Iterator[None]:
-    """Here SIGTERM and SIGINT raise `Stopped`, so that the work ends in order.
-
-    It works only in the main thread.
-    """
+    """In this block SIGTERM and SIGINT raise `Stopped`. Works only in the main thread."""
 
     def stop(number: int, _: object) -> None:
         for one in before:

@@ -1,7 +1,4 @@
-"""Tables for people: what the commands of `replog wal` found.
-
-Where possible they fit 80 columns.
-"""
+"""Human-readable tables for the `replog wal` commands. They fit 80 columns where possible."""
 
 from __future__ import annotations
 

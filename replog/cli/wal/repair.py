@@ -125,7 +125,7 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> Plan:
             break
     if kept == covered:
         reached = firsts[0]
-        reason = "no segment is left, and the log goes on at this sequence number"
+        reason = "no segment is left, and the log continues at this sequence number"
         steps.append(
             Step(
                 action=CREATE, segment=segment_name(reached), offset=0, bytes=0, entries=0, kept_as=None, reason=reason

@@ -152,7 +152,7 @@ def verify(
 
 
 def report_of(fs: FileSystem, inspection: Inspection) -> LogReport:
-    """What an inspection found, for people and programs."""
+    """The results of an inspection, as text and as JSON."""
     firsts = segment_firsts(fs, inspection.directory) if inspection.scans else []
     findings = [_finding_report(finding) for finding in inspection.findings if finding.row.action is not Action.OPEN]
     worst: dict[str, str] = {}

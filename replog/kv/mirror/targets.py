@@ -261,7 +261,7 @@ def _changed(granted: Mapping[int, int], wanted: Mapping[int, int]) -> set[int]:
 
 
 def _misplaced(items: Iterable[Item], there: Mapping[bytes, Item]) -> set[bytes]:
-    """Keys with leases to create anew: all from the first one that is absent or out of order."""
+    """Keys whose leases must be recreated: all from the first absent or out-of-order one."""
     leased = sorted((item for item in items if item.lease), key=attrgetter("created"))
     at_source = at_target = 0
     for position, item in enumerate(leased):

@@ -1,9 +1,8 @@
 """Large containers that Python's garbage collector does not traverse.
 
-The collector looks for reference cycles. To do so it visits every item of a container while the
-whole process stands still: for 70 ms if there are a million. Keys and versions never refer to a
-container, so a list, set or dict of them cannot be part of a cycle. `Version` is untracked for the
-same reason.
+To find reference cycles, the collector visits every item of a container while the whole process is
+paused: 70 ms for a million items. Keys and versions never refer to a container, so a list, set or
+dict of them cannot be part of a cycle. `Version` is untracked for the same reason.
 """
 
 from __future__ import annotations

@@ -38,10 +38,10 @@ class CoreNode:
         self.node_id = config.node_id
         self.disk_held = False
         self.unfinished: Ready | None = None
-        """The `Ready` whose step 2 waits for the disk."""
+        """The `Ready` whose step 2 is waiting for the disk."""
         self.alive = True
         self.is_initial_member = False
-        """From its next restart on: a first member that may have lost its log."""
+        """Whether it restarts as an initial member that may have lost its log."""
         self.state: list[str] = []
         """The state machine: the commands applied."""
         self.reads: list[tuple[int, Index | None]] = []
@@ -68,7 +68,7 @@ class CoreNode:
         )
 
     def restart(self) -> None:
-        """Crash and start again: what was not written is gone."""
+        """Crash and restart, losing everything that was not written."""
         self.unfinished = None
         self.alive = True
         self.core = self._make_core()
@@ -108,7 +108,7 @@ class CoreNode:
     def take_ready(self) -> Ready | None:
         """Take the next `Ready` and execute it as far as the disk allows.
 
-        None: there is nothing to do, or the disk is still busy.
+        Returns None if there is nothing to do, or the disk is still busy.
         """
         if not self.alive or self.unfinished is not None or not self.core.has_ready():
             return None
@@ -170,13 +170,13 @@ class CoreNode:
 
 
 class CoreCluster:
-    """Nodes, the queues of the links between them, and what must hold over all of them."""
+    """Nodes, the message queues between them, and the cluster-wide invariants."""
 
     def __init__(self) -> None:
         self.nodes: dict[NodeId, CoreNode] = {}
         self.links: dict[tuple[NodeId, NodeId], deque[CoreMessage]] = {}
         self.cut: set[tuple[NodeId, NodeId]] = set()
-        """Links that lose everything."""
+        """Links that drop every message."""
         self.snapshot_states: dict[tuple[Index, Term], tuple[str, ...]] = {}
         self.committed: dict[Index, DiskEntry] = {}
         self.committed_by_term: dict[Index, Term] = {}
@@ -222,14 +222,11 @@ class CoreCluster:
 
     @staticmethod
     def _covers(hard_state: HardState, term: Term, vote: NodeId) -> bool:
-        """Whether the node cannot vote for another one in `term`, even after a restart.
-
-        Its disk has the vote, or a later term.
-        """
+        """Whether the disk has this vote or a later term, which rules out a second vote."""
         return hard_state.term > term or hard_state == HardState(term=term, vote=vote)
 
     def deliver(self, source: NodeId, target: NodeId, position: int = 0) -> CoreMessage | None:
-        """Let one message of a link arrive; a dead node gets nothing."""
+        """Deliver one message of a link, unless its target has crashed."""
         queue = self.links.get((source, target))
         if not queue:
             return None
@@ -247,7 +244,7 @@ class CoreCluster:
         assert known == entry, f"S5: {node} applies {entry} at {index}, but {known} is committed there"
 
     def check(self) -> None:
-        """Assert the invariants of each core, and those over all of them."""
+        """Assert the invariants of each core, and the cluster-wide ones."""
         for node in self.nodes.values():
             if not node.alive:
                 continue
@@ -297,7 +294,7 @@ class CoreCluster:
         return disk.term_at(index) == term or is_lost or (disk.snapshot is not None and disk.snapshot.index >= index)
 
     def _check_log_matching(self) -> None:
-        """S3, on the disks: equal index and term, so equal entry and equal predecessor."""
+        """S3, on the disks: the same index and term imply the same entry and predecessor."""
         seen: dict[tuple[Index, Term], tuple[DiskEntry, Term | None]] = {}
         for node in self.nodes.values():
             disk = node.disk

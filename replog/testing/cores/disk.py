@@ -29,7 +29,7 @@ class Frames(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class CoreDisk:
-    """What a node finds again after a restart."""
+    """A node's durable state."""
 
     initial: Membership
     hard_state: HardState = field(default_factory=HardState)
@@ -40,7 +40,7 @@ class CoreDisk:
     base_membership: Membership | None = None
     maybe_promised: Index = 0
     wiped: bool = False
-    """Everything was lost, promises too. Only its incarnation could show that."""
+    """Lose everything, including votes. Only a new incarnation could reveal that."""
 
     @property
     def last_index(self) -> Index:

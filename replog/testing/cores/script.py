@@ -65,7 +65,7 @@ from replog.types import Membership, NodeId
 __all__ = ["Script", "ScriptError", "run_script"]
 
 STEPS_MAX = 10_000
-"""`stabilize` gives up after so many steps."""
+"""The step limit of `stabilize`."""
 DEFAULTS: dict[str, Any] = {"heartbeat_ticks": 2, "election_timeout_ticks_min": 10, "election_timeout_ticks_max": 20}
 
 
@@ -82,9 +82,9 @@ class Script:
         }
 
     def run(self, line: str) -> list[str]:
-        """The trace of one command line.
+        """Run one command line, and return its trace.
 
-        Raises `ScriptError` if it cannot be understood, `AssertionError` if an invariant is broken.
+        Raises `ScriptError` if it is invalid, and `AssertionError` if an invariant is violated.
         """
         if line.startswith("silently "):
             self.run(line.removeprefix("silently "))
@@ -92,7 +92,7 @@ class Script:
         name, *words = line.split()
         command = self._commands.get(name)
         if command is None:
-            raise ScriptError(f"unknown command {name!r}; there are {', '.join(sorted(self._commands))}")
+            raise ScriptError(f"unknown command {name!r}; expected one of {', '.join(sorted(self._commands))}")
         trace: list[str] = []
         try:
             trace.extend(command(words))
@@ -135,7 +135,7 @@ class Script:
 
     def node(self, name: str) -> CoreNode:
         if name not in self.cluster.nodes:
-            raise ScriptError(f"unknown node {name!r}; there are {', '.join(self.cluster.nodes)}")
+            raise ScriptError(f"unknown node {name!r}; expected one of {', '.join(self.cluster.nodes)}")
         return self.cluster.nodes[name]
 
     # -- verbs ------------------------------------------------------------------------------------
@@ -329,7 +329,7 @@ class Script:
                         yield from self._deliver(source, target)
             if not moved:
                 return
-        raise ScriptError(f"still moving after {STEPS_MAX} steps")
+        raise ScriptError(f"not stable after {STEPS_MAX} steps")
 
     def _take(self, node: CoreNode) -> list[str]:
         ready = node.take_ready()
@@ -377,7 +377,7 @@ class Script:
 
 
 def run_script(text: str) -> str:
-    """The script with the traces that its commands really give."""
+    """The script with the traces that its commands actually produce."""
     script = Script()
     lines: list[str] = []
     commands: list[str] = []

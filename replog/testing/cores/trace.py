@@ -1,4 +1,4 @@
-"""What cores do, as lines for people: one for each message, event or field of a `Ready`."""
+"""Formats a core's activity as one line per message, event or field of a `Ready`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The words of a script's commands: links, membership changes, whole messages."""
+"""Parses the arguments of script commands: links, membership changes and messages."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from replog.types import EntryKind, NodeId
 
 
 class ScriptError(ReplogError):
-    """A line of a script cannot be understood. Correct it."""
+    """A line of a script is invalid."""
 
 
 def parse_value(text: str) -> Any:

@@ -151,7 +151,7 @@ class Image:
     at: int
     """The crash came after so many operations of the record."""
     label: str
-    """What is special about it, for people."""
+    """A human-readable description."""
     files: dict[str, bytes]
     possible: bool
     """Whether a disk that does what `replog.filesystem` assumes can leave it."""

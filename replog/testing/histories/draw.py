@@ -1,14 +1,14 @@
-"""A history as a picture: one row for each client, one bar for each operation, time to the right.
+"""Draws a history as a timeline, with one row per client and one bar per operation.
 
-The page is one HTML file that loads nothing. It has an SVG for each key that failed. It fits a
-screen and a printed page.
+The page is a self-contained HTML file with an SVG for each failed key. It fits a screen and a
+printed page.
 
-Times are drawn in their order, not to scale. What matters is which call comes before which answer,
-and a quiet second would hide that.
+Times are drawn in order, not to scale: what matters is which call precedes which response, and an
+idle second would hide that.
 
-For a refuted key the picture shows only what was going on around the answer that no order explains.
-That answer is red and in the top row. The numbers are the longest order that the search found. A
-bar that goes on outside the picture has square corners.
+Only the operations around the response that no order explains are shown. That response is red and
+in the top row. The numbers are the longest linearization that the search found. A bar that extends
+beyond the picture has square corners.
 """
 
 from __future__ import annotations
@@ -172,7 +172,7 @@ def _around_the_break(key: KeyResult) -> _Drawing:
 
 
 class _Drawing:
-    """Lays out and draws what was under way between the first and the last of `times`."""
+    """Lays out and draws the operations in flight between the first and the last of `times`."""
 
     def __init__(self, key: KeyResult, times: Sequence[float]) -> None:
         self._key = key

@@ -34,7 +34,7 @@ from replog.errors import CallerError
 Outcome = Literal["ok", "refused", "unknown"]
 OUTCOMES: Final = ("ok", "refused", "unknown")
 NEVER: Final = math.inf
-"""`Operation.end` of an operation that got no answer."""
+"""`Operation.end` of an operation that got no response."""
 
 
 class HistoryMalformed(CallerError):

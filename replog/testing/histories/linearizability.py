@@ -1,20 +1,19 @@
-"""Is a history linearizable? Each key is searched alone, with a budget that grows.
+"""The linearizability check: each key is searched separately, with a growing budget.
 
-A history is linearizable if every operation can be given one instant between its call and its
-answer, so that a single copy, doing one operation after another at these instants, gives the same
-answers (Herlihy and Wing 1990). Operations on different keys are independent, so each key can be
-judged alone (Horn and Kroening 2015).
+A history is linearizable if every operation can be assigned an instant between its call and its
+response such that a single copy, executing the operations at these instants, gives the same
+responses (Herlihy and Wing 1990). Operations on different keys are independent, so each key can be
+checked separately (Horn and Kroening 2015).
 
-`replog.testing.histories.key_search` has the search on one key. Here is the order of the searches:
-one refuted key refutes the whole history, so every key gets a small budget first. Keys that stay
-undecided get more. The first refuted key ends it all.
+`replog.testing.histories.key_search` searches one key; this module orders the searches. One failed
+key refutes the whole history, so every key gets a small budget first, and undecided keys then get
+more.
 
-A key with many operations of unknown outcome is expensive to refute: the search must try every
-choice of those that were done. So before a key gets its whole budget for this, it gets a search
-that is more lenient: there, an operation of unknown outcome may be done again and again. This has
-far fewer configurations. What even the lenient search cannot explain has no explanation.
+A key with many operations of unknown outcome is expensive to refute, because the search must try
+every subset of them. Such a key first gets a lenient search, in which these operations may take
+effect repeatedly. That has far fewer configurations, and whatever it refutes is not linearizable.
 
-Refused operations were not done, and are dropped.
+Refused operations had no effect, and are dropped.
 """
 
 from __future__ import annotations
@@ -82,9 +81,9 @@ def _by_name(results: Iterable[KeyResult]) -> list[KeyResult]:
 
 
 def _require_something_to_judge(operations: Sequence[Operation], model: Model) -> None:
-    """Raise `HistoryMalformed` for a history that cannot be judged.
+    """Raise `HistoryMalformed` for a history that cannot be checked.
 
-    Without an answer no rule can be broken, so "linearizable" would say nothing.
+    Without any response, "linearizable" would be vacuously true.
     """
     if not operations:
         raise HistoryMalformed("the history is empty: there is nothing to check")
@@ -126,7 +125,7 @@ class _Key:
 
 
 def _rounds(configurations_max: int, keys: Sequence[_Key]) -> list[tuple[bool, int]]:
-    """The searches for each key that is still undecided, from cheap to dear: (lenient, budget)."""
+    """The searches for each undecided key, cheapest first: (lenient, budget)."""
     budgets = [budget for budget in _FIRST_BUDGETS if budget < configurations_max]
     if len(keys) == 1:  # there is no other key that a cheap round could refute
         budgets = [] if keys[0].is_answered else budgets[-1:]

@@ -1,6 +1,6 @@
-"""Sequential models: what a correct single copy would answer.
+"""Sequential models: the responses of a correct single copy.
 
-A model is a pure function of a state and an operation. The search remembers states, so they must be
+A model is a pure function of a state and an operation. The search caches states, so they must be
 hashable.
 """
 
@@ -25,28 +25,28 @@ class Model(Protocol):
         ...
 
     def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]:
-        """Do `operation` on `state`: (whether its answer fits, the state afterwards).
+        """Apply `operation` to `state`, and return (whether its response matches, the new state).
 
-        If the outcome is unknown, any answer fits.
+        If the outcome is unknown, any response matches.
         """
         ...
 
     def is_pure(self, operation: Operation) -> bool:
-        """Whether the answer of `operation` says that it changed nothing, whatever the state.
+        """Whether the response of `operation` implies that it changed nothing.
 
         False is always safe, but slower.
         """
         ...
 
     def is_blind(self, operation: Operation) -> bool:
-        """Whether answer and new state do not depend on the state before, as with a put.
+        """Whether the response and new state are independent of the old state, as for a put.
 
         False is always safe, but slower.
         """
         ...
 
     def show(self, state: Any) -> str:
-        """The state, for people."""
+        """A human-readable form of the state."""
         ...
 
     def without_influence(self, operations: Sequence[Operation]) -> frozenset[int]:
@@ -146,7 +146,7 @@ def _argument(operation: Operation, position: int) -> Any:
 
 
 def _as_bool(operation: Operation) -> bool:
-    """Whether a cas was done. One without a result was, as it was answered."""
+    """Whether a cas succeeded. One that completed without a result did."""
     return operation.result is not False
 
 

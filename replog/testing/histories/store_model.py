@@ -62,7 +62,7 @@ CLOCK_SECONDS: Final = 0.01
 """The store's time is counted in milliseconds, and rounded once or twice."""
 LEASE_UNKNOWN: Final = "LeaseUnknown"
 EXPIRED: Final = "expired"
-"""Kind of the operation that stands for the end of a lease that nobody renewed."""
+"""The operation kind that represents a lease's expiry."""
 KINDS: Final = frozenset({"txn", "put", "delete", "range", "grant", "renew", "revoke", "watch", EXPIRED})
 _FIELDS: Final = ("key", "value", "revision", "created", "version", "lease")
 _RELATIONS: Final[Mapping[str, Callable[[Any, Any], bool]]] = {"=": eq, "!=": ne, ">": gt, "<": lt}
@@ -163,7 +163,7 @@ class StoreModel:
         """Raises `HistoryMalformed`."""
         watches: defaultdict[str, list[Operation]] = defaultdict(list)
         self._lost: set[int] = set()
-        """Leases that somebody found to have ended."""
+        """Leases that were observed to have expired."""
         self._used: set[int] = set()
         """Leases that an answer speaks of."""
         for operation in history:

@@ -14,7 +14,7 @@ class Verdict(Enum):
     LINEARIZABLE = "linearizable"
     NOT_LINEARIZABLE = "not linearizable"
     UNDECIDED = "undecided"
-    """The budget was used up. This is no pass."""
+    """The search budget was exhausted. This does not count as a pass."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,7 +27,7 @@ _BEHIND_CUT_MAX: Final = 300
 _PARTITIONS: Final = 4
 _BATCH_MAX: Final = 40
 RUBBISH: Final = (b"", b"\x00", b"\xff\xfe\xfd", b"no such command " * 8)
-"""Commands that nobody meant. Any client may send them, so the state machine must bear them."""
+"""Malformed commands. Any client may send them, so the state machine must tolerate them."""
 
 
 @dataclass(slots=True)
@@ -184,9 +184,9 @@ class Checks:
     # --- Snapshots
 
     def check_snapshots(self) -> None:
-        """A restored machine must be like one that applied the log, and go on like it.
+        """A restored machine must equal one that applied the log, and continue like it.
 
-        Nothing may be left of the state that it held before.
+        Nothing of its previous state may remain.
         """
         used = new(self._make)
         for position, command in enumerate(self._commands[: _BEHIND_CUT_MAX // 2]):

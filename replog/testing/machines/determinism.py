@@ -148,7 +148,7 @@ def new(make: Made) -> StateMachine:
 # --- What a machine shows
 
 Shown = tuple[str, str]
-"""A hash of the whole value, and its beginning for people."""
+"""A hash of the whole value, and a readable prefix."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,9 +162,9 @@ class Observed:
 
 
 def cuts(count: int, cuts_max: int) -> list[int]:
-    """After how many commands to look at a snapshot: about `cuts_max` times, evenly spread.
+    """The command counts at which to compare snapshots: about `cuts_max`, evenly spaced.
 
-    The first and the last one are 0 and `count`.
+    The first and the last are 0 and `count`.
     """
     parts = min(count, cuts_max)
     return sorted({number * count // parts for number in range(parts + 1)}) if parts else [0]
@@ -213,7 +213,7 @@ def _shown(value: object) -> Shown:
 
 
 def describe(value: bytes | CommandError | None) -> str:
-    """A result for people, at most one line."""
+    """A result as at most one readable line."""
     if isinstance(value, CommandError):
         return f"{value.kind}({value.message[:_SHOWN_BYTES]!r})"
     call = as_call(value) if isinstance(value, bytes) else ""

@@ -180,7 +180,7 @@ def _other_thread(process: int) -> ThreadPoolExecutor:  # noqa: ARG001 - a fork 
 
 
 def worded(error: BaseException) -> str:
-    """An exception for people, even if its text cannot be made."""
+    """Describe an exception, even if its `__str__` fails."""
     found = refusal(error)
     return f"{found.kind}: {found.message}" if found.message else found.kind
 

@@ -192,9 +192,9 @@ class CommandsWorkload:
         """Checksums of all snapshots that were written."""
         self.machines: list[NumberedMachine] = []
         self.fault: StateMachineFault | None = None
-        """The first rule that a state machine broke.
+        """The first rule that a state machine violated.
 
-        It is kept here because the caller of the state machine may go on after the exception.
+        It is recorded here because the state machine's caller may swallow the exception.
         """
         self._wrong = ""
         """The first thing that replog did to a machine and must not do. Empty: nothing."""

@@ -74,7 +74,7 @@ def one_acknowledgement_comes_before_the_leaders_own_sync() -> None:
 def vote_arrives_in_the_candidates_next_term() -> None:
     """Node 2's vote for term 1 reaches node 1 when that is already a candidate of term 2.
 
-    In term 2, node 2 then votes for node 3. The weather "stale-messages" does the same in one run
+    In term 2, node 2 then votes for node 3. The profile "stale-messages" produces this in one run
     of twenty.
     """
     play(
@@ -91,8 +91,8 @@ def vote_arrives_in_the_candidates_next_term() -> None:
 def old_leader_with_the_longest_log_campaigns() -> None:
     """The old leader has the longest log, but the others have committed an entry of a newer term.
 
-    Their shorter log must win. In a storm the old leader nearly always receives a message of the
-    new one before it campaigns.
+    Their shorter log must win. In a random run, the old leader nearly always receives a message
+    from the new one before it campaigns.
     """
     play(
         """
@@ -122,8 +122,8 @@ def probe_lands_in_old_entries() -> None:
 def commit_is_announced_behind_what_matched() -> None:
     """Node 3 receives commit index 4 with an append that matches only up to index 1.
 
-    Its entries 2 and 3 are those of the old leader. A storm hardly ever does this, because a
-    leader's probes jump to where the logs part.
+    Its entries 2 and 3 are those of the old leader. Random runs rarely produce this, because a
+    leader's probes jump to where the logs diverge.
     """
     play(
         _OLD_ENTRIES

@@ -56,7 +56,7 @@ class Kill(Protocol):
         ...
 
     def describe(self) -> str:
-        """How to play it, for people."""
+        """How to reproduce it."""
         ...
 
 

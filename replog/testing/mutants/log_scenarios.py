@@ -36,10 +36,10 @@ _ENTRY_BYTES: Final = SECTOR_BYTES - _FRAME_OVERHEAD_BYTES
 
 
 def crashes_leave_whole_entries_behind_a_torn_one() -> None:
-    """Crash a batch of entries of one size. After recovery write one more, and open the log again.
+    """Crash during a batch of equal-sized entries, recover, write one more, and reopen the log.
 
-    The new entry ends where the lost one ended. If recovery left there what lay behind the torn
-    write, it would now be the next entry, though nobody acknowledged it.
+    The new entry ends where the lost one ended. If recovery left the data after the torn write in
+    place, it would now be parsed as the next entry, although it was never acknowledged.
     """
     options = wal.WalOptions(segment_bytes_max=8192, preallocate_bytes=4096, first_sequence=1, prepare_next=False)
 
@@ -148,13 +148,13 @@ def _append(log: wal.Log, data: bytes) -> None:
 
 
 def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
-    """A node may have lost a committed batch. It must not help a node without it to lead.
+    """A node that may have lost a committed batch must not elect a node that lacks it.
 
-    Two of three nodes hold the batch. One of them goes away. On the other one a sector becomes
-    zeros, as if it had never been written, so its recovery cuts off the batch. The third node has
-    nothing of it, and must not become leader (S4). When the first node is back, all goes on.
+    Two of three nodes hold the batch, and one of them goes down. On the other a sector is zeroed,
+    so its recovery truncates the batch. The third node never had it, and must not become leader
+    (S4). The cluster resumes when the first node is back.
 
-    S14 is off, because this disk has lost something that was synced.
+    S14 is disabled, because this disk has lost synced data.
     """
     simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3, clients=1), wire_share=0.0, without=("S14",)))
     simulator.session_limits = Limits()  # so that no entry about sessions follows the batch

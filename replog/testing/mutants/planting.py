@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class CannotPlant(Exception):
-    """The source no longer has the text that the mutant replaces. Write the mutant anew."""
+    """The source no longer contains the text that the mutant replaces. Update the mutant."""
 
 
 @dataclass(frozen=True, slots=True)

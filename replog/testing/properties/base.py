@@ -37,9 +37,9 @@ class Property:
         """The node's term rose. `record.term` is the old one."""
 
     def on_term_anew(self, term: Term) -> None:
-        """A lone voter leads `term`, and is about to make that durable.
+        """A single voter leads `term`, and is about to make that durable.
 
-        It may have tried before, and lost the write. Nobody has heard of those entries (S8).
+        It may have tried before, and lost the write. No other node has seen those entries (S8).
         """
 
     def on_write(self, record: NodeRecord, replica: Replica, write: Write) -> None:

@@ -53,7 +53,7 @@ class LogMirror:
         self.durable_last: Index = base
         """Entries up to here are durable as they are now."""
         self.replaced: dict[Index, int] = {}
-        """Chain hashes that the write under way replaces. A crash may leave them."""
+        """Chain hashes that the write in flight replaces. They may survive a crash."""
 
     @property
     def last_index(self) -> Index:
@@ -97,7 +97,7 @@ class LogMirror:
             ]
 
     def settle(self) -> None:
-        """The write under way has become durable."""
+        """The write in flight has become durable."""
         self.durable_last = self.last_index
         self.replaced.clear()
 
@@ -110,7 +110,7 @@ class NodeRecord:
     log: LogMirror = field(default_factory=LogMirror)
     durable_state: HardState = field(default_factory=HardState)
     writing_state: HardState | None = None
-    """The hard state in the write under way. A crash may leave it, or the one before."""
+    """The hard state of the write in flight. A crash may leave it or the previous one."""
     snapshot_index: Index = 0
     """The newest snapshot that this node's disk must have."""
     rotten: bool = False

@@ -59,11 +59,11 @@ class VirtualNode(Node):
         super().__init__(*arguments, **options)
         self._process = host
         self._calls: set[asyncio.Timeout] = set()
-        """Those from outside that are under way."""
+        """Calls in flight from outside the node's process."""
         self._futures: set[asyncio.Future[Any]] = set()
 
     def killed(self) -> None:
-        """End the calls from outside."""
+        """Fail the calls in flight from outside."""
         now = asyncio.get_running_loop().time()
         for call in self._calls:
             call.reschedule(now)
@@ -161,7 +161,7 @@ class VirtualCluster:
         self._services = services
         self._node_options = {**_NODE_OPTIONS, **(node_options or {})}
         self._killed: dict[NodeId, asyncio.Future[None]] = {}
-        """By node: done when its process was killed."""
+        """By node: completes when its process is killed."""
         for name in self.names:
             self.network.host(name)  # so that each finds the others
 
@@ -233,7 +233,7 @@ class VirtualCluster:
         return self.nodes[name]
 
     async def _on_machine(self, name: NodeId, work: Coroutine[Any, Any, None]) -> None:
-        """Do `work` in the node's process. Returns also when that is killed meanwhile."""
+        """Run `work` in the node's process. Also returns if that is killed meanwhile."""
         with self.network.host(name):
             task = self._loop.create_task(work)
         try:

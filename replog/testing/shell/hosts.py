@@ -1,7 +1,7 @@
-"""Which machine a piece of asyncio code runs on.
+"""Tracks which virtual host a piece of asyncio code runs on.
 
-All nodes of a simulated cluster share one event loop. So the machine is part of the context: a task
-inherits it from whoever started the task, and a callback from whoever scheduled it.
+All nodes of a simulated cluster share one event loop, so the host is a context variable: a task
+inherits it from its creator, and a callback from the code that scheduled it.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ class Host:
         self.name = name
         self.address = address
         self.crashed = False
-        """Nothing that this process scheduled runs any more."""
+        """Whether the process has crashed, so that nothing it scheduled runs."""
         self.paused = False
-        """What this process scheduled waits."""
+        """Whether the process is paused."""
         self.blocked = False
-        """... as a piece of its code takes long."""
+        """Whether it is paused because its own code is blocking."""
         self.connections = 0
         """Its ends of connections."""
         self.connections_max: int | None = None
-        """With so many, it has no descriptors left: it can neither connect nor accept."""
+        """The descriptor limit, at which it can neither connect nor accept."""
         self.job_seconds: Callable[[Executor | None], float] | None = None
-        """Draws how long a job waits in an executor. None: a moment, in order of submission."""
+        """Generates a job's delay in an executor. If None, jobs run promptly and in order."""
         self._entered: list[Token[Host | None]] = []
 
     def __enter__(self) -> Self:

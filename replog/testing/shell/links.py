@@ -30,23 +30,23 @@ class Link:
 
     def __init__(self, random: Random, *, shared: bool = False) -> None:
         self.shared = shared
-        """It is the link between two machines, and not that of one connection."""
+        """Whether this is the link between two hosts, rather than that of one connection."""
         self.latency_seconds = 0.0001
         self.jitter_seconds = 0.0002
-        """Each piece of data takes up to so much longer."""
+        """The maximum random extra delay of each piece of data."""
         self.bytes_per_second: float | None = None
-        """None: any amount at once."""
+        """The bandwidth; None for no limit."""
         self.piece_bytes_max: int | None = None
-        """Data reaches the receiver in pieces of 1 to so many bytes; None: as it comes."""
+        """Split received data into pieces of at most this size; None does not split it."""
         self.cut = False
-        """Nothing arrives, and nobody is told.
+        """Data is silently held back.
 
-        TCP repeats what was lost: when the link works again, all of it arrives, without a gap.
+        As with TCP retransmission, all of it arrives in order once the link is restored.
         """
         self.refuse = False
         """New connections are refused."""
         self.unread = False
-        """The receiver's machine takes data while it has room, but the process never reads."""
+        """The receiving host buffers data until it is full, but the process never reads."""
         self.on_it: dict[OnLink, None] = {}
         """The directions of connections that go over this link, oldest first."""
         self._random = random
@@ -70,7 +70,7 @@ class Link:
         return link
 
     def arrival(self, now: float, count: int) -> float:
-        """When `count` bytes arrive that are sent now."""
+        """The arrival time of `count` bytes that are sent now."""
         when = now + self.latency_seconds + self._random.random() * self.jitter_seconds
         if self.bytes_per_second is None:
             return when

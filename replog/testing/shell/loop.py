@@ -193,7 +193,7 @@ class VirtualLoop(Scheduler):
     def cancel_all(self) -> list[asyncio.Task[Any]]:
         """Cancel every task, and return them.
 
-        Those of crashed hosts clean up now, when nobody can notice.
+        Tasks of crashed hosts clean up only now, when that has no visible effect.
         """
         for host, waiting in self._hosts_out.items():
             # Of a crashed host only the steps of tasks: without them these could not be cancelled.

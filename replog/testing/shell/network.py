@@ -1,7 +1,7 @@
-"""TCP between the hosts of one event loop, in memory, with faults that can be switched at any time.
+"""In-memory TCP between the hosts of one event loop, with switchable faults.
 
-A machine has a name and an address of its own. `127.0.0.1` and `localhost` mean the machine whose
-code asks. Code outside of any ``with network.host(...)`` runs on the machine "local".
+Each host has its own name and address. `127.0.0.1` and `localhost` mean the calling host. Code
+outside any ``with network.host(...)`` runs on the host "local".
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _LOOPBACK_6: Final = "::1"
 _LOOPBACK_NAMES: Final = {"localhost": LOOPBACK, LOOPBACK: LOOPBACK, _LOOPBACK_6: _LOOPBACK_6}
 _FREE_PORT_MIN: Final = 49152
 _CONNECT_SECONDS: Final = 127.0
-"""As Linux: the first packet is repeated six times, after 1, 2, 4 ... seconds."""
+"""As on Linux: the SYN is retransmitted six times, after 1, 2, 4 ... seconds."""
 WINDOW_BYTES: Final = 256 * 1024
 
 
@@ -68,9 +68,9 @@ class VirtualNetwork:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, random: Random) -> None:
         self.window_bytes = WINDOW_BYTES
-        """How much one direction of a new connection holds that the receiver has not read."""
+        """The buffer size of each direction of a new connection."""
         self.on_event: Callable[[str], None] | None = None
-        """Is told of every connection that opens or closes, one line each."""
+        """Receives one line for every connection that opens or closes."""
         self._loop, self._random = loop, random
         self._kernel = Context()
         self._hosts: dict[str, Host] = {}
@@ -162,9 +162,9 @@ class VirtualNetwork:
     # -- listening --------------------------------------------------------------------------------
 
     def listen(self, factory: Factory, address: str | None, port: int) -> VirtualServer:
-        """Serve on the machine whose code calls.
+        """Listen on the calling host.
 
-        Raises `OSError` with EADDRINUSE, or with EADDRNOTAVAIL for another machine's address.
+        Raises `OSError` with EADDRINUSE, or with EADDRNOTAVAIL for another host's address.
         """
         host = self._here()
         if not address:
@@ -199,10 +199,10 @@ class VirtualNetwork:
     async def connect(
         self, factory: Callable[[], asyncio.BaseProtocol], address: str, port: int
     ) -> tuple[VirtualTransport, asyncio.BaseProtocol]:
-        """Connect from the machine whose code calls.
+        """Connect from the calling host.
 
-        Raises `ConnectionRefusedError`, `TimeoutError` (nobody answers), `socket.gaierror` (no such
-        machine).
+        Raises `ConnectionRefusedError`, `TimeoutError` (no response) or `socket.gaierror` (unknown
+        host).
         """
         host = self._here()
         if host.is_full:
@@ -281,7 +281,7 @@ class VirtualNetwork:
         return transport.host.name if transport.host is not None else "local"
 
     def address(self, name: str) -> str:
-        """The address of a name, for the machine whose code asks."""
+        """Resolve a name for the calling host."""
         return self._resolve(self._here(), name)[1]
 
     def _resolve(self, here: Host, address: str) -> tuple[str, str]:

@@ -17,7 +17,7 @@ from replog.testing.shell.tasks import describe
 _T = TypeVar("_T")
 SECONDS_MAX: Final = 24 * 3600.0
 SETTLE_SECONDS: Final = 1.0
-"""What still runs so long after the end of the program was left behind."""
+"""Whatever still runs this long after the program ends has leaked."""
 _CANCEL_SECONDS: Final = 60.0
 """For leftover tasks to end when they are cancelled."""
 _CLOSE_SECONDS: Final = 0.001
@@ -79,7 +79,7 @@ def run(
 
 
 class Steps:
-    """Runs one coroutine after another on a virtual loop. In between, its time stands still."""
+    """Runs successive coroutines on a virtual loop, whose clock is stopped in between."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
@@ -92,7 +92,7 @@ class Steps:
             return self.loop.run_until_complete(work)
 
     def end(self) -> LeftBehind:
-        """End what still runs, and close the loop. Returns what that was."""
+        """Cancel what still runs, close the loop, and return the leaks."""
         with self._repeatable():
             try:
                 return _clean_up(self.loop)
@@ -100,12 +100,12 @@ class Steps:
                 self.loop.close()
 
     def first_error(self) -> BaseException | None:
-        """The first one that nobody has seen."""
+        """The first exception that was never retrieved."""
         return next((each["exception"] for each in self.loop.unhandled if "exception" in each), None)
 
     @contextmanager
     def _repeatable(self) -> Iterator[None]:
-        """Whoever draws from the module `random` gets the same in each run with this seed."""
+        """Seed the module `random`, so that its users are deterministic too."""
         outside, collects = random.getstate(), gc.isenabled()
         random.setstate(self._chance)
         # Collecting garbage runs code of the program, at moments that no seed controls.
@@ -120,7 +120,7 @@ class Steps:
 
 
 def _clean_up(loop: VirtualLoop) -> LeftBehind:
-    """End what still runs; returns what that was."""
+    """Cancel what still runs, and return the leaks."""
     loop.time_max = float("inf")
     _run_for(loop, SETTLE_SECONDS)
     tasks = loop.tasks_left()

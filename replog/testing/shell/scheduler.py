@@ -34,10 +34,10 @@ CALLBACKS_MAX: Final = 200_000
 """More of them without a moment in which nothing is ready are a livelock."""
 _CALLBACKS_BETWEEN_COLLECTIONS: Final = 500_000
 _STEPS_A_SECOND: Final = 1_000_000
-"""With every pass of the loop the clock goes on by one step, and timers fire late by up to one.
+"""Each loop iteration advances the clock by one step, and timers fire late by up to one.
 
-So it is with real clocks. Code that sets its timer again when that fired too early, be it by an
-error of rounding, would do so without end if the time stood still.
+Real clocks behave like this. With a stopped clock, code that rearms a timer that fired early
+because of rounding would loop forever.
 """
 _SAMPLED: Final = 1000
 _CANCELLED_TIMERS_MIN: Final = 1000

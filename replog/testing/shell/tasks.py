@@ -74,7 +74,7 @@ def _place(frame: Any) -> str:
 
 
 def is_step(handle: asyncio.Handle) -> bool:
-    """Whether a task goes on with it."""
+    """Whether a task will continue it."""
     return isinstance(getattr(handle._callback, "__self__", None), asyncio.Task)  # type: ignore[attr-defined]
 
 

@@ -1,9 +1,9 @@
-"""Clients that send operations to the node that they take for the leader, and record the answers.
+"""Clients that send operations to the presumed leader, and record the responses.
 
-After a refusal (`NotLeader`, `Busy`, `Unavailable`) nothing was done, and the client sends a new
-operation to another node. If no answer comes in time, the outcome is unknown and the client goes
-on. The history then has no end for that operation. Clients that number their commands send them
-again instead (`replog.testing.simulator.resending`).
+A refusal (`NotLeader`, `Busy`, `Unavailable`) means that nothing was applied, and the client sends
+a new operation to another node. After a timeout the outcome is unknown, the operation has no end in
+the history, and the client continues. Clients with sessions retry instead
+(`replog.testing.simulator.resending`).
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class ClientsWorld(World, Protocol):
 
 
 class Request:
-    """An operation under way. `index` is where its command was applied, or its read index."""
+    """An operation in flight. `index` is where its command was applied, or its read index."""
 
     __slots__ = ("acknowledged_before", "client", "done", "index", "number", "numbered", "start_us", "step")
 
@@ -334,7 +334,7 @@ class SimulatedClients:
         )
 
     def close(self) -> list[Operation]:
-        """The history, with the operations that are still under way as unknown."""
+        """The history, with the operations that are still in flight as unknown."""
         for request in list(self._open.values()):
             self.history.append(self._operation(request, "unknown", None))
         self._open.clear()

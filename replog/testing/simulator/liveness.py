@@ -1,8 +1,8 @@
-"""L1 to L3: what must happen once the faults have ended.
+"""The liveness properties L1 to L3, checked once the faults have ended.
 
 L1: there is one leader, logs and states are equal, and then ten writes and ten reads succeed. L2:
-there is no election while a majority is connected and quiet (paper 5.6 and 9.3; thesis 9.6 says why
-this needs the pre-vote). L3: what has to expire does so on every node, although nobody writes.
+there is no election while a majority is connected and idle (paper 5.6 and 9.3; thesis 9.6 explains
+why this needs pre-vote). L3: expiry happens on every node, even without writes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Clients that send a command again until its outcome is known.
+"""Clients that retry a command until its outcome is known.
 
-They number their commands with the code of `ReplogClient` (`replog.client.sessions`), or go on with
-the numbers that a node gave them, as `Node.propose` does. Requests get lost with their node, arrive
-late, twice, at another node than the first time, or long after the client has its answer.
+They number their commands with the code of `ReplogClient` (`replog.client.sessions`), or continue
+with the numbers that a node assigned, as `Node.propose` does. Requests are lost with their node, or
+arrive late, twice, at a different node, or long after the client has its response.
 """
 
 from __future__ import annotations
@@ -69,12 +69,12 @@ class Numbered:
         self._batch.answered(1)
 
     def settle(self) -> None:
-        """Nobody waits for the command any more."""
+        """No caller is waiting for the command any more."""
         self._batch.settle()
 
 
 class Resending:
-    """Who sends again, and how. In some runs nobody does."""
+    """Which clients retry, and how. In some runs none does."""
 
     def __init__(self, world: World, random: Random, limits: Limits) -> None:
         self._random = random
@@ -103,7 +103,7 @@ class Resending:
         return sessions
 
     def take_over(self, client: int, numbers: Numbers) -> Numbered | None:
-        """Go on with the numbers that a node gave to the command before it lost its leadership."""
+        """Continue with the numbers that a node assigned before it lost its leadership."""
         if not self._share:
             return None
         return Numbered(self._of(client), numbers)

@@ -1,8 +1,8 @@
-"""The key-value store under many users: what they ask, by which API, and what they saw.
+"""Concurrent workloads for the key-value store, which record their history.
 
-`SharedKeys` draws what its users do, and writes their history. They reach the store by replog's own
-client (`NativeStore`) or by etcd's API (`EtcdStore`). `replog.testing.histories.check_store` judges
-the history.
+`SharedKeys` generates the operations and records them. They reach the store through replog's client
+(`NativeStore`) or etcd's API (`EtcdStore`). `replog.testing.histories.check_store` checks the
+history.
 """
 
 from replog.testing.stores.access import Refused, Store, Unclear

@@ -24,7 +24,7 @@ class Gone(Exception):
 
 
 class Store(Protocol):
-    """One user's way to the store. Keys begin with `prefix`, which nobody sees in the answers."""
+    """One client's access to the store. `prefix` is added to keys, and stripped from responses."""
 
     async def do(self, kind: str, args: Sequence[Any], seconds: float) -> Any:
         """The result of an operation. Raises `Refused` and `Unclear`."""

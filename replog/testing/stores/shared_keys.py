@@ -34,10 +34,10 @@ _READ_SECONDS_MAX: Final = 3.0
 
 class SharedKeys:
     def __init__(self, prefix: str, clock: Callable[[], float], random: Random) -> None:
-        """All keys begin with `prefix`, and nobody else writes there. `clock`: in seconds."""
+        """All keys begin with `prefix`, which no other client may use. `clock` is in seconds."""
         self.prefix = prefix
         self.operations: list[Operation] = []
-        """The history. Everything is in it, also what is still under way when it is read."""
+        """The complete history, including the operations that are still in flight."""
         self.counts: Counter[tuple[str, str]] = Counter()
         """Operations by kind and outcome."""
         self.first = 0
@@ -47,7 +47,7 @@ class SharedKeys:
         self._newest = 0
         """The newest revision that anybody has seen."""
         self._items: dict[str, list[Any]] = {}
-        """As somebody has seen them: the guess for a condition."""
+        """The last observed items, used as the expected values of conditions."""
         self._leases: list[int] = []
         self._positions: dict[str, int] = {}
         """How far each watch is."""
@@ -138,7 +138,7 @@ class SharedKeys:
         return ("renew" if drawn < 0.97 else "revoke"), (lease,)
 
     def _value(self) -> str:
-        """One that nobody else writes."""
+        """A unique value."""
         self._numbers += 1
         return f"v{self._numbers}"
 
@@ -195,10 +195,10 @@ class SharedKeys:
     # -- watches ----------------------------------------------------------------------------------
 
     async def follow(self, store: Store, user: str) -> None:
-        """Watch all keys until this is cancelled, and go on after each failure.
+        """Watch all keys until cancelled, and resume after each failure.
 
-        Called again for the same `user`, it goes on there, too. Otherwise all who begin anew would
-        miss what was compacted meanwhile.
+        A later call for the same `user` resumes too; otherwise it would miss what was compacted
+        meanwhile.
         """
         since = self._positions.setdefault(user, self.first - 1) + 1
         while True:
@@ -224,9 +224,9 @@ class SharedKeys:
             await asyncio.sleep(_PAUSE_SECONDS)
 
     async def end(self, store: Store, seconds: float) -> str:
-        """Wait until every watch has seen all that was written so far.
+        """Wait until every watch has seen all writes so far.
 
-        Returns what was wrong: one that stands still, for `seconds`.
+        Returns the violations: watches that made no progress for `seconds`.
         """
         until, last = self._clock() + seconds, 0
         while not last or min(self._positions.values(), default=last) < last:
@@ -239,9 +239,9 @@ class SharedKeys:
         return ""
 
     async def leases_end(self, store: Store, seconds: float) -> str:
-        """See that all leases end in time when nobody renews them. Returns what was wrong.
+        """Check that all leases expire in time without renewal, and return the violations.
 
-        A new leader renews them all once. So what is left after one period may need another one.
+        A new leader renews all leases once, so expiry may take two periods.
         """
         left: list[Any] = []
         for _ in range(2):

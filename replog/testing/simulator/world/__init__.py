@@ -1,4 +1,4 @@
-"""What every part of a run may use: the time, the weather, the workload, and what the run has met.
+"""What the parts of a run share: the clock, fault rates, workload and coverage.
 
-Begin with `world`, which names them.
+Start with `world`.
 """

@@ -72,7 +72,7 @@ class Weather:
     """Nodes begin at cluster version 2, and are upgraded or rolled back. No profile draws it."""
 
     def without(self, name: str) -> Weather:
-        """The same weather with the fault `name` off."""
+        """The same fault rates, with the fault `name` disabled."""
         return replace(self, **{name: _CALM[name]})
 
     def active(self) -> list[str]:
@@ -81,7 +81,7 @@ class Weather:
         return [field.name for field in fields(self) if mine[field.name] != calm[field.name] and field.name in _SHOWN]
 
     def describe(self) -> str:
-        """One line for people."""
+        """A one-line description."""
         mine = asdict(self)
         parts = [
             f"{name}={mine[name]:.4g}" if isinstance(mine[name], float) else f"{name}={mine[name]}"
@@ -192,7 +192,7 @@ _ALWAYS: Final = {
 
 
 def draw_weather(random: Random, profile: str = "swarm") -> Weather:
-    """Draw a weather of `profile`. Raises KeyError for an unknown one."""
+    """Generate fault rates for `profile`. Raises KeyError for an unknown one."""
     if profile in DIRECTED:
         return replace(DIRECTED[profile], nodes=random.choice((3, 3, 5)))
     allowed, always = PROFILES[profile], _ALWAYS.get(profile, ())

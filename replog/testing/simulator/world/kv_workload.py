@@ -1,7 +1,7 @@
 """The simulator's own state machine and workload: a small key-value store.
 
-A `Workload` says how to make a state machine, which operations clients draw, and how to judge the
-answers. `replog.testing.machines.workload` has one for any other state machine.
+A `Workload` creates the state machine, generates the clients' operations, and checks the responses.
+`replog.testing.machines.workload` has one for any other state machine.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ class Step:
 
 
 class Workload(Protocol):
-    """What clients do to a state machine, and how to judge it."""
+    """The operations that clients send to a state machine, and how to check the responses."""
 
     model: Model | None
-    """Judges the history by a search. None: the history is judged by its indexes alone."""
+    """The model for the linearizability search. If None, only the indexes are checked."""
 
     def machine(self) -> StateMachine:
         """A new, empty state machine."""
