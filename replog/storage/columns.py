@@ -130,7 +130,7 @@ def origin_runs(data: bytes, offset: int, stride: int, first_index: Index, count
         return (Origin(first_index, *ORIGIN.unpack(first)),)
     runs: list[Origin] = []
     index = first_index
-    for origin, group in groupby([data[start : start + width] for start in range(offset, len(data), stride)]):
+    for origin, group in groupby(cut_out(data, offset, width, stride - offset - width)):
         runs.append(Origin(index, *ORIGIN.unpack(origin)))
-        index += sum(1 for _ in group)
+        index += len([*group])
     return tuple(runs)

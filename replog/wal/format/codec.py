@@ -305,8 +305,8 @@ class Codec:
     ) -> int:
         """Verify `count` frames of equal length; return how many precede the first invalid one.
 
-        Their data are appended to `datas`. The stored checksums are gathered with strided copies
-        and compared in one operation.
+        Their data are appended to `datas`. Without `datas`, an intact run needs only one checksum.
+        Otherwise the stored ones are gathered with strided copies and compared in one operation.
         """
         check_bytes = self.check_bytes
         size = width + length + check_bytes
@@ -317,6 +317,8 @@ class Codec:
             if datas is not None:
                 datas.append(buffer[data_start : stop - check_bytes])
             return 1
+        if datas is None and count >= RUN_FRAMES_MIN and self._is_intact(buffer, position, width, length, count):
+            return count
         seed = self.crc(buffer[position:data_start])
         found = [buffer[start : start + length] for start in range(data_start, stop, size)]
         stored = bytearray(count * check_bytes)
@@ -333,6 +335,17 @@ class Codec:
         if datas is not None:
             datas += found
         return count
+
+    def _is_intact(self, buffer: bytes, position: int, width: int, length: int, count: int) -> bool:
+        """Verify `count` frames of equal length with a single CRC.
+
+        A CRC is linear, and each valid frame ends in its own. So the CRC of a run of valid frames
+        depends only on their lengths, and is that of as many zero-filled frames. Corruption of one
+        frame is detected exactly when its own CRC would detect it.
+        """
+        blank = buffer[position : position + width] + bytes(length)
+        blank += self.crc(blank).to_bytes(self.check_bytes, "little")
+        return self.crc(buffer[position : position + count * len(blank)]) == self.crc(blank * count)
 
     def split(self, buffer: bytes, start: int, ends: Sequence[int]) -> list[bytes]:
         """The data of the verified frames that begin at `start` and end at `ends`."""
