@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import BinaryIO, Protocol
 
 from replog.compat import apply_batch as old_apply_batch
@@ -256,6 +256,13 @@ class BuiltInStateMachine(StateMachine):
     def _prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:  # noqa: ARG002 - for subclasses
         """Precompute for `advance` without changing state, until `is_over()`. False: call again."""
         return True
+
+    def _begin_replay(self) -> None:
+        """The node replays its log at startup. Work that is cheaper in bulk may be deferred."""
+
+    def _end_replay(self) -> Iterator[None]:
+        """The steps of the deferred work. Commands and queries may run between them."""
+        return iter(())
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """On the leader, from cluster version 3 on: what to log for these proposed commands.

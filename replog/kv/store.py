@@ -546,6 +546,15 @@ class KeyValueStore(BuiltInStateMachine):
     def check_snapshot(self, source: BinaryIO) -> None:
         check_format(source)
 
+    def _begin_replay(self) -> None:
+        self.versions.is_replaying = True
+
+    def _end_replay(self) -> Iterator[None]:
+        versions = self.versions
+        yield from versions.sort_replayed()
+        yield from versions.sort_replayed()  # the keys that were written meanwhile
+        versions.is_replaying = False
+
     def restore(self, source: BinaryIO) -> None:
         """Replace the state with that of a snapshot.
 

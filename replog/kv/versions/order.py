@@ -32,6 +32,7 @@ _FEW: Final = 32
 
 _SORTED_MAX: Final = 16_384
 """This many keys can be sorted and taken out in one step."""
+_SAMPLED_EVERY: Final = 256
 Split = tuple[list[list[bytes]], list[list[bytes]]]
 """The blocks of the selected keys, and those of the rest."""
 
@@ -76,6 +77,28 @@ class KeyOrder:
                 block = list(dict.fromkeys(sorted(block + ordered[at:end])))
             self._put(place, block)
             at = end
+
+    def add_in_steps(self, keys: list[bytes]) -> Iterator[None]:
+        """Like `add`, for any number of keys, in steps of a few milliseconds.
+
+        Adding scattered keys in batches would touch every block for each batch. This is a sample
+        sort instead, so that each step fills neighbouring blocks.
+        """
+        runs = []
+        for start in range(0, len(keys), _SORTED_MAX):
+            runs.append(uncollected(sorted(keys[start : start + _SORTED_MAX])))
+            yield
+        samples = sorted(key for run in runs for key in run[::_SAMPLED_EVERY])
+        step = _SORTED_MAX // _SAMPLED_EVERY // 2
+        starts = [0] * len(runs)
+        for bound in (*samples[step::step], None):
+            ends = [len(run) if bound is None else bisect_left(run, bound) for run in runs]
+            self.add(chain.from_iterable([run[start:end] for run, start, end in zip(runs, starts, ends, strict=True)]))
+            starts = ends
+            yield
+        while runs:
+            runs.pop()
+            yield
 
     def discard(self, keys: Iterable[bytes]) -> None:
         """Remove `keys`, ignoring those not present."""

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct
 
-from replog.kv.commands import PUT_HEAD_BYTES, Item, encode_put, value_at
+from replog.kv.commands import PUT, PUT_HEAD_BYTES, Item, encode_put, value_at
 from replog.wal.format.checksum import crc32
 
 VERSION_BYTES: Final = 300
 """The memory charged for a version, in addition to its key and value."""
 MARK_MASK: Final = 2**32 - 1
+_SHORT_KEY_BYTES: Final = 256
+_PUT_HEADS: Final = [bytes((PUT, size)) for size in range(_SHORT_KEY_BYTES)]
+"""What `encode_put` puts before a short key, by its length. Calling it would slow a restore."""
 
 
 class Version(Struct, gc=False):
@@ -83,6 +86,24 @@ def items_of(versions: Sequence[Version]) -> list[Item]:
     return [
         Item(each.key, each.revision, each.put[value_at(each.key) :], each.created, each.version, each.lease)
         for each in versions
+    ]
+
+
+def versions_of(items: Iterable[Item]) -> list[Version]:
+    """The inverse of `items_of`, without links to previous versions."""
+    return [
+        Version(
+            each.key,
+            _PUT_HEADS[size] + each.key + each.value
+            if each.version and 0 < (size := len(each.key)) < _SHORT_KEY_BYTES
+            else written_by(each),
+            each.revision,
+            each.created,
+            each.version,
+            None,
+            each.lease,
+        )
+        for each in items
     ]
 
 

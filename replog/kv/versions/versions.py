@@ -9,8 +9,8 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
 from heapq import merge
-from itertools import chain, groupby, islice, repeat
-from operator import attrgetter, itemgetter
+from itertools import chain, compress, groupby, islice, repeat
+from operator import attrgetter, is_not, itemgetter
 from typing import Final, NamedTuple
 from weakref import ref
 
@@ -20,7 +20,7 @@ from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.order import KeyOrder, Split
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.uncollected import uncollected
-from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, size_of, written_by
+from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, size_of, versions_of, written_by
 from replog.types import Time
 from replog.wal.format.checksum import crc32
 
@@ -34,7 +34,10 @@ _KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
 """The grace period ends early once this much more has been written."""
 _COUNTED_MAX: Final = 256
 """This many clients can page through old revisions without evicting each other's counts."""
+_RESTORED_AT_ONCE: Final = 512
+"""Few enough to stay in the CPU cache between the passes over them."""
 _revision_of = attrgetter("revision")
+_key_of = attrgetter("key")
 
 
 def _ignore(_: Iterable[Version]) -> None:
@@ -98,6 +101,10 @@ class Versions:
         self._frozen: list[ref[Frozen]] = []
         """Snapshots that may still be reading a log."""
         self._cleaning: Iterator[None] | None = None
+        self.is_replaying = False
+        """New keys are left unsorted until `sort_replayed`, or until their order is needed."""
+        self._sorting: Iterator[None] = iter(())
+        """The remaining steps that add keys, which were taken from `fresh`, to `_order`."""
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -340,6 +347,10 @@ class Versions:
 
     def _ordered(self) -> KeyOrder:
         """Bring `_order` and `_former` up to date, and return the live keys."""
+        if self.is_replaying and len(self.fresh) > _FRESH_MAX:
+            self.sort_replayed()
+        for _ in self._sorting:
+            pass
         if self._ended:
             changed = {*self.fresh, *self._ended}
             gone = {key for key in changed if not self.newest[key].version}
@@ -351,6 +362,15 @@ class Versions:
         self.fresh.clear()
         self._ended.clear()
         return self._order
+
+    def sort_replayed(self) -> Iterator[None]:
+        """Take over the unsorted keys, and return the steps that sort them.
+
+        Commands may be applied between the steps. One that needs the key order completes them.
+        """
+        keys, self.fresh = uncollected(self.fresh), []
+        self._sorting = chain(self._sorting, self._order.add_in_steps(keys))
+        return self._sorting
 
     # -- compaction -------------------------------------------------------------------------------
 
@@ -404,7 +424,7 @@ class Versions:
 
         That work is sorting new keys, carrying out removals and freeing compacted versions.
         """
-        if len(self.fresh) + len(self._ended) >= _FRESH_MAX:
+        if len(self._ended) + (0 if self.is_replaying else len(self.fresh)) >= _FRESH_MAX:
             self._ordered()
         if self._cleaning is None:
             if self.removals:
@@ -452,20 +472,24 @@ class Versions:
         `kept` is None if the snapshot lacks it, and `total` is the saved `sum`.
         """
         newest, log, marks = self.newest, self.log, self._marks
-        for item in items:
-            key, revision, written = item.key, item.revision, written_by(item)
-            made = Version(key, written, revision, item.created, item.version, newest.get(key), item.lease)
-            newest[key] = made
-            log.append(made)
-            marks.append(crc32(written or key, revision & MARK_MASK))
-        versions = iter(newest.values())
-        while some := list(islice(versions, _FRESH_MAX)):  # in chunks: a long sort would hold the GIL
-            self._order.add([version.key for version in some if version.version])
-            self._former.add([version.key for version in some if not version.version])
+        rest = iter(items)
+        while made := versions_of(islice(rest, _RESTORED_AT_ONCE)):
+            known = len(newest)
+            firsts = [*map(newest.setdefault, map(_key_of, made), made)]
+            if len(newest) - known < len(made):
+                for version in compress(made, map(is_not, made, firsts)):
+                    version.previous = newest[version.key]
+                    newest[version.key] = version
+            log += made
+            marks.fromlist([crc32(each.put or each.key, each.revision & MARK_MASK) for each in made])
+            self.size_bytes += size_of(made)
+        live = [key for key, version in newest.items() if version.version]
+        deleted = [key for key, version in newest.items() if not version.version] if len(live) < len(newest) else []
+        for _ in chain(self._order.add_in_steps(live), self._former.add_in_steps(deleted)):
+            pass  # other threads can take the GIL between the steps
         self.compacted = compacted
         self.kept = compacted if kept is None else kept
         self.sum = total
-        self.size_bytes = sum(size_of(log[start:end]) for start, end in steps(0, len(log), _STEP))
 
     def let_go(self) -> None:
         """Free everything in small steps, from any thread. The instance is unusable afterwards."""
