@@ -438,7 +438,7 @@ class Replica:
             yield from self.state_repair.report(digests, applier.applied_index)
             yield from self.quarantine.stop_reads()
         if self.snapshots.is_due:
-            yield from self.snapshots.take()
+            yield from self.snapshots.take_due()
 
     def restore_failed(self, error: Exception) -> None:
         """Report that `RestoreState` failed. The driver calls this before resuming the turn."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from replog.config import NodeConfig
+from replog.cluster_version import VERSION_4
+from replog.config import MIB, NodeConfig
 from replog.errors import StateMachineFailed, StorageError, Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
@@ -21,10 +22,18 @@ from replog.types import Index, SnapshotMeta
 RETRY_TICKS: Final = 50
 """The initial delay of the exponential backoff after a failed snapshot, as on a full disk."""
 _RETRY_DOUBLINGS_MAX: Final = 6
+_STAGGERED_ENTRIES_MIN: Final = 10_000
+_STAGGERED_BYTES_MIN: Final = 4 * MIB
+"""Snapshots that are more frequent than this are taken exactly at their thresholds."""
 
 
 class Snapshots:
-    """At most one snapshot is being written, and one is being received."""
+    """At most one snapshot is being written, and one is being received.
+
+    All nodes apply the same entries, so they would all reach their thresholds, and slow down, at
+    the same moment. Instead, each shortens its first interval by a different amount, and stays out
+    of phase from then on. It does so again after a snapshot that it has not scheduled itself.
+    """
 
     def __init__(
         self,
@@ -50,6 +59,15 @@ class Snapshots:
         self._quarantine = quarantine
         self.is_writing = False
         """A snapshot is being written."""
+        self._scheduled_index = self.index if self.meta and self.meta.cluster_version >= VERSION_4 else -1
+        """The index of the last snapshot that was due here. Earlier releases did not stagger."""
+        self._ranked: object = None
+        self._share = 1.0
+        """A cache of `_first_interval` for the members in `_ranked`."""
+        self._recovered_index = storage.recovered.last_index
+        self._is_staggered = not (
+            0 < config.snapshot_entries < _STAGGERED_ENTRIES_MIN or 0 < config.snapshot_bytes < _STAGGERED_BYTES_MIN
+        )
         self._failures = 0
         """Consecutive failed snapshots."""
         self._now_ticks = 0
@@ -81,10 +99,30 @@ class Snapshots:
     def is_due(self) -> bool:
         """Whether the log has grown enough since the last snapshot."""
         config, applier = self._config, self._applier
-        due = (config.snapshot_entries and applier.applied_index - self.index >= config.snapshot_entries) or (
-            config.snapshot_bytes and applier.bytes_since_snapshot >= config.snapshot_bytes
-        )
-        return bool(due) and self._now_ticks >= self._not_before_ticks
+        grown = (applier.applied_index - self.index) / config.snapshot_entries if config.snapshot_entries else 0
+        if config.snapshot_bytes and applier.bytes_since_snapshot > grown * config.snapshot_bytes:
+            grown = applier.bytes_since_snapshot / config.snapshot_bytes
+        if grown < 0.5 or self._now_ticks < self._not_before_ticks:
+            return False
+        if not self._is_staggered:
+            return grown >= 1
+        if applier.applied_index < self._recovered_index and applier.applied_index < self._core.committed_index:
+            return False  # a snapshot would slow down the replay after a restart
+        return grown >= (1 if self._scheduled_index == self.index else self._first_interval())
+
+    def _first_interval(self) -> float:
+        """This node's share of the thresholds, above a half and at most one."""
+        members = self._applier.membership.members
+        if members is not self._ranked:
+            self._ranked = members
+            self._share = 1 - sum(node < self._config.node_id for node in members) / (2 * len(members) + 1)
+        return self._share
+
+    def take_due(self) -> Iterator[Effect]:
+        """Begin the snapshot that `is_due`."""
+        if not self.is_writing:
+            self._scheduled_index = self._applier.applied_index
+            yield from self.take()
 
     def take(self) -> Iterator[Effect]:
         """Begin a snapshot of the state, unless one is being written or there is nothing new."""
