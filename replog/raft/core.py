@@ -111,6 +111,16 @@ class RaftCore:
         else:
             election.tick(s)
 
+    def start_took(self, ticks: int) -> None:
+        """Report the time since this process locked its storage, before any other input.
+
+        No lease was promised meanwhile, so it counts towards the first election timeout.
+        """
+        s = self._s
+        ticks = min(ticks, s.config.election_timeout_ticks_min)
+        s.quiet_ticks_left = s.lease_ticks_left = max(0, s.lease_ticks_left - ticks)
+        s.election_elapsed += ticks
+
     def observe_time(self, now_ticks: int) -> None:
         """Report the real elapsed time in ticks, from a monotonic clock, for leases and staleness.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from replog.raft.messages import (
     Heartbeat,
+    PreVoteRequest,
 )
 from replog.raft.ready import ReadReady
 from tests.unit.raft.support import (
@@ -106,3 +107,15 @@ def test_a_restarted_voter_is_quiet_for_the_least_election_timeout_where_leases_
     tick(core, TIMEOUT)
     core.receive(vote_request("2", "1", 4, (9, 9)))
     assert core.vote == "2"
+
+
+def test_the_duration_of_the_start_counts_towards_the_quiet_period_and_the_election_timeout() -> None:
+    core = make(term=3, quiet_after_start=True, timeout=TIMEOUT + 2)
+    core.start_took(TIMEOUT - 1)
+    core.receive(vote_request("2", "1", 4, (9, 9)))
+    assert core.term == 3
+
+    tick(core, 2)
+    assert not drain(core)
+    tick(core)
+    assert len(only(PreVoteRequest, drain(core))) == 2
