@@ -115,6 +115,12 @@ def of_raft_core(cls: _Class) -> _Class:
     return cls
 
 
+def of_key_value_store(cls: _Class) -> _Class:
+    add_renamed(cls, "look", "evaluate")
+    add_renamed(cls, "look_in_steps", "evaluate_in_steps")
+    return cls
+
+
 def of_open_log(function: _Function) -> _Function:
     return cast("_Function", accept_keywords(function, "wal.open", {"vouched_sequence": "durable_sequence"}))
 

@@ -23,7 +23,7 @@ from typing import BinaryIO, Final, TypeVar
 from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_2, VERSION_3
-from replog.compat import format_1_kv, format_1_wire, version_2_kv
+from replog.compat import attributes, format_1_kv, format_1_wire, version_2_kv
 from replog.errors import Unavailable
 from replog.kv import screening
 from replog.kv.adoption import Adoption, adopt
@@ -86,6 +86,7 @@ _EXPIRED_KEYS_MAX: Final = 2048
 ALARMS_MAX: Final = 1000
 
 
+@attributes.of_key_value_store
 class KeyValueStore(BuiltInStateMachine):
     """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 

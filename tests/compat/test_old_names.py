@@ -18,7 +18,7 @@ from replog.compat.imports import MODULES, NAMES, REMOVED
 from replog.compat.metrics import OLD_METRICS
 from replog.compat.storage import PersistFault
 from replog.filesystem import OS_FILE_SYSTEM
-from replog.kv import KeyValueStore
+from replog.kv import KeyValueStore, Range, Transaction
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
@@ -73,6 +73,12 @@ def test_entry_kind_session_and_with_member():
     member = replog.Member(address="a:1")
     with deprecated("replace"):
         assert replog.Membership(voters=("a",)).with_member("a", member).members == {"a": member}
+
+
+def test_look_evaluates_a_read_only_transaction():
+    store, transaction = KeyValueStore(), Transaction([], [Range(key=b"key")])
+    with deprecated("evaluate"):
+        assert store.look(transaction) == store.evaluate(transaction)
 
 
 def test_write_frames_does_not_sync_and_vouched_sequence_is_checked(tmp_path):
