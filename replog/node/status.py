@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
@@ -115,9 +116,9 @@ class NodeStatus:
     disk_stalls: bool = False
     """A write has been pending for longer than an election timeout."""
     repairs: tuple[Repair, ...] = ()
-    """Data that storage has truncated, quarantined or skipped since the node started. Each is a
-    reason to check the machine.
-    """
+    """The latest repairs since the node started. Each is a reason to check the machine."""
+    repair_counts: Mapping[str, int] = field(default_factory=dict)
+    """The number of repairs since the node started, by kind."""
     application_failures: tuple[HookFailures, ...] = ()
     """Failures of the application's code since the node started, by method."""
     certificate_seconds_left: int | None = None
@@ -154,6 +155,7 @@ def describe(
     staleness = owner.staleness_seconds()
     core = replica.core.status()
     leader, address = replica.not_leader().leader, replica.not_leader().address
+    repairs = _repairs(replica, core.membership)
     return NodeStatus(
         node_id=replica.config.node.node_id,
         cluster_id=replica.config.cluster.cluster_id,
@@ -189,7 +191,8 @@ def describe(
         leaderless_seconds=replica.core.leaderless_ticks * tick_seconds,
         staleness_seconds=staleness if math.isfinite(staleness) else None,
         disk_stalls=owner.disk.stalls,
-        repairs=_repairs(replica, core.membership),
+        repairs=(*repairs, *replica.repairs.recent),
+        repair_counts=dict(Counter(repair.kind for repair in repairs) + replica.repairs.counts),
         application_failures=tuple(
             HookFailures(hook=hook, count=count, last=last)
             for hook, (count, last) in sorted(replica.application.failures.by_hook.items())

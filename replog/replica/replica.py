@@ -58,6 +58,7 @@ from replog.replica.pending.reads import PendingReads
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.relocation import Relocation
+from replog.replica.repair_journal import RepairJournal
 from replog.replica.requests import take_requests
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
@@ -101,6 +102,7 @@ class Replica:
         found = storage.recovered
         self.config = config
         self.storage = storage
+        self.repairs = RepairJournal(config.node.node_id)
         self.state_machine = state_machine
         self.application = application or Application.quiet(state_machine)
         applied_index = initial_applied_index(storage, self.application)

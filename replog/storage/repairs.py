@@ -30,6 +30,9 @@ class RepairKind(Enum):
 
     LOG_CUT = "log_cut"
     LOG_FILE_REMOVED = "log_file_removed"
+    LOG_CORRUPT = "log_corrupt"
+    LOG_REPAIRED = "log_repaired"
+    SNAPSHOT_REPLACED = "snapshot_replaced"
     SNAPSHOT_DAMAGED = "snapshot_damaged"
     SNAPSHOT_UNREADABLE = "snapshot_unreadable"
     DIRECTORY_RESTORED = "directory_restored"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import accumulate
 
@@ -71,12 +70,11 @@ class NodeCollector(Collector):
             )
         repairs = CounterMetricFamily(
             "replog_repairs",
-            "Storage repairs (data truncated, quarantined or skipped), by kind; see the log",
+            "Corruption found and automatic repairs, by kind; see the log",
             labels=["kind"],
         )
-        found = Counter(repair.kind for repair in status.repairs)
         for kind in RepairKind:
-            repairs.add_metric([kind.value], float(found[kind.value]))
+            repairs.add_metric([kind.value], float(status.repair_counts.get(kind.value, 0)))
         yield repairs
         failures = CounterMetricFamily(
             "replog_application_failures",
