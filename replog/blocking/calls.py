@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import math
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from threading import Lock
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
@@ -68,7 +68,7 @@ class WaitedCall(Call[_R]):
 
     def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]]) -> None:
         super().__init__(begin)
-        self._is_done = Lock()
+        self._is_done = threading.Lock()  # looked up late, because gevent may replace it
         """Locked until there is a result. This is the cheapest way to wake one thread."""
         self._is_done.acquire()
         self._error: BaseException | None = None

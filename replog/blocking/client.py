@@ -108,8 +108,13 @@ class ReplogClient(BlockingAccess):
         with self._starting:
             if self._is_closed:
                 raise ClientClosed
-            if self._started is None:
-                thread = LoopThread("client", self._inner.close, ClientClosed)
-                thread.start()
-                self._started = thread
-            return self._started
+            if self._started is not None:
+                return self._started
+            thread = self._started = LoopThread("client", self._inner.close, ClientClosed)
+        try:
+            # This yields under gevent. A lock from before the monkey patching would then deadlock.
+            thread.start()
+        except RuntimeError:  # out of threads
+            self._started = None
+            raise
+        return thread

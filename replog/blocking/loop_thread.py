@@ -25,6 +25,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import Any, Final, TypeVar
 
+from replog.blocking import greenlets
 from replog.blocking.calls import AwaitedCall, Call, Outbox, SubmittedCall, WaitedCall, wait_in_slices
 from replog.node.deadlines import too_late
 from replog.validation.arguments import check_seconds
@@ -75,9 +76,12 @@ class LoopThread:
         _open.add(self)
         try:
             self._thread.start()
-        except BaseException:  # out of threads
+        except RuntimeError:  # out of threads
             _open.discard(self)
             self._loop.close()
+            self._is_over = True
+            self._refuse_calls()
+            self._ended.set_result(None)
             raise
 
     def _run(self) -> None:
@@ -296,6 +300,8 @@ class LoopThread:
 
 def _new_loop() -> asyncio.AbstractEventLoop:
     """uvloop's where it is installed (the extra `speed`), else asyncio's."""
+    if greenlets.is_patched():
+        return greenlets.new_loop()
     if find_spec("uvloop") is None:
         return asyncio.new_event_loop()
     import uvloop
@@ -317,7 +323,7 @@ def _close_all() -> None:
 def _after_fork() -> None:
     global _forks
     _forks += 1
-    if _open and "uvloop" in sys.modules:
+    if _open and "uvloop" in sys.modules and not greenlets.is_patched():
         atexit.register(_renew_threads_of_uvloop)
     _open.clear()
 
