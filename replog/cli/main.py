@@ -30,6 +30,7 @@ from replog.validation.arguments import WrongArgument
 MODULES: Final = (
     "replog.cli.serve",
     "replog.cli.up",
+    "replog.cli.check",
     "replog.cli.cert",
     "replog.cli.kv",
     "replog.cli.etcd",

@@ -21,6 +21,23 @@ class Unfinished(StateMachine):
     def apply(self, entry): return b""
 
 class Other: pass
+
+from dataclasses import dataclass
+import replog
+from replog.objects import Counter, Queue
+
+@dataclass
+class Mail:
+    to: str
+
+Mails = Queue[Mail]
+visits = replog.named("visits", Counter(), renamed_from="hits")
+LIMIT = 3
+
+def objects(): return [Counter(), Mails()]
+def by_name(): return {"mails": Mails(), "post": replog.removed()}
+def forgetful(): Counter()
+def broken(): raise OSError("no settings")
 """
 
 
@@ -44,6 +61,33 @@ def test_a_class_is_found_in_the_current_directory() -> None:
 
 
 @pytest.mark.parametrize(
+    ("name", "hosted"),
+    [
+        ("shop_of_test:Mails", {"Queue": "[Mail]"}),
+        ("shop_of_test:visits", {"visits": ""}),
+        ("shop_of_test:objects", {"Counter": "", "Queue": "[Mail]"}),
+        ("shop_of_test:by_name, shop_of_test:Counter", {"mails": "[Mail]", "Counter": ""}),
+        (
+            "a=replog.objects:Queue[shop_of_test.Mail],b = shop_of_test:Queue[Mail | None]",
+            {"a": "[Mail]", "b": "[Mail]"},
+        ),
+        ("replog.objects:Dict[str, list[shop_of_test.Mail]],shop_of_test:visits", {"Dict": "[Mail]", "visits": ""}),
+    ],
+)
+def test_objects_come_from_classes_with_types_instances_and_factories(name, hosted) -> None:
+    machine = make_machine(name)
+
+    states = {each.name: repr(machine.code.schema.objects[each.name].state) for each in machine.own_hosted}
+    assert {name: "[Mail]" * ("['to', True" in state) for name, state in states.items()} == hosted
+
+
+def test_renames_and_removals_survive_the_combination_of_parts() -> None:
+    schema = make_machine("shop_of_test:by_name,count=shop_of_test:visits").code.schema
+
+    assert (schema.removed, schema.objects["count"].former) == (["post"], ["hits"])
+
+
+@pytest.mark.parametrize(
     ("name", "says"),
     [
         ("sql", "allowed: module:Class of your state machine, or kv"),
@@ -56,6 +100,16 @@ def test_a_class_is_found_in_the_current_directory() -> None:
         ("raises_of_test:Orders", "allowed: a module that can be imported (ZeroDivisionError: division by zero)"),
         ("shop_of_test:Order", "allowed: a class of shop_of_test, which has no Order"),
         ("shop_of_test:Other", "allowed: a subclass of replog.StateMachine or replog.Replicated, which Other is not"),
+        ("shop_of_test:forgetful", "allowed: a state machine, or replicated objects; forgetful gives NoneType"),
+        ("shop_of_test:LIMIT", "allowed: a state machine, or replicated objects; LIMIT gives int"),
+        ("shop_of_test:broken", "allowed: a function that can be called without arguments (OSError: no settings)"),
+        ("shop_of_test:Queue[Nothing]", "allowed: a generic class with its types, as in Queue[str] (unknown type"),
+        ("shop_of_test:Queue[print(1)]", "allowed: a generic class with its types, as in Queue[str] (unknown type"),
+        ("shop_of_test:Counter[int]", "allowed: a generic class with its types"),
+        ("shop_of_test:Mails,", "allowed: module:Class of your state machine, or kv"),
+        ("shop_of_test:Orders,shop_of_test:Mails", "allowed: Orders alone and without a name"),
+        ("all=shop_of_test:objects", "allowed: a single object after all="),
+        ("shop_of_test:Mails,shop_of_test:Mails", "allowed: a class that can be replicated (there are two objects"),
         ("shop_of_test:Unfinished", "allowed: a class that can be instantiated without arguments (TypeError: "),
     ],
 )
