@@ -21,7 +21,7 @@ SAYS = {
     "hello_log.py": ["three -> line 3", "after a restart: one, two, three"],
     "three_nodes.py": ["over 'first'", "read: 'second'"],
 }
-SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py"}
+SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py", "shop_gunicorn.py"}
 """Run by `tests/test_example_servers.py`."""
 
 

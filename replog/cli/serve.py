@@ -11,7 +11,7 @@ import typer
 from replog.cli import values
 from replog.server.config_file import load
 from replog.server.process import run
-from replog.server.state_machine import check_machine
+from replog.server.state_machine import MACHINE_HELP, check_machine
 from replog.system.ownership import keeping_owner
 
 
@@ -22,12 +22,11 @@ def register(root: typer.Typer) -> None:
 
 def serve(
     machine: Annotated[
-        str | None,
+        list[str] | None,
         typer.Argument(
-            metavar="MACHINE",
+            metavar="[MACHINE]...",
             parser=values.word,
-            help="State machine as module:Class; the current directory is on the import path. Default: kv, the "
-            "key-value store.",
+            help=f"{MACHINE_HELP} Default: kv, the key-value store.",
             show_default=False,
         ),
     ] = None,
@@ -74,8 +73,9 @@ def serve(
     Exits with 0 after a clean shutdown, 1 after a failure at run time, and 2 if the node could not
     start, in which case nothing was changed.
     """
-    if machine is not None:
-        check_machine("MACHINE", machine)
+    app = ",".join(machine) if machine else None
+    if app is not None:
+        check_machine("MACHINE", app)
     given = {
         "REPLOG_CERTIFICATES": certificates,
         "REPLOG_BACKUP_TO": backup_to,
@@ -83,7 +83,7 @@ def serve(
         "REPLOG_INSECURE_ANYWHERE": "true" if insecure_anywhere else None,
     }
     configuration = load(config, {**os.environ, **{name: value for name, value in given.items() if value is not None}})
-    if machine is not None:
-        configuration = replace(configuration, process=replace(configuration.process, app=machine))
+    if app is not None:
+        configuration = replace(configuration, process=replace(configuration.process, app=app))
     with keeping_owner(configuration.node.directory):
         raise typer.Exit(run(configuration))

@@ -32,9 +32,9 @@ from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.server.cluster_lock import lock_cluster
 from replog.server.config_file import known_variables
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
-from replog.server.local_files import taken_port
+from replog.server.local_files import change_app, taken_port
 from replog.server.process import loop_factory
-from replog.server.state_machine import check_machine
+from replog.server.state_machine import MACHINE_HELP, check_machine, make_machine
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 from replog.types import NodeId
@@ -56,6 +56,15 @@ def register(root: typer.Typer) -> None:
 
 
 def up(
+    machine: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[MACHINE]...",
+            parser=values.word,
+            help=f"{MACHINE_HELP} Default: what the cluster ran last, or kv.",
+            show_default=False,
+        ),
+    ] = None,
     nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="Number of nodes.")] = NODES_DEFAULT,
     directory: Directory = DIRECTORY_DEFAULT,
     port: Annotated[
@@ -66,9 +75,7 @@ def up(
     ] = False,
     app: Annotated[
         str,
-        typer.Option(
-            "--app", metavar="MODULE:CLASS", parser=values.word, help="State machine of a new cluster: kv, or yours."
-        ),
+        typer.Option("--app", metavar="MODULE:CLASS", parser=values.word, help="Like MACHINE, separated by commas."),
     ] = "kv",
     restore: Annotated[
         str | None,
@@ -89,6 +96,10 @@ def up(
     use automatically.
     """
     check_machine("--app", app)
+    if machine:
+        if app != "kv":
+            raise typer.BadParameter("give either MACHINE or --app")
+        check_machine("MACHINE", app := ",".join(machine))
     if restore is None and (to_index is not None or to_time is not None or force):
         raise typer.BadParameter("--to-index, --to-time and --force need --restore")
     plan = plan_of(restore, to_index, to_time) if restore is not None else None
@@ -116,6 +127,8 @@ async def run_up(
     if unused := known_variables(os.environ):
         say(f"ignoring variables that apply only to `replog serve`: {', '.join(unused)}", stderr=True)
     known = _known_cluster(directory, count, port, insecure=insecure)
+    if app != "kv":
+        make_machine(app)  # report a mistake once, and before it is written to the configuration
     with lock_cluster(directory, known.nodes.values() if known is not None else ()):
         if known is None or (app != "kv" and not _has_data(known)):
             if plan is not None and app == "kv" and plan.state_machine not in ("", KeyValueStore.__name__):
@@ -127,6 +140,8 @@ async def run_up(
             if choose_transport_security(known, insecure=insecure) and not insecure:
                 say(f"{directory} had no certificates: they were created, and clients need them now", stderr=True)
             known.renew_certificates()
+            for local in known.nodes.values() if app != "kv" else ():
+                change_app(local, app)
         if plan is not None:
             restore_local_nodes(plan, [local.config_path for local in cluster.nodes.values()], force=force)
         return await _run(cluster, directory)

@@ -53,10 +53,10 @@ class DirectoryLocked(StorageError):
     `pid` is that process, or `None` if unknown. Stop it, or use another directory.
     """
 
-    def __init__(self, path: str, pid: int | None) -> None:
+    def __init__(self, path: str, pid: int | None, advice: str = "") -> None:
         self.path, self.pid = path, pid
         holder = f"process {pid}" if pid is not None else "another process"
-        super().__init__(f"{path}: locked by {holder}")
+        super().__init__(f"{path}: locked by {holder}" + (advice and f"; {advice}"))
 
 
 class DirectoryExposed(StorageError):

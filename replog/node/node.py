@@ -25,6 +25,7 @@ from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     ConfigError,
+    DirectoryLocked,
     NodeStopped,
     NotLeader,
     UnknownCall,
@@ -65,6 +66,10 @@ from replog.validation.arguments import (
 )
 
 _P = ParamSpec("_P")
+_ONE_NODE_PER_DIRECTORY = (
+    "only one node can use a directory. For a server with several workers, such as gunicorn, run the node with"
+    " `replog serve` and give each worker a ReplogClient, as in examples/shop_gunicorn.py"
+)
 
 
 @attributes.of_node
@@ -177,7 +182,12 @@ class Node(ObjectAccess):
             raise NodeStopped(f"{self.config.node_id} was stopped during startup")
 
     async def _start(self) -> None:
-        replica, repair_log = await self._group.open(self._open_storage, self._draw_timeout)
+        try:
+            replica, repair_log = await self._group.open(self._open_storage, self._draw_timeout)
+        except DirectoryLocked as error:
+            if type(error) is DirectoryLocked:
+                raise DirectoryLocked(error.path, error.pid, _ONE_NODE_PER_DIRECTORY) from None
+            raise
         if not replica.core.last_index:
             _check_is_initial_member(self.cluster, self.config)
         services = self._services(self) if self._services is not None else None

@@ -18,6 +18,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import socket
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields, replace
@@ -29,6 +30,7 @@ from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM, private
 from replog.security.discovery import CLUSTER_FILE
 from replog.server.config_file import load, render
+from replog.server.state_machine import KEY_VALUE
 from replog.system.ownership import inherit
 from replog.types import NodeId
 from replog.validation.parsing import decode
@@ -143,6 +145,17 @@ def write_node(
     }
     write_atomically(local.config_path, render(sections))
     load(local.config_path, {})
+
+
+def change_app(local: LocalNode, app: str) -> None:
+    """Make a node that has data run `app`, which may have other objects. Raises `ConfigError`."""
+    old = load(local.config_path, {}).process.app
+    if old == KEY_VALUE:
+        raise ConfigError("MACHINE", app, f"kv, as {local.data_dir} holds a key-value store; or another --dir")
+    if old != app:
+        line = render({"process": {"app": app}}).splitlines()[1]
+        text = Path(local.config_path).read_text(encoding="utf-8")
+        write_atomically(local.config_path, re.sub(r"(?m)^\s*app\s*=.*$", lambda _: line, text))
 
 
 def read_cluster(directory: str) -> tuple[str, str, list[LocalNode]]:
