@@ -10,6 +10,7 @@ That command never removes a line: a name that was released stays.
 import argparse
 import dataclasses
 import importlib
+import inspect
 import json
 import re
 import tomllib
@@ -56,8 +57,14 @@ def collect():
 
 
 def exports():
-    for package in ("replog", *(f"replog.{name}" for name in PUBLIC_PACKAGES)):
-        yield from (f"python {package}.{name}" for name in getattr(importlib.import_module(package), "__all__", ()))
+    """The exports of the public packages, and of every module that one of them exports."""
+    packages = ["replog", *(f"replog.{name}" for name in PUBLIC_PACKAGES)]
+    for package in packages:
+        module = importlib.import_module(package)
+        for name in getattr(module, "__all__", ()):
+            yield f"python {package}.{name}"
+            if inspect.ismodule(getattr(module, name)) and f"{package}.{name}" not in packages:
+                packages.append(f"{package}.{name}")
 
 
 def typer_names(command, path):
