@@ -65,7 +65,7 @@ def apply(store, batch):
 def contents(store):
     found = store.versions
     past = max(found.compacted, store.revision - 40)
-    return store.digest(), [[each.item for each in found.between(b"", TO_THE_END, at)] for at in (None, past)]
+    return store.state_digest(), [[each.item for each in found.between(b"", TO_THE_END, at)] for at in (None, past)]
 
 
 @pytest.mark.parametrize("seed", range(6))
