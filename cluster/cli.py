@@ -111,9 +111,9 @@ def node(
 @app.command(name="bench-node", hidden=True)
 def bench_node(config: Annotated[str, typer.Option("--config", parser=values.path)]) -> None:
     """Run a node that generates load in its own process, controlled through standard input."""
-    from cluster.bench.run import run_in_node
+    from cluster.bench.fast_paths import control
 
-    raise SystemExit(run(load(config, os.environ), control=run_in_node))
+    raise SystemExit(run(load(config, os.environ), control=control))
 
 
 # --- User commands
@@ -309,7 +309,7 @@ def bench(
         typer.Option(
             "--scale",
             help="Measure how cost grows: cost, payload, nodes, sessions, certificates, memory, startup, failover,"
-            " watches, keys, stalls or all; may be given several times.",
+            " watches, keys, stalls, fast-paths or all; may be given several times.",
         ),
     ] = None,
     entries: Annotated[

@@ -176,10 +176,11 @@ def bench_cluster(
     nodes: int = 3,
     cluster: dict[str, object] | None = None,
     node: dict[str, object] | None = None,
+    process: dict[str, object] | None = None,
     tls: bool = False,
 ) -> LocalCluster:
     """Nodes that `embedded` can talk to. They are not started yet."""
-    process = {"app": APPS[app], "log_level": "warning"}
+    process = {"app": APPS[app], "log_level": "warning", **(process or {})}
     local = LocalCluster.create(
         directory, nodes, cluster_id="bench", cluster=cluster, node=node, process=process, secure=tls
     )

@@ -20,6 +20,7 @@ from typing import Any, Final
 from cluster.bench.certificates import certificates
 from cluster.bench.compare import machine
 from cluster.bench.endurance import failover, memory, startup
+from cluster.bench.fast_paths import fast_paths
 from cluster.bench.large_store import large_store
 from cluster.bench.run import BenchOptions, run_bench
 from cluster.bench.stalls import stalls
@@ -68,7 +69,7 @@ async def run_scale(names: list[str], options: ScaleOptions) -> None:
         check_choice("scale", name, (*MEASURES, "all"))
     chosen = list(MEASURES) if "all" in names else names
     for name, value in machine(options.directory or tempfile.gettempdir()).items():
-        if name != "peers":
+        if name != "compilers":
             print(f"- {name}: {value}")
     for name in chosen:
         print(f"\n### {name}\n", flush=True)
@@ -238,4 +239,5 @@ MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "watches": _watches,
     "keys": _keys,
     "stalls": _stalls,
+    "fast-paths": lambda options, where: fast_paths(where, seconds=options.seconds),
 }
