@@ -235,3 +235,22 @@ def test_without_its_log_the_plan_says_how_to_save_the_snapshot() -> None:
         CommittedEntriesLost, match=r"index 100 can be recovered.*snapshot export data.*snapshot import"
     ):
         plan_lost_quorum_recovery("data", fs=bare)
+
+
+@pytest.mark.slow
+def test_a_power_failure_never_keeps_the_new_membership_without_the_revision_jump() -> None:
+    def run(files: FileSystem, mark: Mark) -> None:
+        execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", fs=files), fs=files)
+        mark("done")
+
+    def check(image: Image, marks: Sequence[object]) -> bool:
+        try:
+            storage = open_storage(image.open())
+        except ReplogError:
+            return False
+        is_recovered = storage.recovered.memberships[-1][1] != VOTERS
+        assert is_recovered or not marks
+        assert (storage.last_index, storage.recovered.epoch) == ((153, 1) if is_recovered else (150, 0))
+        return True
+
+    enumerate_crashes(run, check, base=survivor())
