@@ -1,4 +1,4 @@
-"""`replog backup`: create, list and verify backups."""
+"""`replog backup`: create, list and verify backups. `replog.cli.backup_restore` restores them."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import typer
 from replog.backup import Backup, Catalog
 from replog.backup.location import parse_location
 from replog.backup.manifest import format_time
+from replog.cli import backup_restore
 from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
@@ -171,3 +172,6 @@ def _as_json(found: Backup) -> Json:
             for each in found.ranges
         ],
     }
+
+
+backup_restore.register(backup)

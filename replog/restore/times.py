@@ -17,8 +17,14 @@ _ALLOWED: Final = (
 )
 _UNIX: Final = re.compile(r"@?([0-9]{10}(?:\.[0-9]+)?)|@?([0-9]{13})")
 _NAMED_ZONE: Final = re.compile(r"(.*[0-9])[ \[]*(?<![A-Za-z])([A-Za-z][A-Za-z_]+(?:/[\w+-]+)*)\]?")
-_FORMATS: Final = ("%a %b %d %H:%M:%S %Y", "%a, %d %b %Y %H:%M:%S %z", "%a, %d %b %Y %H:%M:%S")
-"""The output of `date`, and of `date -R` or HTTP."""
+_FORMATS: Final = (
+    "%a %b %d %H:%M:%S %Y",
+    "%a %b %d %I:%M:%S %p %Y",
+    "%a %Y-%m-%d %H:%M:%S",
+    "%a, %d %b %Y %H:%M:%S %z",
+    "%a, %d %b %Y %H:%M:%S",
+)
+"""As printed by `date`, systemd, `date -R` and HTTP."""
 
 
 def parse_time(source: str, value: object) -> datetime:
@@ -40,7 +46,8 @@ def _parse(text: str) -> datetime:
         return datetime.fromtimestamp(float(unix[1]) if unix[1] else int(unix[2]) / 1000, UTC)
     if text.lower().endswith(" ago"):
         return datetime.now(UTC) - timedelta(seconds=parsing.duration("time", text[: -len(" ago")]))
-    text = re.sub(r"(:[0-9]{2}) ([A-Z]{3,5}) ([0-9]{4})$", r"\1 \3 \2", text)  # `date` has the year last
+    text = re.sub(r"(:[0-9]{2}(?: [AP]M)?) ([A-Z]{3,5}) ([0-9]{4})$", r"\1 \3 \2", text)  # `date` has the year last
+    text = re.sub(r"(?i)(?:UTC|GMT)([+-])([0-9]{1,2})\b", lambda offset: f"{offset[1]}{offset[2]:0>2}", text)
     named = _NAMED_ZONE.fullmatch(text)
     moment = _parse_without_name(named[1] if named else text)
     if named is None or moment.tzinfo is not None:  # an offset is exact, as in Go's "+0100 CET"

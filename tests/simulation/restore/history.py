@@ -31,7 +31,10 @@ class History:
 
     def restore(self, cluster, *names, **options):
         """Restore these stopped nodes of the `VirtualCluster`, by default all."""
-        memberships = [self.snapshot.membership, *(each for frames in self.entries for _, each in memberships_in(frames))]
+        memberships = [
+            self.snapshot.membership,
+            *(each for frames in self.entries for _, each in memberships_in(frames)),
+        ]
         frames = self.entries[-1]
         last = LastEntry(
             index=frames.last_index, term=frames.terms[-1][1], time=frames.origins[-1].time, membership=memberships[-1]
@@ -39,4 +42,6 @@ class History:
         for name in names or cluster.names:
             node = NodeConfig(node_id=name, data_dir="data", segment_bytes_max=4096, preallocate=False)
             body, disk = BytesSnapshot(self.body), cluster.disks[name]
-            restore_directory(cluster.config, node, last, self.snapshot, body, self.entries, fs=disk, force=True, **options)
+            restore_directory(
+                cluster.config, node, last, self.snapshot, body, self.entries, fs=disk, force=True, **options
+            )

@@ -168,7 +168,9 @@ def test_a_smaller_cluster_never_dials_the_old_members_and_can_grow_and_recover(
             cluster = scene.cluster
             history = await back_up(scene)
             await cluster.stop()
-            cluster.config = replace(cluster.config, initial_members={"n1": cluster.addresses["n1"]}, checksum_type="crc64")
+            cluster.config = replace(
+                cluster.config, initial_members={"n1": cluster.addresses["n1"]}, checksum_type="crc64"
+            )
             await restore(scene, history, "n1")
             scene.leader = await cluster.leader()
             await put(scene)

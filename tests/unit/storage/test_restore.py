@@ -74,7 +74,11 @@ def test_the_entries_keep_their_sessions_in_another_encoding_and_name_only_new_m
 
 
 def test_the_origin_depends_on_the_old_cluster_the_point_and_the_new_members():
-    others = [replace(LAST, index=107), replace(LAST, membership=replace(VOTERS, members={})), replace(LAST, digest="x")]
+    others = [
+        replace(LAST, index=107),
+        replace(LAST, membership=replace(VOTERS, members={})),
+        replace(LAST, digest="x"),
+    ]
     origins = [new_membership(NEW, last).origin for last in (LAST, *others)]
     origins.append(new_membership(replace(NEW, initial_members={"n1": "new1:1"}), LAST).origin)
 

@@ -1,0 +1,226 @@
+"""`replog backup restore`, `backup log`, `up --restore` and `moved --addresses`, end to end."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shlex
+import shutil
+import signal
+import sys
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from replog.kv.client import KeyValueClient
+from replog.restore import plan_restore, restore_node
+from replog.rpc.etcd import api_pb2 as pb
+from replog.server.config_file import load
+from replog.server.local import LocalCluster
+from tests.integration.restore.clusters import configure, contents, replog, restore_all, running
+
+pytestmark = pytest.mark.slow
+
+GUIDE = Path(__file__).parents[3] / "docs" / "backup.md"
+
+
+async def keys_of(store):
+    return {item.key: item.value for item in (await store.content())[1]}
+
+
+async def make_mistake(store):
+    for number in range(3):
+        await store.put(b"orders/%d" % number, b"order")
+    await asyncio.sleep(0.05)  # the mistake has a time of its own
+    await store.call(
+        "KV/DeleteRange", pb.DeleteRangeRequest(key=b"orders/", range_end=b"orders0"), pb.DeleteRangeResponse
+    )
+    return await store.put(b"later", b"write")
+
+
+ORDERS = {b"orders/%d" % number: b"order" for number in range(3)}
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory):
+    """The directory of a stopped cluster with `b.rbk`, whose log has a mistaken deletion."""
+    directory = tmp_path_factory.mktemp("restore") / "old"
+
+    async def main():
+        async with running(configure(directory, "a")) as ((node,), store):
+            await node.take_snapshot()
+            await make_mistake(store)
+            await node.create_backup(directory / "b.rbk")
+
+    asyncio.run(main())
+    return directory
+
+
+def mistake_in(source):
+    (line,) = replog("backup", "log", source, "--grep", "delete", "--json").out.splitlines()
+    return json.loads(line)
+
+
+async def test_a_backup_of_one_node_becomes_a_cluster_of_three(old, tmp_path):
+    configs = configure(tmp_path / "new", "x", "y", "z")
+
+    restore_all(old / "b.rbk", configs)
+
+    async with running(configs) as (_, store):
+        assert await keys_of(store) == {b"later": b"write"}
+        assert await store.put(b"k", b"") > 10**15
+
+
+async def test_a_time_and_an_index_select_the_same_point(old, tmp_path):
+    mistake = mistake_in(old / "b.rbk")
+    assert mistake["command"] == "delete --prefix orders/"
+    before = datetime.fromisoformat(mistake["time"]) - timedelta(milliseconds=1)
+    by_time = plan_restore(old / "b.rbk", to_time=before)
+    first, second = configs = configure(tmp_path / "new", "x", "y")
+
+    target = load(str(first), {})
+    restore_node(by_time, target.cluster, target.node)
+    restore_all(old / "b.rbk", [second], "--to-index", by_time.index)
+
+    assert by_time.index < mistake["index"]
+    async with running(configs) as (_, store):
+        assert await keys_of(store) == ORDERS
+
+
+async def test_an_exported_snapshot_is_restored_with_flags_alone(old, tmp_path):
+    shutil.copytree(old / "a", tmp_path / "a")
+    assert replog("snapshot", "export", tmp_path / "a", tmp_path / "saved").code == 0
+    (config,) = configure(tmp_path / "new", "x")
+    members = f"x={load(str(config), {}).node.bind_address}"
+    flags = (
+        "--node-id",
+        "x",
+        "--cluster-id",
+        "new",
+        "--data-dir",
+        tmp_path / "new" / "x",
+        "--initial-members",
+        members,
+    )
+
+    assert "only the state at index" in replog("backup", "restore", tmp_path / "saved", *flags, "--to-index", 999).err
+    assert replog("backup", "restore", tmp_path / "saved", *flags).code == 0
+
+    async with running([config]) as (_, store):
+        assert await store.put(b"k", b"") > 10**15
+
+
+def test_a_dry_run_shows_the_point_and_changes_nothing(old, tmp_path):
+    (config,) = configure(tmp_path / "new", "x")
+    index = mistake_in(old / "b.rbk")["index"] - 1
+
+    alone = replog("backup", "restore", old / "b.rbk", "--to-index", index, "--dry-run", "--json")
+    shown = replog("backup", "restore", old / "b.rbk", "--to-index", index, "--dry-run", "--config", config)
+
+    assert json.loads(alone.out).items() >= {"index": index, "cluster_id": "old", "executed": False}.items()
+    assert f"point: index {index}, written at 20" in shown.out
+    assert f"left out: entries {index + 1} to" in shown.out
+    assert not (tmp_path / "new" / "x").exists()
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (("--to-index", 10**6), "no backup covers index 1000000; available: index"),
+        (("--to-time", "2001-01-01"), "no backup covers"),
+        (("--to-time", f"{datetime.now(UTC).year + 2}-01-01"), "the backup ends before"),
+        (("--to-time", "teatime"), "--to-time: found 'teatime'"),
+        (("--to-time", "2001-01-01", "--to-index", 1), "mutually exclusive"),
+        (("--initial-members", "other=h:1"), "including this node, x"),
+    ],
+)
+def test_an_impossible_request_changes_nothing(old, tmp_path, options, message):
+    (config,) = configure(tmp_path / "new", "x")
+
+    done = replog("backup", "restore", old / "b.rbk", "--config", config, *options)
+
+    assert done.code
+    assert message in done.err
+    assert not (tmp_path / "new" / "x").exists()
+
+
+def test_existing_data_needs_force_and_survives_a_bad_source(old, tmp_path):
+    configs = configure(tmp_path / "new", "x")
+    (tmp_path / "new" / "x" / "lost+found").mkdir(parents=True, mode=0o700)  # as on a fresh volume
+    restore_all(old / "b.rbk", configs)
+    before, whole = contents(tmp_path / "new"), (old / "b.rbk").read_bytes()
+    flipped = whole[:-60] + bytes((whole[-60] ^ 1,)) + whole[-59:]
+
+    assert "pass --force" in replog("backup", "restore", old / "b.rbk", "--config", configs[0]).err
+    for data, message in ((whole[:-1], "truncated"), (flipped, "corrupt"), (b"", "empty"), (b"text", "unknown file")):
+        (tmp_path / "bad").write_bytes(data)
+        done = replog("backup", "restore", tmp_path / "bad", "--config", configs[0], "--force")
+        assert (done.code, message in done.err) == (1, True), done.err
+
+    assert contents(tmp_path / "new") == before
+    restore_all(old / "b.rbk", configs, "--force")
+    assert contents(tmp_path / "new") != before
+
+
+async def test_copied_directories_start_at_new_addresses_after_one_command_each(tmp_path):
+    (tmp_path / "here").mkdir()
+    async with running(configure(tmp_path / "here" / "c", "x", "y")) as (_, store):
+        revision = await store.put(b"k", b"v")
+    shutil.copytree(tmp_path / "here", tmp_path / "there")
+    configs = configure(tmp_path / "there" / "c", "x", "y")
+    members = load(str(configs[0]), {}).cluster.initial_members
+    addresses = ",".join(f"{name}={address}" for name, address in members.items())
+
+    for name in members:
+        directory = tmp_path / "there" / "c" / name
+        before = contents(directory)
+        assert "nothing was changed" in replog("moved", directory, "--addresses", addresses).out
+        assert contents(directory) == before
+        assert f"-> {members[name]}" in replog("moved", directory, "--addresses", addresses, "--yes").out
+
+    async with running(configs) as (_, store):
+        assert await store.put(b"k", b"w") == revision + 1
+
+
+@pytest.mark.long
+async def test_the_guide_undoes_a_deletion_from_a_continuous_backup(tmp_path):
+    store_path = tmp_path / "backups"
+    configs = configure(tmp_path / "orders", "n1", "n2", "n3", backup_to=str(store_path))
+    async with running(configs) as (_, store):
+        async with asyncio.timeout(60):
+            while (await asyncio.to_thread(replog, "backup", "list", store_path)).code:
+                await asyncio.sleep(0.1)
+            lost = await make_mistake(store)
+            while "put later" not in (await asyncio.to_thread(replog, "backup", "log", store_path)).out:
+                await asyncio.sleep(0.2)
+    section = GUIDE.read_text().partition("### Undoing an accidental deletion")[2].partition("\n## ")[0]
+    find, preview, rehearse, restore = re.findall(r"(?m)^\$ replog ((?:backup|up) .*)$", section)
+
+    def arguments(line, index=0):
+        line = re.sub(r"--to-index \d+", f"--to-index {index}", line)
+        return shlex.split(line.replace("/backups/orders", str(store_path)))
+
+    index = int(replog(*arguments(find)).out.split()[0]) - 1
+    assert f"point: index {index}" in replog(*arguments(preview, index)).out
+
+    command = (sys.executable, "-m", "replog_program", *arguments(rehearse, index))
+    up = await asyncio.create_subprocess_exec(*command, cwd=tmp_path, stdout=asyncio.subprocess.PIPE)
+    try:
+        async with asyncio.timeout(120):
+            while b"ctrl-c" not in (line := await up.stdout.readline()).lower():
+                assert line
+        local = LocalCluster.open(str(tmp_path / "rehearsal"))
+        async with KeyValueClient(local.client()) as client:
+            assert await client.get_value(b"orders/1") == b"order"
+    finally:
+        up.send_signal(signal.SIGINT)
+        await up.communicate()
+
+    for config in configs:
+        done = replog(*arguments(restore.replace("/etc/replog/node.toml", str(config)), index))
+        assert done.code == 0, done.err
+    async with running(configs) as (_, store):
+        assert await keys_of(store) == ORDERS
+        assert await store.put(b"k", b"") > lost

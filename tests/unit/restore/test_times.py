@@ -1,0 +1,73 @@
+"""The spellings of a point in time."""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from replog.errors import ConfigError
+from replog.restore.times import parse_time
+
+
+@pytest.fixture(autouse=True)
+def _in_central_europe():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2026-03-01T08:30:00Z",
+        " 2026-03-01t08:30:00.000z\n",
+        "2026-03-01T08:30:00.000000123Z",
+        "2026-03-01 08:30 Z",
+        "20260301T083000Z",
+        "2026-03-01 8:30 utc",
+        "2026-03-01 08:30:00UTC",
+        "2026-03-01 09:30 UTC+1",
+        "2026-03-01T09:30+01:00",
+        "2026-03-01 03:30:00 -0500",
+        "2026-03-01 14:00:00 +0530 IST",
+        "2026-03-01 03:30 America/New_York",
+        "2026-03-01T09:30:00+01:00[Europe/Berlin]",
+        "2026-03-01 09:30",
+        "2026/03/01 09:30:00,000",
+        "Sun Mar  1 08:30:00 UTC 2026",
+        "Sun Mar  1 09:30:00 AM CET 2026",
+        "Sun 2026-03-01 09:30:00 CET",
+        "Sun, 01 Mar 2026 09:30:00 +0100",
+        "Sun, 01 Mar 2026 08:30:00 GMT",
+        "@1772353800",
+        "1772353800000",
+    ],
+)
+def test_ordinary_spellings_mean_the_same_time(text):
+    assert parse_time("--to-time", text) == datetime(2026, 3, 1, 8, 30, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("text", ["90m ago", "1h30m ago", "90 minutes ago"])
+def test_a_relative_time_counts_from_now(text):
+    before = datetime.now(UTC)
+
+    assert before <= parse_time("--to-time", text) + timedelta(minutes=90) <= datetime.now(UTC)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "14:30", "42", "03/01/2026", "2026-02-30", "2026-03-01 08:30 IST", "2026-03-01 08:30 No/Where", "inf ago"],
+)
+def test_anything_else_is_refused_with_examples(text):
+    with pytest.raises(ConfigError, match="--to-time.*a time such as"):
+        parse_time("--to-time", text)
+
+
+@pytest.mark.parametrize("text", ["2026-10-25 02:30", "2026-03-29 02:30", "2026-11-01 01:30 America/New_York"])
+def test_a_time_that_daylight_saving_repeats_or_skips_needs_an_offset(text):
+    with pytest.raises(ConfigError, match="UTC offset"):
+        parse_time("--to-time", text)
