@@ -109,7 +109,8 @@ def test_each_restore_of_one_backup_has_higher_revisions_and_another_etcd_cluste
             for again in (True, True, False):
                 revisions += [await put(scene) for _ in range(3)]
                 for request in (pb.RangeRequest(key=KEY), pb.RangeRequest(key=KEY, range_end=b"z")):
-                    ids.append(pb.RangeResponse.FromString(await grpc("/etcdserverpb.KV/Range", request, scene)).header)
+                    response = await grpc("/etcdserverpb.KV/Range", request, scene)
+                    ids.append(pb.RangeResponse.FromString(response).header)
                 assert ids[-1].cluster_id == ids[-2].cluster_id
                 if again:
                     await restore(scene, history)

@@ -63,7 +63,7 @@ def test_a_relative_time_counts_from_now(text):
     ["", "14:30", "42", "03/01/2026", "2026-02-30", "2026-03-01 08:30 IST", "2026-03-01 08:30 No/Where", "inf ago"],
 )
 def test_anything_else_is_refused_with_examples(text):
-    with pytest.raises(ConfigError, match="--to-time.*a time such as"):
+    with pytest.raises(ConfigError, match=r"--to-time.*a time such as"):
         parse_time("--to-time", text)
 
 
