@@ -253,6 +253,11 @@ class NodeConfig:
     """Size in bytes at which the log rolls over to a new segment."""
     preallocate: bool = True
     """Preallocate log segments, which speeds up fsync and reveals a full disk early."""
+    disk_reserve_bytes: int = 16 * MIB
+    """Size in bytes of the file `reserve`, at most a sixteenth of the filesystem.
+
+    When the disk is full, the node spends it on votes, deletions and compaction.
+    """
     sync_mode: str = "adaptive"
     """Where fsync runs: `inline` on the event loop, in a `thread`, or `adaptive`.
 
@@ -323,6 +328,12 @@ class NodeConfig:
 
     Read replicas are never promoted. If false, learners wait for an explicit `promote`.
     """
+    auto_readmit: bool = True
+    """Whether a member that has lost its data directory or its hard state rejoins automatically.
+
+    As leader, this node readmits such a member as a learner. It also replaces a lost hard state of
+    its own. If false, both need an operator. Set it on all nodes.
+    """
     cluster_version_max: int = NEWEST_VERSION
     """Upper limit on the cluster version while this node is a member.
 
@@ -349,7 +360,7 @@ class NodeConfig:
             check_address("advertise_address", self.advertise_address)
         if self.peer_bind_address:
             check_address("peer_bind_address", self.peer_bind_address)
-        for flag in ("preallocate", "auto_promote", "insecure_anywhere", "assume_version_2_log"):
+        for flag in ("preallocate", "auto_promote", "auto_readmit", "insecure_anywhere", "assume_version_2_log"):
             check_flag(flag, getattr(self, flag))
         self._check_certificates()
         self._check_backup()
@@ -363,6 +374,7 @@ class NodeConfig:
             "snapshot_bytes",
             "trailing_entries",
             "trailing_bytes",
+            "disk_reserve_bytes",
             "promote_lag_entries",
             "snapshot_bytes_per_second",
         ):
@@ -435,6 +447,7 @@ class NodeConfig:
 
 TEST_MIN: Final[Mapping[str, int]] = {
     "segment_bytes_max": 4 * KIB,
+    "disk_reserve_bytes": 64 * KIB,
     "snapshot_entries": 50,
     "snapshot_bytes": 0,
     "trailing_entries": 10,

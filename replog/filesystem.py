@@ -197,6 +197,18 @@ def file_number(file: File) -> int:
     return syscalls.file_number(file.descriptor) if isinstance(file, OsFile) else 0
 
 
+def disk_space(fs: FileSystem, path: str) -> tuple[int, int] | None:
+    """The free and total bytes of the filesystem at `path`; None if they are unknown.
+
+    A `FileSystem` reports them with the optional method `space(path)`.
+    """
+    space: Callable[[str], tuple[int, int] | None] | None = getattr(fs, "space", None)
+    try:
+        return space(path) if space is not None else None
+    except OSError:
+        return None
+
+
 class OsFile:
     """A file of the operating system.
 
@@ -291,6 +303,11 @@ class OsFileSystem:
 
     def size(self, path: str) -> int:
         return os.stat(path).st_size
+
+    def space(self, path: str) -> tuple[int, int] | None:
+        """See `disk_space`."""
+        found = os.statvfs(path)
+        return (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize) if found.f_blocks else None
 
     def make_dirs(self, path: str) -> None:
         missing: list[str] = []

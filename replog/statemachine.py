@@ -92,8 +92,9 @@ class StateMachine(ABC):
     `CommandFailed`, and the node continues with the next one. There is no rollback, so validate
     before you modify the state.
 
-    Exceptions in other methods are logged. Only one stops the node: `apply_batch` may raise
-    `ApplicationOutdated` if a command needs a newer version of the application.
+    Exceptions in other methods are logged. Two errors stop the node instead: `LocalFailure`, if the
+    state machine's own storage has failed, and `ApplicationOutdated` from `apply_batch`, if a
+    command needs a newer version of the application.
     """
 
     @abstractmethod
@@ -213,6 +214,15 @@ class StateMachine(ABC):
         """
         return b""
 
+    def frees_space(self, command: bytes) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether to accept `command` while disks are nearly full. The default is `False`.
+
+        Return `True` for commands that shrink the state, such as deletions, so that the cluster can
+        recover without more disk space. Other proposals then fail with `DiskFull`. Only the leader
+        calls it, so it need not be deterministic.
+        """
+        return False
+
     def durable_index(self) -> Index:
         """For a state machine with its own storage: the last index that it has stored durably.
 
@@ -263,6 +273,10 @@ class BuiltInStateMachine(StateMachine):
     def _end_replay(self) -> Iterator[None]:
         """The steps of the deferred work. Commands and queries may run between them."""
         return iter(())
+
+    def _shed(self) -> bool:
+        """The disk is nearly full: drop some of what a snapshot need not have. True: call again."""
+        return False
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """On the leader, from cluster version 3 on: what to log for these proposed commands.

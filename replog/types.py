@@ -14,6 +14,7 @@ from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from replog.cluster_version import VERSION_2
 from replog.compat import attributes
+from replog.errors import LocalFailure
 from replog.text.escaping import readable
 
 NodeId = str
@@ -257,6 +258,9 @@ class CommandError:
 
     @classmethod
     def of(cls, error: BaseException) -> CommandError:
+        """The result for `error`. A `LocalFailure` is raised again: it must never be a result."""
+        if isinstance(error, LocalFailure):
+            raise error
         """Describe `error` as a command's result."""
         return cls(type(error).__name__, readable(error), error)
 

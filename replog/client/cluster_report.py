@@ -255,7 +255,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         if row.shut_out_by_epoch:
             notes.append(
                 f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.shut_out_by_epoch}): "
-                "wipe its data directory, start it without initial_members, add it as a learner"
+                "wipe its data directory (`replog reset`), start it without initial_members, add it as a learner"
             )
         elif row.removed:
             notes.append(f"{row.node}: removed from the membership and no longer serving: stop it, or add it again")
@@ -278,7 +278,9 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         if row.incarnation and row.incarnation_shown and row.incarnation != row.incarnation_shown and not is_reported:
             notes.append(
                 f"{row.node}: its data directory ({row.incarnation_shown}) is not the recorded one "
-                f"({row.incarnation}), so it is refused: `replog member readmit {row.node}` readmits it as a learner"
+                f"({row.incarnation}), so it is refused until the leader readmits it as a learner. If that does not "
+                "happen, check that no second process has this id, and that the directory is from this cluster; "
+                f"without auto_readmit, run `replog member readmit {row.node}`"
             )
         if not row.answers:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
@@ -289,6 +291,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         for node, status in sorted(found.by_node.items())
         if (error := status.get("revocation_error"))
     ]
+    notes += [f"{node}: {low}" for node, status in sorted(found.by_node.items()) if (low := status.get("disk_low"))]
     silent = {row.node for row in rows if not row.answers}
     shut_out = {row.node for row in rows if row.shut_out_by_epoch}
     for node, status in sorted(found.by_node.items()):

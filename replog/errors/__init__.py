@@ -6,7 +6,7 @@
       OutcomeUnknown, LeaseLost, SessionExpired, HistoryCompacted, IndexUnknown
       CallerError       ConfigError, ProposalTooLarge, MembershipRefused, CommandFailed, ...
       PeerError         MalformedMessage, PeerRefused
-      OperatorError     PortTaken, ApplicationOutdated
+      OperatorError     PortTaken, ApplicationOutdated, LocalFailure
         BackupError     BackupCorrupt, BackupNotFound, BackupStoreFailed
         StorageError    DirectoryLocked, DiskFull, CommittedEntriesLost, ...
           WalError      WalDamaged, WalFailed, ...
@@ -28,6 +28,7 @@ from replog.errors.operators import (
     HardStateDamaged,
     IdentityMismatch,
     IncompatibleSchema,
+    LocalFailure,
     OperatorError,
     PortTaken,
     SnapshotDamaged,
@@ -114,6 +115,7 @@ __all__ = [
     "IncompatibleSchema",
     "IndexUnknown",
     "LeaseLost",
+    "LocalFailure",
     "MalformedMessage",
     "MembershipChangePending",
     "MembershipRefused",

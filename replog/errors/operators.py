@@ -43,6 +43,14 @@ class IncompatibleSchema(ApplicationOutdated):
         super().__init__(". ".join(problems))
 
 
+class LocalFailure(OperatorError):
+    """Raise this from a state machine whose own disk or database has failed on this node.
+
+    Other nodes may well apply the command, so the error must not become its result. The node stops
+    instead. Fix the cause and restart it; it then applies the command again.
+    """
+
+
 class StorageError(OperatorError):
     """Base class of errors of the data directory or its disk. The message names the path."""
 
@@ -89,7 +97,7 @@ class IdentityMismatch(StorageError):
 class HardStateDamaged(StorageError):
     """The `hard_state` file (term and vote) is missing, corrupt or older than the log.
 
-    Move the data directory aside, and let the node rejoin as a learner.
+    Run `replog reset` on the data directory, and the node rejoins as a learner.
     """
 
 
@@ -106,7 +114,7 @@ class DirectoryCopied(StorageError):
             f"{path}: this is a copy of the data directory of {node_id}, its only known voter. "
             f"If {node_id} has not run elsewhere since, and its cluster has not grown: "
             f"`replog moved {quote(path)} --yes`. "
-            f"Otherwise move it aside, start {node_id} without initial_members, and add it as a learner"
+            f"Otherwise run `replog reset {quote(path)} --yes`, and start {node_id} without initial_members"
         )
 
 
@@ -130,14 +138,16 @@ class FormatUnknown(StorageError):
 class CommittedEntriesLost(StorageError):
     """The log is missing entries that were durable.
 
-    Restore the data directory, or move it aside and let the node rejoin as a learner.
+    Restore the data directory, or run `replog reset` on it, and the node rejoins as a learner.
     """
 
 
 class DiskFull(StorageError):
-    """The disk is full or the quota is exceeded. The failed write was not acknowledged.
+    """The disk is full, nearly full, or over its quota. The write was not acknowledged.
 
-    Free some space, then restart the node or reopen the log.
+    From a proposal, it means that nothing was appended. The cluster still serves reads and commands
+    that free space, and accepts writes again once data is deleted or space is added. A stand-alone
+    log must be reopened.
     """
 
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Final
 
-from replog.kv.commands import OTHER, InvalidCommand, Transaction, decode_command
+from replog.kv.commands import OTHER, Adopt, Grant, InvalidCommand, Put, Transaction, decode_command
 from replog.kv.errors import TooManyOperations
 from replog.kv.transactions import check_limits
 
@@ -38,6 +38,20 @@ def _screened(payload: bytes) -> bytes:
     except TooManyOperations as error:
         return _REFUSAL_HEAD.pack(_REFUSAL, error.limit) + error.parts.encode()
     return payload
+
+
+def frees_space(payload: bytes) -> bool:
+    """Whether a command is accepted on a nearly full disk: it adds no keys or leases."""
+    try:
+        return payload.startswith(_REFUSAL) or not _adds_data(decode_command(payload))
+    except InvalidCommand:
+        return False
+
+
+def _adds_data(command: object) -> bool:
+    if isinstance(command, Transaction):
+        return any(map(_adds_data, (*command.success, *command.failure)))
+    return isinstance(command, Put | Grant | Adopt)
 
 
 def error_of(payload: bytes, undecodable: InvalidCommand, cluster_version: int) -> Exception:

@@ -345,6 +345,16 @@ class KeyValueStore(BuiltInStateMachine):
     def set_cluster_version(self, version: int) -> None:
         self.cluster_version = version
 
+    def frees_space(self, command: bytes) -> bool:
+        """See `StateMachine.frees_space`."""
+        return screening.frees_space(command)
+
+    def _shed(self) -> bool:
+        with self.changing:
+            is_pending = self.versions.hurry()
+            self.versions.clean(_IDLE_WRITES)
+        return is_pending
+
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         return screening.screen(payloads)
 

@@ -52,6 +52,7 @@ from replog.statemachine import StateMachine
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage, Write
+from replog.text.escaping import quote
 from replog.types import Index, Numbers
 from replog.validation.arguments import SECONDS_MAX, check_seconds
 
@@ -143,8 +144,8 @@ class Group:
         directory, node = self.config.directory, self.config.node_id
         return (
             f"the snapshot in {directory} may be from another state machine than {machine_name(self.state_machine)}. If"
-            f" the node has the right one now, and other members hold the data: move {directory} aside, start {node}"
-            f" without it, and readmit it with `replog member readmit {node}`"
+            f" the node has the right one now, and other members hold the data: run `replog reset {quote(directory)}"
+            f" --yes` and start {node} again"
         )
 
     def connect(self, replica: Replica, host: Host, observers: Sequence[Observer]) -> Owner:

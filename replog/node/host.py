@@ -114,6 +114,10 @@ class Host:
             joining=lambda: replica.core.last_index == 0,
             expected_incarnation=replica.incarnations.expected,
             on_incarnation_seen=replica.incarnations.seen,
+            roster=replica.incarnations.roster,
+            on_roster_seen=replica.incarnations.presented,
+            is_related=replica.incarnations.is_related,
+            on_replacement_seen=replica.readmission.answered,
             on_log_seen=replica.bootstrap.log_seen,
             on_epoch_seen=replica.epoch_guard.epoch_seen,
             promises=replica.process_runs.own,
@@ -361,5 +365,6 @@ class Host:
             deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,
             status_pages=self._status_page.watchers,
             divergences=replica.state_repair.divergences,
+            commands_refused_for_disk=replica.space.refused,
             state_repairs=replica.state_repair.repaired,
         )

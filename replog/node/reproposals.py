@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from replog.client.client import ReplogClient
-from replog.errors import Busy, NodeStopped, Unavailable
+from replog.errors import Busy, DiskFull, NodeStopped, Unavailable
 from replog.node.driver.waiters import error_of
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
@@ -57,7 +57,7 @@ class Reproposer:
         """Retry commands that may be committed. Their numbers make this exactly-once."""
         try:
             results = await self._propose_numbered(commands, numbers)
-        except (Unavailable, NodeStopped, Busy) as error:
+        except (Unavailable, NodeStopped, Busy, DiskFull) as error:
             raise interrupted from error  # `error` would claim that nothing was appended
         for result in results:
             if isinstance(result, Refusal):  # the result of `apply` is lost, or there will be none

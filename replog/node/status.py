@@ -115,6 +115,10 @@ class NodeStatus:
     """An upper bound on the age of the state; None if unknown."""
     disk_stalls: bool = False
     """A write has been pending for longer than an election timeout."""
+    disk_free_bytes: int | None = None
+    """The free space on the data directory's filesystem, without the reserve; None if unknown."""
+    disk_low: str = ""
+    """Why the disk is too full for ordinary writes; otherwise empty."""
     repairs: tuple[Repair, ...] = ()
     """The latest repairs since the node started. Each is a reason to check the machine."""
     repair_counts: Mapping[str, int] = field(default_factory=dict)
@@ -191,6 +195,8 @@ def describe(
         leaderless_seconds=replica.core.leaderless_ticks * tick_seconds,
         staleness_seconds=staleness if math.isfinite(staleness) else None,
         disk_stalls=owner.disk.stalls,
+        disk_free_bytes=replica.space.measured.free_bytes if replica.space.measured is not None else None,
+        disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
         repairs=(*repairs, *replica.repairs.recent),
         repair_counts=dict(Counter(repair.kind for repair in repairs) + replica.repairs.counts),
         application_failures=tuple(
@@ -220,6 +226,8 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
     replica = owner.replica
     if owner.failure is not None:
         return f"failed: {owner.failure}"
+    if owner.disk.stalls and owner.disk.full is not None:
+        return f"disk full: {owner.disk.full}"
     if owner.disk.stalls:
         return "disk stalled: a write has taken longer than an election timeout"
     if replica.epoch_guard.epoch:

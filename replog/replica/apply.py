@@ -65,6 +65,8 @@ class Applier:
         self.pending = PendingProposals()
         self.new_digests: list[tuple[Index, bytes]] = []
         """Unreported digests of completed intervals, as (last index, digest)."""
+        self.new_failures: list[Index] = []
+        """Unreported commands that failed (`replog.replica.outcomes`)."""
         self.sessions = application.sessions
         self._application = application
         self._entries = entries
@@ -215,6 +217,7 @@ class Applier:
         for index, result in enumerate(results, first):
             if isinstance(result, CommandError):
                 self.sessions.without_effect.add(index)
+                self.new_failures.append(index)
 
     def _apply_internal(self, index: Index, term: Term, kind: int, payload: bytes) -> None:
         """Apply an entry that is not a command."""

@@ -41,6 +41,8 @@ class Members:
         self._is_removed_by_log = self.removed
         self.announced: dict[str, str] | None = None
         """The addresses last given to the transport, or None if it needs an update."""
+        self._expected: dict[NodeId, int | None] = {}
+        """The incarnation that each peer had to present when the addresses were given."""
         self._node_id = node_id
         self._core = core
         self._incarnations = incarnations
@@ -79,6 +81,12 @@ class Members:
         """Update the transport's peers. They include removed nodes until those are notified."""
         moved = self._relocation.addresses
         addresses = {node: moved.get(node, member.address) for node, member in sorted(self._core.peers.items())}
+        before, self._expected = self._expected, {node: self._incarnations.expected(node) for node in addresses}
+        replaced = [node for node, number in self._expected.items() if before.get(node) not in (None, 0, number)]
+        if replaced:
+            # A connection is checked only in its handshake, so those of the old directory must end.
+            self.announced = {node: address for node, address in addresses.items() if node not in replaced}
+            yield SetPeers(self.announced)
         if addresses != self.announced:
             self.announced = addresses
             yield SetPeers(addresses)

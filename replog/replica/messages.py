@@ -52,9 +52,37 @@ class StateDigest(PeerMessage, frozen=True, kw_only=True):
     """8 bytes."""
 
 
-ReplicaMessage = SnapshotChunk | SnapshotChunkReply | SnapshotRequest | StateDigest
+class LowSpace(PeerMessage, frozen=True, kw_only=True):
+    """The sender's disk is nearly full (`replog.replica.disk_space`). It is repeated."""
+
+
+class OutcomeQuery(PeerMessage, frozen=True, kw_only=True):
+    """The commands at these indexes failed on the sender (`replog.replica.outcomes`)."""
+
+    indexes: tuple[Index, ...]
+
+
+class OutcomeReply(PeerMessage, frozen=True, kw_only=True):
+    """How those commands ended on the sender. It leaves out those that it has not applied yet."""
+
+    succeeded: tuple[Index, ...]
+    failed: tuple[Index, ...]
+    forgotten: tuple[Index, ...]
+
+
+ReplicaMessage = (
+    LowSpace | OutcomeQuery | OutcomeReply | SnapshotChunk | SnapshotChunkReply | SnapshotRequest | StateDigest
+)
 """Messages that the replica handles without the core."""
-REPLICA_MESSAGES: Final = (SnapshotChunk, SnapshotChunkReply, SnapshotRequest, StateDigest)
+REPLICA_MESSAGES: Final = (
+    LowSpace,
+    OutcomeQuery,
+    OutcomeReply,
+    SnapshotChunk,
+    SnapshotChunkReply,
+    SnapshotRequest,
+    StateDigest,
+)
 """The same as a tuple, because `isinstance` is three times slower with a union."""
 Message = CoreMessage | ReplicaMessage
 """Any message between nodes."""

@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from replog.errors import ReplogError
 from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, InstallSnapshot
+from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, Observe
 from replog.replica.events import MessageRejected
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.state_repair import StateRepair
-from replog.replica.messages import ReplicaMessage, SnapshotChunk, StateDigest
+from replog.replica.messages import LowSpace, OutcomeQuery, OutcomeReply, ReplicaMessage, SnapshotChunk, StateDigest
+from replog.replica.outcomes import Outcomes
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
 from replog.types import Index
@@ -25,12 +27,16 @@ class PeerMessages:
         restorer: Restorer,
         state_repair: StateRepair,
         quarantine: Quarantine,
+        space: SpaceGuard,
+        outcomes: Outcomes,
     ) -> None:
         self._core = core
         self._snapshots = snapshots
         self._restorer = restorer
         self._state_repair = state_repair
         self._quarantine = quarantine
+        self._space = space
+        self._outcomes = outcomes
         self.rejected = 0
         """The number of messages that violated the protocol."""
 
@@ -46,6 +52,17 @@ class PeerMessages:
         """Handle a snapshot or digest message."""
         if isinstance(message, StateDigest):
             yield from self._state_repair.receive(message, applied_index)
+            yield from self._quarantine.stop_reads()
+            return
+        if isinstance(message, LowSpace):
+            self._space.peer_is_low(message.source)
+            return
+        if isinstance(message, OutcomeQuery):
+            if self._quarantine.reason() is None:
+                yield from self._outcomes.answer(message)
+            return
+        if isinstance(message, OutcomeReply):
+            yield from self._outcomes.receive(message)
             yield from self._quarantine.stop_reads()
             return
         arrived: list[SnapshotChunk] = []

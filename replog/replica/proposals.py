@@ -14,10 +14,11 @@ from itertools import chain
 from typing import Final
 
 from replog.config import NodeConfig
-from replog.errors import Busy, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
+from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
 from replog.raft.core import RaftCore
 from replog.replica.apply import Applier
 from replog.replica.clock import Clock
+from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Fail, Waiter
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.inputs import Group
@@ -37,6 +38,7 @@ class Proposals:
         applier: Applier,
         quarantine: Quarantine,
         clock: Clock,
+        space: SpaceGuard,
     ) -> None:
         self._unapplied_entries_max = config.unapplied_entries_max
         self._group_bytes_max = config.uncommitted_bytes_max
@@ -48,6 +50,7 @@ class Proposals:
         self._applier = applier
         self._quarantine = quarantine
         self._clock = clock
+        self._space = space
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
         self._own = Numbers()
@@ -68,7 +71,11 @@ class Proposals:
         numbers = self._append_own(payloads)
         if isinstance(numbers, Numbers):
             self._applier.pending.add(self._core.last_index - len(payloads) + 1, waiters, numbers, payloads)
+        elif isinstance(numbers, DiskFull) and len(payloads) > 1:
+            for payload, waiter in zip(payloads, waiters, strict=True):  # some may free space
+                yield from self.propose([payload], [waiter])
         else:
+            self._space.refused += isinstance(numbers, DiskFull)
             yield Fail(waiters, numbers, payloads)
 
     def propose_groups(self, groups: Sequence[Group]) -> Iterator[Fail]:
@@ -102,6 +109,11 @@ class Proposals:
                 numbers = numbers._replace(settled=max([group[2].settled for group in groups if group[2] is not None]))
         taken = self._append_own(payloads) if numbers is None else self._append_numbered(payloads, numbers)
         if not isinstance(taken, Numbers):
+            if isinstance(taken, DiskFull) and len(groups) > 1:
+                for group in groups:  # some may free space
+                    yield from self._propose_batch([group])
+                return
+            self._space.refused += len(payloads) * isinstance(taken, DiskFull)
             yield Fail([waiter for _, waiter, _ in groups], taken)
             return
         index, number = self._core.last_index - len(payloads) + 1, taken.first
@@ -159,8 +171,13 @@ class Proposals:
         if self.screen is not None and kind is EntryKind.COMMAND:
             payloads = self.screen(payloads)
         frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers)
+        size_bytes, space = frames.size_bytes, self._space
+        if size_bytes <= space.budget_bytes:
+            space.budget_bytes -= size_bytes
+        elif kind is EntryKind.COMMAND and (no_space := space.refusal(payloads, size_bytes)) is not None:
+            return no_space
         try:
-            core.propose(count=frames.count, size_bytes=frames.size_bytes, frames=frames)
+            core.propose(count=frames.count, size_bytes=size_bytes, frames=frames)
         except ReplogError as error:
             return error
         self._untold_batches += kind is EntryKind.COMMAND

@@ -20,11 +20,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
+    LocalFailure,
     NodeStopped,
     NotLeader,
     ProposalTooLarge,
@@ -37,6 +39,7 @@ from replog.replica.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.clock import Clock, grace_ms
+from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, Fail, Observe, Persist, Send
 from replog.replica.events import Fenced
 from replog.replica.guards.bootstrap import Bootstrap
@@ -45,6 +48,7 @@ from replog.replica.guards.incarnations import Incarnations
 from replog.replica.guards.process_runs import ProcessRuns
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.read_floor import ReadFloor
+from replog.replica.guards.readmission import Readmission
 from replog.replica.guards.slow_disk import SlowDisk
 from replog.replica.guards.state_digest import StateDigests
 from replog.replica.guards.state_repair import StateRepair
@@ -53,6 +57,7 @@ from replog.replica.log.entries import Entries
 from replog.replica.log.history import History
 from replog.replica.members import Members
 from replog.replica.messages import REPLICA_MESSAGES
+from replog.replica.outcomes import Outcomes
 from replog.replica.peer_messages import PeerMessages
 from replog.replica.pending.reads import PendingReads
 from replog.replica.proposals import Proposals
@@ -65,7 +70,8 @@ from replog.replica.snapshots.restorer import Restorer
 from replog.replica.start import base_membership, initial_applied_index, membership_at, newest_time, start_core
 from replog.statemachine import StateMachine
 from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
-from replog.types import Index, SnapshotMeta, Time
+from replog.storage.repairs import RepairKind
+from replog.types import Index, NodeId, SnapshotMeta, Time
 
 _APPLIED_LATER_MAX: Final = 4_096
 """The committed entries that may be deferred to the next tick: about one turn's worth."""
@@ -110,14 +116,15 @@ class Replica:
         self.bootstrap = Bootstrap(self.core, election_timeout_ticks_max=config.cluster.election_timeout_ticks_max)
         self.epoch_guard = EpochGuard(self.core, found.epoch)
         self._shut_out_reported = False
-        self.incarnations = Incarnations(self.core, config.node.node_id, found.incarnation)
+        base = base_membership(config.cluster, found)
+        recovered = (base, *dict(found.memberships).values())
+        self.incarnations = Incarnations(self.core, config.node.node_id, found.incarnation, recovered)
         self.process_runs = ProcessRuns(self.core, found, tick_ms=config.cluster.tick_ms)
         digests = StateDigests(config.node.node_id, applied_index, interval_entries=config.cluster.state_digest_entries)
         self._clock = Clock(newest_time(storage), self.application.sessions.time, grace_ms=grace_ms(config.cluster))
         self._grace_ticks = grace_ms(config.cluster) // config.cluster.tick_ms
         self._read_floor = ReadFloor(self.core, found, config.cluster)
         self._entries = Entries(config.node, storage, frame_codec, self._clock)
-        base = base_membership(config.cluster, found)
         membership = membership_at(applied_index, base, found.memberships)
         self._applier = Applier(self.application, self._entries, digests, applied_index, membership)
         self.history = History(storage, self._entries, self._applier)
@@ -146,7 +153,29 @@ class Replica:
             self._clock,
             self._read_floor,
         )
-        self._proposals = Proposals(config.node, self.core, self._entries, self._applier, self.quarantine, self._clock)
+        self.space = SpaceGuard(
+            config.cluster,
+            config.node,
+            self.core,
+            getattr(storage, "space", None),
+            self.snapshots,
+            self.application,
+            understands=self._knows_version_4,
+            report=partial(self.repairs.report, RepairKind.DISK_LOW),
+        )
+        self._outcomes = Outcomes(
+            config.node.node_id,
+            self.core,
+            self._applier,
+            self.state_repair,
+            getattr(storage, "suspects", None),
+            is_durable=type(state_machine).durable_index is not StateMachine.durable_index,
+            understands=self._knows_version_4,
+        )
+        self._restorer.on_restored = self._outcomes.restored
+        self._proposals = Proposals(
+            config.node, self.core, self._entries, self._applier, self.quarantine, self._clock, self.space
+        )
         self.announcer = Announcer(config.node, self.core, storage, self.application, self._applier, self._proposals)
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
         self.relocation = Relocation(self.core, config.node.node_id, found.moved_addresses)
@@ -156,8 +185,9 @@ class Replica:
             self.incarnations,
             self._pending_reads,
             self.relocation,
-            (base, *dict(found.memberships).values()),
+            recovered,
         )
+        self.readmission = Readmission(config.cluster, config.node, self.core, self.announcer.is_connected)
         self.read_rounds = ReadRounds(
             self.core, self._pending_reads, self._applier, self.epoch_guard, self.process_runs, self.quarantine
         )
@@ -165,8 +195,11 @@ class Replica:
         self._applies_later = False
         """The last turn only handled a single append, and deferred applying to the next tick."""
         self._peer_messages = PeerMessages(
-            self.core, self.snapshots, self._restorer, self.state_repair, self.quarantine
+            self.core, self.snapshots, self._restorer, self.state_repair, self.quarantine, self.space, self._outcomes
         )
+
+    def _knows_version_4(self, node: NodeId) -> bool:
+        return self.announcer.knows_version_4(node)
 
     # -- state ------------------------------------------------------------------------------------
 
@@ -278,6 +311,8 @@ class Replica:
         if inputs.wants_commits is not self._wants_commits:
             self._wants_commits = inputs.wants_commits
             core.want_commits(wanted=inputs.wants_commits)
+        if self.space.is_tight:
+            inputs.messages = self.space.fitting(inputs.messages)
         if len(inputs.messages) == 1 and type(inputs.messages[0]) is AppendEntries:
             yield from self._append_next(inputs)
             is_awaited = self._wants_commits or self._pending_reads
@@ -298,6 +333,7 @@ class Replica:
             yield from self._pending_reads.release(applier.applied_index, core)
         if inputs.ticks:
             yield from self._keep_read_floor(inputs.now_ticks)
+            yield from self.space.tick(inputs.now_ticks, applier.applied_index)
 
     def _keep_read_floor(self, now_ticks: int) -> Iterator[Effect]:
         floor, applied_index = self._read_floor, self.applied_index
@@ -390,6 +426,10 @@ class Replica:
             yield from self.relocation.tick(self.applied_index, self._applier.membership)
         yield from self.members.announce()
         self.bootstrap.tick(now_ticks)
+        if (readmitted := self.readmission.tick(now_ticks)) is not None:
+            text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
+            self.repairs.report(RepairKind.MEMBER_READMITTED, text)
+        yield from self._outcomes.tick(now_ticks)
         yield from self.state_repair.tick(now_ticks, self.snapshots.index)
         if self.quarantine.is_restore_due(now_ticks) and self.snapshots.meta is not None:
             yield from self._restorer.restore(self.snapshots.meta)
@@ -435,6 +475,8 @@ class Replica:
         applier = self._applier
         yield from applier.apply_some()
         self.core.applied(max(applier.applied_index, self.core.applied_index))
+        if applier.new_failures:
+            self._outcomes.note_failures()
         if applier.new_digests:
             digests, applier.new_digests = applier.new_digests, []
             yield from self.state_repair.report(digests, applier.applied_index)
@@ -448,6 +490,12 @@ class Replica:
 
     def close(self, error: ReplogError) -> Iterator[Fail]:
         """Fail all waiters when the node stops. Pending proposals have an unknown outcome."""
+        self._outcomes.note_failures()
+        self._outcomes.save()
+        if isinstance(error.__cause__, LocalFailure):
+            self.repairs.report(
+                RepairKind.LOCAL_FAILURE, f"stopped after index {self.applied_index}: {error.__cause__}"
+            )
         for effect in self._applier.pending.interrupt("the node stopped before the command was committed here"):
             effect.error.__cause__ = error
             yield effect

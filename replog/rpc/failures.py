@@ -11,6 +11,7 @@ from replog.errors import (
     Busy,
     CommandFailed,
     DeadlineExceeded,
+    DiskFull,
     HistoryCompacted,
     IndexUnknown,
     MalformedMessage,
@@ -41,6 +42,7 @@ _PLAIN: tuple[tuple[type[ReplogError], pb.Failure.Code], ...] = (
     (PermissionDenied, _Code.PERMISSION_DENIED),
     (OutcomeUnknown, _Code.OUTCOME_UNKNOWN),
     (UnknownCall, _Code.UNKNOWN_CALL),
+    (DiskFull, _Code.DISK_FULL),
 )
 """Errors that carry only a message."""
 

@@ -15,7 +15,7 @@ class Envelope(_message.Message):
     def __init__(self, hello: _Optional[_Union[Hello, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("version", "cluster_id", "fingerprint", "members_fingerprint", "source", "target", "incarnation", "epoch", "address", "joining", "promises", "oldest_version", "state_machine", "commands", "cluster_version_max")
+    __slots__ = ("version", "cluster_id", "fingerprint", "members_fingerprint", "source", "target", "incarnation", "epoch", "address", "joining", "promises", "oldest_version", "state_machine", "commands", "cluster_version_max", "roster")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
@@ -31,6 +31,7 @@ class Hello(_message.Message):
     STATE_MACHINE_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
+    ROSTER_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
     fingerprint: str
@@ -46,7 +47,8 @@ class Hello(_message.Message):
     state_machine: str
     commands: bytes
     cluster_version_max: int
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: _Optional[bool] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ...) -> None: ...
+    roster: Roster
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
 
 class Promises(_message.Message):
     __slots__ = ("run", "run_keys", "term", "last_index")
@@ -60,6 +62,16 @@ class Promises(_message.Message):
     last_index: int
     def __init__(self, run: _Optional[int] = ..., run_keys: _Optional[_Iterable[int]] = ..., term: _Optional[int] = ..., last_index: _Optional[int] = ...) -> None: ...
 
+class Roster(_message.Message):
+    __slots__ = ("term", "index", "known")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    index: int
+    known: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., known: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class Notice(_message.Message):
     __slots__ = ("accepted", "refused")
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
@@ -69,7 +81,7 @@ class Notice(_message.Message):
     def __init__(self, accepted: _Optional[_Union[Accepted, _Mapping]] = ..., refused: _Optional[_Union[Refused, _Mapping]] = ...) -> None: ...
 
 class Accepted(_message.Message):
-    __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises", "cluster_version_max")
+    __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises", "cluster_version_max", "roster")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -77,6 +89,7 @@ class Accepted(_message.Message):
     JOINING_FIELD_NUMBER: _ClassVar[int]
     PROMISES_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
+    ROSTER_FIELD_NUMBER: _ClassVar[int]
     version: int
     node: str
     incarnation: int
@@ -84,7 +97,8 @@ class Accepted(_message.Message):
     joining: bool
     promises: Promises
     cluster_version_max: int
-    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: _Optional[bool] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ...) -> None: ...
+    roster: Roster
+    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
 
 class Refused(_message.Message):
     __slots__ = ("field", "found", "expected", "incarnation")
@@ -99,7 +113,7 @@ class Refused(_message.Message):
     def __init__(self, field: _Optional[str] = ..., found: _Optional[str] = ..., expected: _Optional[str] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest")
+    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "low_space", "outcome_query", "outcome_reply")
     TERM_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -116,6 +130,9 @@ class Message(_message.Message):
     SNAPSHOT_CHUNK_REPLY_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_REQUEST_FIELD_NUMBER: _ClassVar[int]
     STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    LOW_SPACE_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_QUERY_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_REPLY_FIELD_NUMBER: _ClassVar[int]
     term: int
     append_entries: AppendEntries
     append_entries_reply: AppendEntriesReply
@@ -132,7 +149,10 @@ class Message(_message.Message):
     snapshot_chunk_reply: SnapshotChunkReply
     snapshot_request: SnapshotRequest
     state_digest: StateDigest
-    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ...) -> None: ...
+    low_space: LowSpace
+    outcome_query: OutcomeQuery
+    outcome_reply: OutcomeReply
+    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., outcome_query: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., outcome_reply: _Optional[_Union[OutcomeReply, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_index", "prev_term", "committed_index", "frames")
@@ -160,7 +180,7 @@ class AppendEntriesReply(_message.Message):
     hint_term: int
     last_index: int
     wants_commit: bool
-    def __init__(self, match_index: _Optional[int] = ..., rejected_prev_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., last_index: _Optional[int] = ..., wants_commit: _Optional[bool] = ...) -> None: ...
+    def __init__(self, match_index: _Optional[int] = ..., rejected_prev_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., last_index: _Optional[int] = ..., wants_commit: bool = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("committed_index", "round", "confirmed_round", "newest_index", "echo", "waives_lease")
@@ -176,7 +196,7 @@ class Heartbeat(_message.Message):
     newest_index: int
     echo: int
     waives_lease: bool
-    def __init__(self, committed_index: _Optional[int] = ..., round: _Optional[int] = ..., confirmed_round: _Optional[int] = ..., newest_index: _Optional[int] = ..., echo: _Optional[int] = ..., waives_lease: _Optional[bool] = ...) -> None: ...
+    def __init__(self, committed_index: _Optional[int] = ..., round: _Optional[int] = ..., confirmed_round: _Optional[int] = ..., newest_index: _Optional[int] = ..., echo: _Optional[int] = ..., waives_lease: bool = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
     __slots__ = ("round", "clock")
@@ -194,7 +214,7 @@ class Campaign(_message.Message):
     last_index: int
     last_term: int
     transfer: bool
-    def __init__(self, last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., transfer: _Optional[bool] = ...) -> None: ...
+    def __init__(self, last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., transfer: bool = ...) -> None: ...
 
 class Vote(_message.Message):
     __slots__ = ("granted", "conditional")
@@ -202,7 +222,7 @@ class Vote(_message.Message):
     CONDITIONAL_FIELD_NUMBER: _ClassVar[int]
     granted: bool
     conditional: bool
-    def __init__(self, granted: _Optional[bool] = ..., conditional: _Optional[bool] = ...) -> None: ...
+    def __init__(self, granted: bool = ..., conditional: bool = ...) -> None: ...
 
 class SnapshotMeta(_message.Message):
     __slots__ = ("index", "term", "membership", "size_bytes", "cluster_version")
@@ -252,7 +272,7 @@ class SnapshotChunk(_message.Message):
     body_checksum: int
     done: bool
     requested: bool
-    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: _Optional[bool] = ..., requested: _Optional[bool] = ...) -> None: ...
+    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ...) -> None: ...
 
 class SnapshotChunkReply(_message.Message):
     __slots__ = ("snapshot_index", "snapshot_term", "next_offset", "refused")
@@ -279,3 +299,23 @@ class StateDigest(_message.Message):
     index: int
     digest: bytes
     def __init__(self, index: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
+
+class LowSpace(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class OutcomeQuery(_message.Message):
+    __slots__ = ("indexes",)
+    INDEXES_FIELD_NUMBER: _ClassVar[int]
+    indexes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, indexes: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class OutcomeReply(_message.Message):
+    __slots__ = ("succeeded", "failed", "forgotten")
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
+    succeeded: _containers.RepeatedScalarFieldContainer[int]
+    failed: _containers.RepeatedScalarFieldContainer[int]
+    forgotten: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, succeeded: _Optional[_Iterable[int]] = ..., failed: _Optional[_Iterable[int]] = ..., forgotten: _Optional[_Iterable[int]] = ...) -> None: ...

@@ -5,6 +5,8 @@
     lock                                    held while the node runs
     hard_state                              `replog.storage.hard_state`
     applied                                 `replog.storage.applied_mark`
+    reserve                                 `replog.storage.space`
+    suspects                                `replog.storage.suspects`
     addresses                               `replog.storage.moved_addresses`; only during a move
     wal/<20 digits>.wal                     `replog.wal`; sequence number = Raft index
     snapshots/<20 digits>-<term>.snap       `replog.storage.snapshots`
@@ -13,7 +15,8 @@
 snapshot installations cost more.
 
 A failed write or sync is permanent and never retried. Later writes raise the same error, and
-earlier data stays readable. Reopening the directory rereads it from disk.
+earlier data stays readable. Reopening the directory rereads it from disk, and so does `resume`
+after the disk was full.
 
 The steps of installing a received snapshot, and what a crash after each leaves::
 
@@ -28,15 +31,18 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from itertools import pairwise
 from typing import BinaryIO
 
+from replog import wal
 from replog.codec import decode_membership
 from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     DirectoryExposed,
     DiskFull,
+    HardStateDamaged,
     MalformedMessage,
     StorageError,
     StorageFailed,
@@ -48,6 +54,7 @@ from replog.storage.batches import append_several
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed
 from replog.storage.interface import Recovered, Write
+from replog.storage.lost_hard_state import replace_hard_state
 from replog.storage.opening import (
     SNAPSHOT_DIRECTORY,
     WAL_DIRECTORY,
@@ -58,8 +65,10 @@ from replog.storage.opening import (
     open_directory,
     wal_options,
 )
-from replog.storage.repairs import Repair, log_repairs, restored, snapshot_repair, with_remedy
+from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.snapshots.files import storage_error
+from replog.storage.space import DirectorySpace, fitted
+from replog.storage.suspects import SuspectsFile
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWriter
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
@@ -89,6 +98,8 @@ class DiskStorage:
         opened: Opened,
         codec: EntryFrameCodec,
         draw_incarnation: Callable[[], int],
+        node: NodeConfig | None = None,
+        repairs: tuple[Repair, ...] = (),
     ) -> None:
         """Use `open`."""
         self.directory = directory
@@ -124,7 +135,13 @@ class DiskStorage:
             moved_addresses=opened.moved_addresses,
         )
         self._draw_incarnation = draw_incarnation
-        self._repairs = tuple(log_repairs(self._log.recovery, self.recovered.maybe_promised))
+        if stored.corruption:
+            text = f"{stored.corruption}; rewrote it from its intact copy. Check the disk."
+            repairs += (Repair(RepairKind.HARD_STATE_REPAIRED.value, text),)
+        self._repairs = (*repairs, *log_repairs(self._log.recovery, self.recovered.maybe_promised))
+        node = node or NodeConfig(node_id=stored.node_id, data_dir=directory)
+        self.space = DirectorySpace(fs, directory, node, self._snapshots, lambda: self._log)
+        self.suspects = SuspectsFile(fs, directory)
         self._restored = (
             [restored(directory, stored.node_id, stored.copied_from, stored.incarnation)] if stored.copied_from else []
         )
@@ -161,11 +178,16 @@ class DiskStorage:
             raise storage_error(error, f"{directory}: opening the data directory") from error
         lock = lock_directory(fs, directory)
         try:
-            options = wal_options(cluster, node, prepare_next=prepare_segments)
-            opened = open_directory(
-                fs, directory, cluster, node, options, draw_incarnation, draw_run_key, check_snapshot
-            )
-            return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation)
+            options = wal_options(cluster, fitted(fs, directory, node), prepare_next=prepare_segments)
+            arguments = (fs, directory, cluster, node, options, draw_incarnation)
+            open_parts = partial(open_directory, *arguments, draw_run_key, check_snapshot)
+            repairs: tuple[Repair, ...] = ()
+            try:
+                opened = open_parts()
+            except HardStateDamaged as damage:
+                repairs = (replace_hard_state(*arguments, damage),)
+                opened = open_parts()
+            return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation, node, repairs)
         except (StorageError, OSError) as error:
             lock.release()
             named = (
@@ -240,6 +262,32 @@ class DiskStorage:
         except StorageError as error:
             self._failure = self._failure or error
             raise
+
+    def resume(self, write: Write) -> None:
+        """After `persist(write)` raised `DiskFull`: make room for it, and allow it to be repeated.
+
+        The log is reopened without preallocation, and what it has of `write` is truncated, since
+        that may not be on the disk. Raises `DiskFull` if even that fails, or a permanent error.
+        """
+        if not isinstance(self._failure, DiskFull):
+            self._check()
+            return
+        self.space.release(write.size_bytes)
+        try:
+            if (failed := self._log).failure is not None:
+                failed.close()
+                options, durable = replace(failed.options, preallocate_bytes=0), failed.durable_sequence
+                self._log = wal.open(
+                    failed.directory, options, sync=wal.NoSync(), durable_sequence=durable, fs=self._fs
+                )
+                first = next((frames.first_index for frames in write.frames if frames.kinds), None)
+                if first is not None and self.first_index <= first <= self.last_index:
+                    self._log.truncate_behind(first - 1)
+                self._segment_count = self._log.segment_count
+        except StorageError as error:
+            self._failure = error
+            raise
+        self._failure = None
 
     def _persist_note(self, write: Write) -> None:
         """Write metadata that only serves to detect a later data loss.

@@ -11,9 +11,14 @@
     | met: count u8, each: length u8, node id | incarnation u64 | run u64 | key u32 |
     | CRC-32 of all preceding bytes u32 |                     end of file
 
+From cluster version 4 on, the file holds that record twice, so that one corrupt sector loses
+nothing. Each is padded with zeros before its checksum to a whole number of sectors::
+
+    | record | record | CRC-32 of both u32 |
+
 The file is replaced atomically (write `hard_state.tmp`, sync, rename, sync the directory). An
-invalid file is therefore corrupt, and is refused rather than reconstructed: a node that forgot its
-vote could vote twice in one term.
+invalid record is therefore corrupt. If no valid one is left, the node must not vote again under its
+incarnation (`replog.storage.lost_hard_state`).
 
 `durable` detects the loss of the log's tail, which the log cannot detect itself. It is raised
 occasionally (at rollover, compaction and clean close), and lowered before any deliberate
@@ -31,12 +36,13 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from replog.cluster_version import VERSION_2, check_supported
-from replog.errors import FormatUnknown, HardStateDamaged
-from replog.filesystem import FileSystem, file_number, join, write_all
+from replog.cluster_version import VERSION_2, VERSION_4, check_supported
+from replog.errors import DiskFull, FormatUnknown, HardStateDamaged
+from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join, write_all
 from replog.storage.interface import Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.snapshots.files import storage_error
@@ -58,6 +64,7 @@ _MET: Final = struct.Struct("<QQI")
 _CHECK: Final = struct.Struct("<I")
 _FILE_BYTES_MIN: Final = _FIXED.size + 1 + 3 + 1 + _CHECK.size
 _FILE_BYTES_MAX: Final = _FILE_BYTES_MIN + KEYS_MAX * _KEY.size + 3 * 255 + MET_MAX * (256 + _MET.size)
+_RECORD_BYTES_MAX: Final = _FILE_BYTES_MAX + SECTOR_BYTES
 _READ_BYTES_MAX: Final = 1 << 20
 """The file of a newer release may be longer than `_FILE_BYTES_MAX`."""
 
@@ -88,6 +95,8 @@ class StoredHardState:
     """No entry or snapshot in the directory has a higher one. Raised before either is written."""
     is_copy: bool = field(default=False, compare=False)
     """Whether the file that was loaded is a copy of the one that was stored."""
+    corruption: str = field(default="", compare=False)
+    """What was wrong with the file that was loaded, if one of its records was still valid."""
 
 
 def encode(state: StoredHardState, number: int = 0) -> bytes:
@@ -113,7 +122,17 @@ def encode(state: StoredHardState, number: int = 0) -> bytes:
     texts = map(_text, (state.hard_state.vote or "", state.cluster_id, state.node_id))
     met = [_text(one.node) + _MET.pack(one.incarnation, one.run.number, one.run.keys[0]) for one in state.met]
     head = fixed + keys + b"".join(texts) + bytes((len(met),)) + b"".join(met)
-    return head + _CHECK.pack(zlib.crc32(head))
+    if state.cluster_version < VERSION_4:
+        return _with_checksum(head)
+    return _with_checksum(2 * _with_checksum(head + bytes(-(len(head) + _CHECK.size) % SECTOR_BYTES)))
+
+
+def _with_checksum(data: bytes) -> bytes:
+    return data + _CHECK.pack(zlib.crc32(data))
+
+
+def _is_intact(data: bytes) -> bool:
+    return data == _with_checksum(data[: -_CHECK.size])
 
 
 def _text(text: str) -> bytes:
@@ -149,7 +168,7 @@ def _other_version(data: bytes) -> int | None:
     if len(data) <= _BEGINNING.size + _CHECK.size:
         return None
     magic, version = _BEGINNING.unpack_from(data)
-    is_whole = _CHECK.unpack_from(data, len(data) - _CHECK.size)[0] == zlib.crc32(data[: -_CHECK.size])
+    is_whole = _is_intact(data)
     return version if magic == MAGIC and version not in (_WITHOUT_CLUSTER_VERSION, VERSION) and is_whole else None
 
 
@@ -158,10 +177,19 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
     other = _other_version(data)
     if other is not None:
         raise FormatUnknown(path, other, VERSION)
+    half, rest = divmod(len(data) - _CHECK.size, 2)
+    if half > 0 and not rest and not half % SECTOR_BYTES:
+        for record in filter(_is_intact, (data[:half], data[half : 2 * half])):
+            state = _decode_record(record, path, number)
+            return state if _is_intact(data) else replace(state, corruption=f"{path}: checksum mismatch")
+    return _decode_record(data, path, number)
+
+
+def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
     if len(data) < _FILE_BYTES_MIN:
         raise HardStateDamaged(f"{path}: file is truncated ({len(data)} bytes)")
-    if len(data) > _FILE_BYTES_MAX:
-        raise HardStateDamaged(f"{path}: file is larger than {_FILE_BYTES_MAX} bytes")
+    if len(data) > _RECORD_BYTES_MAX:
+        raise HardStateDamaged(f"{path}: file is larger than {_RECORD_BYTES_MAX} bytes")
     magic, version, cluster_version, *numbers = _FIXED.unpack_from(data)
     term, incarnation, epoch, durable, promised, index, index_term, copied, stored_number, run = numbers
     if magic != MAGIC:
@@ -184,8 +212,9 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
             met.append(PeerRun(node, its_incarnation, Run(its_run, (its_key,))))
     except (IndexError, struct.error):
         raise HardStateDamaged(f"{path}: a field extends past the end of the file") from None
+    padding = data[fields.position : -_CHECK.size]
     if (
-        fields.position != len(data) - _CHECK.size
+        (any(padding) if cluster_version >= VERSION_4 else padding)
         or len(keys) > KEYS_MAX
         or (version != VERSION and cluster_version)
         or not incarnation
@@ -315,8 +344,12 @@ class HardStateFile:
         self._met_later.clear()
 
     def record_durable(self, last_index: Index) -> None:
-        """Record that the log is durable up to `last_index`, so that a later loss is detected."""
-        self.write(replace(self.state, durable_index=last_index), last_index)
+        """Record that the log is durable up to `last_index`, so that a later loss is detected.
+
+        On a full disk the older bound stays. It is still true, and compaction must not fail.
+        """
+        with suppress(DiskFull):
+            self.write(replace(self.state, durable_index=last_index), last_index)
 
     def record_cluster_version(self, version: int, last_index: Index) -> None:
         """Call it before an entry that raises the cluster version is written."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from replog.types import Index, NodeId, Term
+from replog.types import EntryId, Index, NodeId, Term
 
 
 class Run(NamedTuple):
@@ -46,3 +46,12 @@ class DurableHistory(NamedTuple):
     term: Term = 0
     last_index: Index = 0
     """The highest index that it holds or may have acknowledged."""
+
+
+class Roster(NamedTuple):
+    """What a node's log says about incarnations; see `replog.replica.guards.incarnations`."""
+
+    recorded_at: EntryId
+    """Its last committed entry, if the membership there records its own incarnation; else zeros."""
+    known: tuple[int, ...] = ()
+    """The incarnations of present and former members."""

@@ -36,6 +36,12 @@ class RepairKind(Enum):
     SNAPSHOT_DAMAGED = "snapshot_damaged"
     SNAPSHOT_UNREADABLE = "snapshot_unreadable"
     DIRECTORY_RESTORED = "directory_restored"
+    HARD_STATE_REPAIRED = "hard_state_repaired"
+    HARD_STATE_REPLACED = "hard_state_replaced"
+    MEMBER_READMITTED = "member_readmitted"
+    DISK_LOW = "disk_low"
+    DISK_FULL = "disk_full"
+    LOCAL_FAILURE = "local_failure"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +88,7 @@ def restored(directory: str, node_id: str, former: int, incarnation: int) -> Rep
         f"{directory}: this is a copy of the data directory {former} of {node_id}, "
         "and may lack votes and entries that the original acknowledged. "
         f"Its incarnation is now {incarnation}, which its peers refuse "
-        f"until `replog member readmit {node_id}` takes it back as a learner. "
+        f"until the leader or `replog member readmit {node_id}` takes it back as a learner. "
         "If it was moved while the node was stopped and no other copy has run since: "
         "stop the node and run `replog moved DIR --yes`."
     )
@@ -98,11 +104,10 @@ def with_remedy(error: StorageError, directory: str, node_id: str) -> StorageErr
     is_unreadable = isinstance(error, StorageFailed) and isinstance(cause, OSError) and is_medium_error(cause)
     if not is_unreadable and not isinstance(error, HardStateDamaged | CommittedEntriesLost | WalDamaged):
         return error
-    here, aside = quote(directory), quote(directory.rstrip("/") + ".damaged")
+    here = quote(directory)
     way = (
-        f"nothing was changed. To recover, move the directory aside (mv {here} {aside}), "
-        f"start {node_id} again, and run "
-        f"`replog member readmit {node_id}`. If a majority of the nodes is lost: `replog recover {here}`"
+        f"nothing was changed. To recover, run `replog reset {here} --yes` and start {node_id} again. "
+        f"If a majority of the nodes is lost: `replog recover {here}`"
     )
     if isinstance(error, WalFormatUnknown):
         way = f"if no newer release wrote it, the header is corrupt, and {way}"

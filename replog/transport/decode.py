@@ -10,7 +10,7 @@ here: value ranges, consistent terms and size limits. Checks that depend on the 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -31,13 +31,17 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.replica.messages import (
+    LowSpace,
     Message,
+    OutcomeQuery,
+    OutcomeReply,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
     StateDigest,
 )
 from replog.rpc import raft_pb2 as pb
+from replog.storage.suspects import FAILED_MAX
 from replog.transport.compact import SHORT_KINDS, CompactGateway
 from replog.transport.fields import (
     check_position,
@@ -237,6 +241,29 @@ class Gateway(CompactGateway):
             digest=reported.digest,
         )
 
+    def _low_space(self, _message: pb.Message, term: Term) -> LowSpace:
+        return LowSpace(source=self.source, target=self.target, term=term)
+
+    def _outcome_query(self, message: pb.Message, term: Term) -> OutcomeQuery:
+        indexes = self._indexes("outcome_query", "indexes", message.outcome_query.indexes)
+        return OutcomeQuery(source=self.source, target=self.target, term=term, indexes=indexes)
+
+    def _outcome_reply(self, message: pb.Message, term: Term) -> OutcomeReply:
+        kind, reply = "outcome_reply", message.outcome_reply
+        return OutcomeReply(
+            source=self.source,
+            target=self.target,
+            term=term,
+            succeeded=self._indexes(kind, "succeeded", reply.succeeded),
+            failed=self._indexes(kind, "failed", reply.failed),
+            forgotten=self._indexes(kind, "forgotten", reply.forgotten),
+        )
+
+    def _indexes(self, kind: str, field: str, indexes: Sequence[Index]) -> tuple[Index, ...]:
+        if len(indexes) > FAILED_MAX:
+            raise bad(kind, field, f"{len(indexes)} indexes", f"at most {FAILED_MAX}")
+        return tuple(self._reach.check_index(kind, field, index) for index in indexes)
+
     def _campaign(self, kind: str, campaign: pb.Campaign, term: Term) -> tuple[Index, Term]:
         check_term(kind, term)
         last_index = self._reach.check_index(kind, "last_index", campaign.last_index)
@@ -283,4 +310,7 @@ _DECODERS: Final[dict[str | None, Callable[[Gateway, pb.Message, Term], Message]
     "snapshot_chunk_reply": Gateway._snapshot_chunk_reply,
     "snapshot_request": Gateway._snapshot_request,
     "state_digest": Gateway._state_digest,
+    "low_space": Gateway._low_space,
+    "outcome_query": Gateway._outcome_query,
+    "outcome_reply": Gateway._outcome_reply,
 }

@@ -26,7 +26,10 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.replica.messages import (
+    LowSpace,
     Message,
+    OutcomeQuery,
+    OutcomeReply,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
@@ -140,6 +143,14 @@ def encode_message(message: Message, into: pb.Message) -> None:
         case SnapshotRequest():
             into.snapshot_request.SetInParent()
             into.snapshot_request.snapshot_index = message.snapshot_index
+        case LowSpace():
+            into.low_space.SetInParent()
+        case OutcomeQuery():
+            into.outcome_query.CopyFrom(pb.OutcomeQuery(indexes=message.indexes))
+        case OutcomeReply():
+            into.outcome_reply.CopyFrom(
+                pb.OutcomeReply(succeeded=message.succeeded, failed=message.failed, forgotten=message.forgotten)
+            )
         case StateDigest():
             into.state_digest.index = message.index
             into.state_digest.digest = message.digest

@@ -32,10 +32,10 @@ from replog.config import check_address, first_difference
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION, describe_versions, is_understood
-from replog.storage.process_runs import DurableHistory, Run
+from replog.storage.process_runs import DurableHistory, Roster, Run
 from replog.transport.fields import check_peer_name
 from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
-from replog.types import INDEX_MAX, TERM_MAX, Index, NodeId, Term
+from replog.types import INDEX_MAX, TERM_MAX, EntryId, Index, NodeId, Term
 
 
 def _accept_any(_node: NodeId) -> int:
@@ -71,6 +71,7 @@ def _ignore_application(_node: NodeId, _state_machine: str, _commands: bytes) ->
 
 
 _KEYS_READ_MAX: Final = 64
+_KNOWN_READ_MAX: Final = 1024
 _NAME_CHARACTERS_MAX: Final = 4000
 _ORIGIN: Final = "restored_from"
 _NOT_RESTORED: Final = "(nothing)"
@@ -112,6 +113,14 @@ class Identity:
     """A node's recorded incarnation. 0: none is recorded, so accept any. None: refuse the node."""
     on_incarnation_seen: Callable[[NodeId, int], None] = _forget
     """Called with the incarnation of a node of this cluster, before it is checked."""
+    roster: Callable[[], Roster] = lambda: Roster(EntryId(0, 0))
+    """What this node's log says about incarnations."""
+    on_roster_seen: Callable[[NodeId, int, Roster], None] = lambda _node, _incarnation, _roster: None
+    """Called with a node's incarnation and roster, before the incarnation is checked."""
+    is_related: Callable[[Roster], bool] = lambda _roster: False
+    """Whether a log with this roster can be a copy of this cluster's."""
+    on_replacement_seen: Callable[[NodeId, int], None] = _forget
+    """Called with the incarnation that answers at a member's address, if nothing else is wrong."""
     on_log_seen: Callable[[NodeId], None] = _forget_log
     """Called when a node of this cluster turns out to have a log."""
     on_epoch_seen: Callable[[NodeId, int], None] = _forget
@@ -158,6 +167,7 @@ class Identity:
             promises=_encoded(self.promises()),
             state_machine=self.state_machine,
             commands=self.commands,
+            roster=_encoded_roster(self.roster()),
             cluster_version_max=self.supported_version(),
         )
 
@@ -170,6 +180,7 @@ class Identity:
             joining=self.joining(),
             promises=_encoded(self.promises()),
             cluster_version_max=self.supported_version(),
+            roster=_encoded_roster(self.roster()),
         )
 
     def reach(self) -> tuple[Term, Index]:
@@ -228,8 +239,18 @@ class Identity:
             )
         is_target = accepted.node == target
         refused = self._judge_run(target, accepted) if is_target else self._refused("node", accepted.node, target)
-        if refused is not None:
-            raise PeerRefused(f"refused {target}: {describe(refused)}")
+        if refused is None:
+            return
+        if refused.field == "incarnation" and self._is_admissible(accepted):
+            self.on_replacement_seen(target, accepted.incarnation)
+        raise PeerRefused(f"refused {target}: {describe(refused)}")
+
+    def _is_admissible(self, accepted: pb.Accepted) -> bool:
+        """Whether this directory could replicate our log, if its incarnation were recorded."""
+        if (accepted.cluster_version_max or VERSION_2) < self.required_version():
+            return False
+        is_related = accepted.HasField("roster") and self.is_related(_decoded_roster(accepted.roster))
+        return accepted.joining or (is_related and accepted.epoch == self.epoch)
 
     def refused_by(self, node: NodeId, refused: pb.Refused) -> None:
         """Learn what we can from being refused by `node`."""
@@ -274,8 +295,10 @@ class Identity:
         return incarnation != 0 and self.expected_incarnation(node) == incarnation
 
     def _judge_run(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> pb.Refused | None:
-        expected = self.expected_incarnation(node)
         incarnation, epoch, joining = shown.incarnation, shown.epoch, shown.joining
+        if shown.roster.index and (epoch == self.epoch or self.joining()):
+            self.on_roster_seen(node, incarnation, _decoded_roster(shown.roster))
+        expected = self.expected_incarnation(node)
         if expected is None:
             # A member from before a recovery is unknown by now. Only the epoch fences it.
             if epoch < self.epoch and not joining:
@@ -315,6 +338,14 @@ def _decoded(shown: pb.Promises) -> DurableHistory:
     return DurableHistory(Run(shown.run, tuple(shown.run_keys[:_KEYS_READ_MAX])), shown.term, shown.last_index)
 
 
+def _encoded_roster(roster: Roster) -> pb.Roster:
+    return pb.Roster(term=roster.recorded_at.term, index=roster.recorded_at.index, known=roster.known)
+
+
+def _decoded_roster(shown: pb.Roster) -> Roster:
+    return Roster(EntryId(shown.term, shown.index), tuple(shown.known[:_KNOWN_READ_MAX]))
+
+
 def describe(refused: pb.Refused) -> str:
     """A one-line description with both values and a remedy."""
     advice = {
@@ -325,6 +356,6 @@ def describe(refused: pb.Refused) -> str:
         ),
         _ORIGIN: "; the nodes were not restored from the same backup and point, or one is a member of the old cluster",
         "epoch": "; one of the two nodes was fenced when the cluster was recovered: "
-        "wipe the one with the lower epoch and let it rejoin",
+        "reset the one with the lower epoch (`replog reset`) and let it rejoin",
     }.get(refused.field, "")
     return f"{refused.field}: found {refused.found!r}, expected {refused.expected!r}{advice}"

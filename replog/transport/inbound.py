@@ -78,6 +78,12 @@ class InboundConnections:
         for inbound in [*self._open]:
             inbound.close(streams.UNAVAILABLE, "this node is stopping")
 
+    def close_replaced(self) -> None:
+        """Close the connections of directories that the membership no longer records."""
+        for source, inbound in [*self._newest.items()]:
+            if self.identity.expected_incarnation(source) not in (None, 0, inbound.incarnation):
+                inbound.close(streams.PERMISSION_DENIED, "another data directory is now recorded for this member")
+
     def upgrade(self, request: Request) -> asyncio.Protocol | Response:
         """Take over a connection that requests the peer protocol."""
         if self.receive is None:
@@ -135,6 +141,7 @@ class _Inbound:
         self._caller = request.caller
         self._slot = request.slot
         self._source: NodeId | None = None
+        self.incarnation = 0
         self._gateway: Gateway | None = None
         """Set once the peer is accepted."""
         self.frames = Frames(
@@ -189,7 +196,7 @@ class _Inbound:
             self.frames.write((pb.Notice(refused=refused).SerializeToString(),))
             self.frames.close()
             return
-        self._source = hello.source
+        self._source, self.incarnation = hello.source, hello.incarnation
         identity = everybody.identity
         self._gateway = Gateway(
             hello.source, identity.node_id, everybody.limits, everybody.decode_frames, identity.reach

@@ -104,6 +104,7 @@ class PeerTransport:
         """
         assert self.identity.node_id not in addresses
         self._members = self._inbound.members = dict(addresses)
+        self._inbound.close_replaced()
         if self._receive is not None:
             self._reconcile(self._members)
 

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from replog.cli.cluster import offline
+from replog.cli.cluster import offline, reset
 from replog.cli.cluster.common import ask, checked_name, do_at_leader, show_report
 from replog.cli.cluster.members import member
 from replog.cli.cluster.tables import print_status
@@ -35,6 +35,7 @@ def register(root: typer.Typer) -> None:
     root.add_typer(member)
     root.command(name="transfer-leader")(transfer_leader)
     offline.register(root, snapshot)
+    root.command()(reset.reset)
     root.add_typer(snapshot)
 
 

@@ -320,7 +320,7 @@ def recover(
         emit_one(Form.JSON, {**plan.as_dict(), "executed": True, "membership_index": done.index})
     else:
         say(
-            f"done: start {plan.node_id} again, wipe the others' directories, and add them as learners "
+            f"done: start {plan.node_id} again, wipe the others' directories (replog reset), and add them as learners "
             "(replog member add-learner)"
         )
 
@@ -349,8 +349,8 @@ def moved(
 
     After a confirmed copy the node rejoins under its previous identity. Do this only if the node
     was stopped during the copy and has not run on any other copy since. An older copy may lack
-    votes and entries that the node acknowledged: do not confirm it, and use `replog member readmit`
-    instead.
+    votes and entries that the node acknowledged: do not confirm it, and the node rejoins as a
+    learner.
     """
     moves = _move_addresses(directory, addresses, yes=yes) if addresses is not None else None
     with _stopped(directory):

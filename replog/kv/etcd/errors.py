@@ -8,6 +8,7 @@ from replog.errors import (
     Busy,
     CommandFailed,
     DeadlineExceeded,
+    DiskFull,
     MembershipRefused,
     NodeStopped,
     NotLeader,
@@ -100,6 +101,8 @@ def refused(error: Exception, *, has_leader: bool) -> Refused | None:
             return Refused(_INVALID, f"etcdserver: {error}")
         case ProposalTooLarge():
             return Refused(*TOO_LARGE)
+        case DiskFull():
+            return Refused(*NO_SPACE)
         case Busy():
             return Refused(*TOO_MANY_REQUESTS)
         case NodeStopped():

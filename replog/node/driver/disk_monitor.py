@@ -2,24 +2,34 @@
 
 The owner can serve no request during a write. So a node whose disk stalls transfers its leadership
 and redirects its callers.
+
+A write that finds the disk full is repeated until it succeeds, first with space from the reserve.
+Meanwhile the disk counts as stalled.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from typing import Final
 
-from replog.errors import NotLeader, Unavailable
+from replog.errors import DiskFull, NotLeader, Unavailable
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.waiters import fail, fail_inputs
 from replog.replica.effects import Fail
 from replog.replica.replica import Replica
 from replog.storage.interface import Write
+from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
 from replog.transport.interface import Transport
 from replog.types import NodeId
 
 logger = named_logger("replog")
+
+_PAUSE_SECONDS_MIN: Final = 0.02
+_PAUSE_SECONDS_MAX: Final = 1.0
+"""The range of the exponential backoff while the disk is full."""
 
 
 class DiskMonitor:
@@ -36,6 +46,10 @@ class DiskMonitor:
         """`on_failed` fails callers or proposes their commands again."""
         self.stalls = False
         """The current write has taken an election timeout; callers are sent to other nodes."""
+        self.full: DiskFull | None = None
+        """Why the current write is waiting for space."""
+        self.is_stopping = False
+        """The node is stopping, so a write no longer waits for space."""
         self._replica = replica
         self._transport = transport
         self._persister = persister
@@ -57,9 +71,29 @@ class DiskMonitor:
         self._next_keepalive_ticks = 1
         try:
             await self._persister.persist(write)
+        except DiskFull as error:
+            if not self._persister.can_resume:
+                raise
+            await self._wait_for_space(write, error)
         finally:
-            self._waited_ticks = None
+            self._waited_ticks = self.full = None
             self.stalls = False
+
+    async def _wait_for_space(self, write: Write, error: DiskFull) -> None:
+        text = f"{error}; retrying the write with the reserve, and then until there is space."
+        self._replica.repairs.report(RepairKind.DISK_FULL, text)
+        pause_seconds = _PAUSE_SECONDS_MIN
+        while True:
+            try:
+                await self._persister.resume(write)
+            except DiskFull as again:
+                if self.is_stopping:
+                    raise
+                self.full = again
+            else:
+                return
+            await asyncio.sleep(pause_seconds)
+            pause_seconds = min(2 * pause_seconds, _PAUSE_SECONDS_MAX)
 
     def on_tick(self) -> None:
         """Check the duration of the current write, if any.
@@ -71,7 +105,7 @@ class DiskMonitor:
             return
         elapsed = self._waited_ticks = self._waited_ticks + 1
         cluster = self._replica.config.cluster
-        if elapsed >= self._next_warning_ticks:
+        if elapsed >= self._next_warning_ticks and self.full is None:
             self._next_warning_ticks *= 2
             logger.warning(
                 "%s: a sync has taken %.1f s so far; check the disk", self._name, elapsed * cluster.tick_ms / 1000
@@ -112,4 +146,5 @@ class DiskMonitor:
         return NotLeader(self._successor, member.address) if member is not None else NotLeader()
 
     def error(self) -> Unavailable:
-        return Unavailable(f"the disk of {self._name} has stalled; nothing was done, use another node")
+        state = "has stalled" if self.full is None else "is full"
+        return Unavailable(f"the disk of {self._name} {state}; nothing was done, use another node")

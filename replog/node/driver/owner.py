@@ -344,7 +344,7 @@ class Owner:
 
     def stop(self) -> None:
         """Make `run` end after the current turn."""
-        self._stopping = True
+        self._stopping = self.disk.is_stopping = True
         self.inbox.wake()
 
     def _carry_out(self, effect: Effect) -> None:

@@ -16,9 +16,11 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Executor
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from replog.config import KIB
+from replog.errors import DiskFull
+from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Storage, Write
 
 _T = TypeVar("_T")
@@ -72,8 +74,21 @@ class Persister:
             return True
         self.persists += 1
         self.inline_persists += 1
-        self.measured(self._timed(write), size_bytes)
+        try:
+            self.measured(self._timed(write), size_bytes)
+        except DiskFull:
+            return False  # the thread gets the same error, and its caller can wait for space
         return True
+
+    @property
+    def can_resume(self) -> bool:
+        """Whether the storage lets a write be repeated after `DiskFull`."""
+        return hasattr(self._storage, "resume")
+
+    async def resume(self, write: Write) -> None:
+        """Repeat a write that raised `DiskFull`; see `DiskStorage.resume`."""
+        await self._loop.run_in_executor(self._thread, cast("DiskStorage", self._storage).resume, write)
+        await self._loop.run_in_executor(self._thread, self._timed, write)
 
     def _timed(self, write: Write) -> float:
         """Persist `write`; returns how many seconds that took."""

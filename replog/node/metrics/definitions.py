@@ -48,6 +48,7 @@ class Counts:
     status_pages: int
     divergences: int
     state_repairs: int
+    commands_refused_for_disk: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +72,21 @@ METRICS: tuple[Metric, ...] = (
     Metric("replog_last_index", "gauge", "Last index in the log", lambda s, _: s.last_index),
     Metric("replog_snapshot_index", "gauge", "Index of the newest snapshot", lambda s, _: s.snapshot_index),
     Metric("replog_log_bytes", "gauge", "Size of the log segments on disk", lambda s, _: s.log_bytes),
+    Metric(
+        "replog_disk_free_bytes",
+        "gauge",
+        "Free space on the data directory's filesystem, without the reserve; NaN if unknown",
+        lambda s, _: float("nan") if s.disk_free_bytes is None else s.disk_free_bytes,
+    ),
+    Metric(
+        "replog_disk_low", "gauge", "1 while the disk is too full for ordinary writes", lambda s, _: bool(s.disk_low)
+    ),
+    Metric(
+        "replog_commands_refused_for_disk",
+        "counter",
+        "Commands rejected with DiskFull, because this leader's disk or those of a quorum are nearly full",
+        lambda _, c: c.commands_refused_for_disk,
+    ),
     Metric("replog_voters", "gauge", "Voters in the current membership", lambda s, _: len(s.membership.all_voters)),
     Metric("replog_learners", "gauge", "Learners in the current membership", lambda s, _: len(s.membership.learners)),
     Metric("replog_cluster_version", "gauge", "Current cluster version", lambda s, _: s.cluster_version),

@@ -9,7 +9,7 @@ from typing import Any, BinaryIO, Final
 
 from replog.cluster_version import VERSION_2
 from replog.compat import format_1
-from replog.errors import ApplicationOutdated, MalformedMessage, ReplogError, StateMachineFailed
+from replog.errors import ApplicationOutdated, LocalFailure, MalformedMessage, ReplogError, StateMachineFailed
 from replog.replica.application.failures import Failures, wrong_type
 from replog.replica.application.state_reader import state_reader
 from replog.replica.effects import Result
@@ -30,6 +30,8 @@ _CALL_SECONDS: Final = 0.02
 _SLOW_SECONDS: Final = 0.25
 """Slower calls are logged."""
 _BYTES_ALONE: Final = {bytes}
+_CHANGE_STATE: Final = frozenset({"advance", "begin_term", "set_cluster_version", "after_recovery"})
+"""The hooks that apply a log entry, so that the node cannot continue after a `LocalFailure`."""
 
 
 def _comes_from_replog(error: BaseException) -> bool:
@@ -114,8 +116,8 @@ class Application:
                         return [], True
                 else:
                     results = machine.apply_batch(first, term, time, given)
-            except ApplicationOutdated:
-                raise  # the one error that stops the node
+            except (ApplicationOutdated, LocalFailure):
+                raise  # the errors that stop the node
             except BaseException as error:  # noqa: BLE001 - any exception is the command's result
                 pass_on_ctrl_c(error)
                 results = self._apply_singly(first, term, time, payloads[start:end], error)
@@ -170,6 +172,8 @@ class Application:
 
     def _result(self, index: Index, result: Any) -> Result:
         """What `apply` returned in place of bytes, as bytes or as an error."""
+        if type(result) is CommandError and isinstance(result.cause, LocalFailure):
+            raise result.cause
         try:
             if isinstance(result, CommandError):
                 if not isinstance(result, Declined):
@@ -255,6 +259,17 @@ class Application:
             raise self._failed("durable_index", None, f"it returned {type(found).__name__} {found!r:.40}, not an index")
         return found
 
+    def shed(self) -> bool:
+        """See `BuiltInStateMachine._shed`."""
+        return isinstance(self.state_machine, BuiltInStateMachine) and self.state_machine._shed()
+
+    def frees_space(self, command: bytes) -> bool:
+        """False if the hook fails."""
+        try:
+            return self._call("frees_space", None, lambda: self.state_machine.frees_space(command)) is True
+        except StateMachineFailed:
+            return False
+
     def state_digest(self, index: Index) -> bytes | None:
         """The state's digest, or None if the hook fails. The node then skips the comparison."""
         if isinstance(self.state_machine, VersionedStateMachine) and not self.state_machine.has_comparable_results():
@@ -321,6 +336,8 @@ class Application:
             return call()
         except BaseException as error:
             pass_on_ctrl_c(error)
+            if isinstance(error, LocalFailure) and hook in _CHANGE_STATE:
+                raise
             if reads_or_writes and isinstance(error, (ReplogError, OSError)) and _comes_from_replog(error):
                 raise
             raise self._failed(hook, index, error) from error

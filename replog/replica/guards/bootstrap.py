@@ -54,6 +54,6 @@ class Bootstrap:
         if self._holders:
             return (
                 f"this data directory is empty, but {', '.join(sorted(self._holders))} of the same cluster has a log: "
-                "if it was wiped, see `replog member readmit`; if a majority was wiped, see `replog recover`"
+                "if it was wiped, a leader must readmit it; if a majority was wiped, see `replog recover`"
             )
         return "this data directory is empty: waiting for all of initial_members to confirm that the cluster is new"

@@ -57,5 +57,5 @@ class EpochGuard:
         return (
             f"fenced: this data directory is from epoch {self._core.membership.epoch} of the cluster, "
             f"which was recovered as epoch {self.epoch}; "
-            "wipe it, start it without initial_members and add it as a learner"
+            "wipe it (`replog reset`), start it without initial_members and add it as a learner"
         )

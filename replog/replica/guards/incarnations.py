@@ -5,31 +5,47 @@ acknowledgements. If it rejoined as the same voter, a committed entry could be l
 
 So each directory has a random identifier, its incarnation. A node presents it in every handshake,
 and the leader records it in the membership once. From then on, peers refuse that node id with any
-other incarnation, until it is removed and re-added as a learner.
+other incarnation, until it is readmitted as a learner (`replog.replica.guards.readmission`).
+
+A node that has missed a readmission would refuse that member forever, even as its leader. So each
+handshake carries a `Roster`, and a node accepts an incarnation that is committed beyond the end of
+its own log. It requires that the peer also knows the incarnations of a majority of its voters. A
+second cluster that was formed by a wiped majority does not.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
 from replog.errors import MembershipRefused, NotLeader, TryLater
 from replog.raft.core import RaftCore
 from replog.raft.rules.membership import UpdateMember
-from replog.types import Membership, NodeId
+from replog.storage.process_runs import Roster
+from replog.types import EntryId, Membership, NodeId
 
 _SEEN_MAX: Final = 1_000
 """Beyond this, only members are tracked, since strangers can use any number of ids."""
+_KNOWN_MAX: Final = 256
+"""A roster lists this many incarnations, those of the latest memberships."""
 
 
 class Incarnations:
     """The incarnations that nodes have presented, and those in the membership."""
 
-    def __init__(self, core: RaftCore, own: NodeId, incarnation: int) -> None:
+    def __init__(self, core: RaftCore, own: NodeId, incarnation: int, recovered: Iterable[Membership] = ()) -> None:
+        """`recovered`: the memberships that are on the disk, oldest first."""
         self._core = core
         self._own = own
         self._seen: dict[NodeId, int] = {own: incarnation}
         self._members = frozenset(core.membership.members)
+        self._known: dict[int, None] = {}
+        """The incarnations that memberships have recorded, oldest first."""
+        self._proven: dict[NodeId, tuple[EntryId, int]] = {}
+        """By node: a committed entry beyond this log, and the node's incarnation at that entry."""
+        for membership in (*recovered, core.membership):
+            self._remember(membership)
 
     def expected(self, node: NodeId) -> int | None:
         """The incarnation that `node` must present: 0 accepts any, and None refuses the node.
@@ -41,12 +57,47 @@ class Incarnations:
         core = self._core
         member = core.membership.members.get(node) or core.peers.get(node)
         if member is not None:
-            return member.incarnation
+            proven = self._proven.get(node)
+            return proven[1] if proven is not None and self._is_ahead(proven[0]) else member.incarnation
         return 0 if not core.membership.members or core.leader in (None, node) else None
 
     def seen(self, node: NodeId, incarnation: int) -> None:
         if node in self._members or len(self._seen) < _SEEN_MAX:
             self._seen[node] = incarnation
+
+    def roster(self) -> Roster:
+        """What this node presents in handshakes."""
+        core = self._core
+        index = core.committed_index
+        member = core.membership_at(index).members.get(self._own)
+        is_recorded = member is not None and member.incarnation == self._seen[self._own]
+        return Roster(EntryId(core.term_at(index) or 0, index) if is_recorded else EntryId(0, 0), tuple(self._known))
+
+    def presented(self, node: NodeId, incarnation: int, roster: Roster) -> None:
+        """Expect `incarnation` of `node` for now, if its roster proves a newer membership."""
+        membership = self._core.membership
+        recorded = [number for voter in membership.voters if (number := membership.members[voter].incarnation)]
+        is_same_cluster = not recorded or 2 * sum(number in roster.known for number in recorded) > len(recorded)
+        newest = self._proven.get(node, (EntryId(0, 0), 0))[0]
+        has_room = node in self._members or len(self._proven) < _SEEN_MAX
+        if is_same_cluster and has_room and roster.recorded_at > newest and self._is_ahead(roster.recorded_at):
+            self._proven[node] = roster.recorded_at, incarnation
+
+    def is_related(self, roster: Roster) -> bool:
+        """Whether a log with this roster can be a copy of this cluster's."""
+        return not roster.known or any(number in self._known for number in roster.known)
+
+    def _is_ahead(self, entry: EntryId) -> bool:
+        core = self._core
+        return entry > (core.term_at(core.last_index) or 0, core.last_index)
+
+    def _remember(self, membership: Membership) -> None:
+        for member in membership.members.values():
+            if member.incarnation:
+                self._known.pop(member.incarnation, None)
+                self._known[member.incarnation] = None
+        while len(self._known) > _KNOWN_MAX:
+            del self._known[next(iter(self._known))]
 
     def follow(self, membership: Membership) -> None:
         """Follow a membership change.
@@ -57,6 +108,7 @@ class Incarnations:
             if node not in self._members and not member.incarnation and node != self._own:
                 self._seen.pop(node, None)
         self._members = frozenset(membership.members)
+        self._remember(membership)
 
     def all_seen(self) -> dict[NodeId, int]:
         """The incarnation that each node presented last, including this one."""

@@ -68,10 +68,20 @@ class StateRepair:
         self.divergences += 1
         yield Observe((StateDiverged(index=index, right=verdict.right, wrong=verdict.wrong),), applied_index)
         if verdict.right and self._node_id in verdict.wrong:
-            self._right = tuple(node for node in verdict.right if node in self._core.membership.all_voters)
-            if self.wrong_since is None:
-                self.wrong_since = index
-                self._asked_tick = -_ASK_TICKS
+            self.diverged(index, tuple(node for node in verdict.right if node in self._core.membership.all_voters))
+
+    def outvoted(self, index: Index, right: tuple[NodeId, ...], applied_index: Index) -> Iterator[Effect]:
+        """The command at `index` failed here, but succeeded on the majority `right`."""
+        self.divergences += 1
+        self.diverged(index, right)
+        yield Observe((StateDiverged(index=index, right=right, wrong=(self._node_id,)),), applied_index)
+
+    def diverged(self, index: Index, right: tuple[NodeId, ...]) -> None:
+        """Begin to repair the state from one of the nodes `right`."""
+        self._right = right
+        if self.wrong_since is None:
+            self.wrong_since = index
+            self._asked_tick = -_ASK_TICKS
 
     def tick(self, now_ticks: int, snapshot_index: Index) -> Iterator[Effect]:
         """While diverged, give up leadership and request a snapshot after `snapshot_index`."""

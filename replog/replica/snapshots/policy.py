@@ -168,21 +168,26 @@ class Snapshots:
         if error is None and meta.index > self.index:
             self.meta = meta
             self.taken += 1
-            core = self._core
-            upto = min(
-                meta.index,
-                max(
-                    self._applier.applied_index - self._config.trailing_entries,
-                    self._storage.trailing_index(self._config.trailing_bytes),
-                ),
-                self.streams.keep_behind({peer.node: peer.match_index for peer in core.status().peers}),
-                core.retain_index - 1,
-            )
-            core.compacted(self._storage.compact(upto), meta)
+            by_entries = self._applier.applied_index - self._config.trailing_entries
+            self._compact(meta, max(by_entries, self._storage.trailing_index(self._config.trailing_bytes)))
         yield from self._answer_waiters(error)
         if self._next_waiters:
             waiters, self._next_waiters = self._next_waiters, []
             yield from self.request(waiters)
+
+    def compact_fully(self) -> bool:
+        """Compact without keeping trailing entries. Returns whether that removed any."""
+        first_index = self._storage.first_index
+        if self.meta is not None and first_index <= self.meta.index:
+            self._compact(self.meta, self.meta.index)
+        return self._storage.first_index != first_index
+
+    def _compact(self, meta: SnapshotMeta, upto: Index) -> None:
+        """Remove the entries up to `upto` that `meta` covers and no transfer needs."""
+        core = self._core
+        matches = {peer.node: peer.match_index for peer in core.status().peers}
+        upto = min(meta.index, upto, self.streams.keep_behind(matches), core.retain_index - 1)
+        core.compacted(self._storage.compact(upto), meta)
 
     def _answer_waiters(self, error: Exception | None) -> Iterator[Effect]:
         waiters, self._waiters = self._waiters, []

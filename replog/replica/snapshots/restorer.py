@@ -6,7 +6,7 @@ quarantined (`replog.replica.guards.quarantine`) and the restore is retried late
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
@@ -20,7 +20,7 @@ from replog.replica.log.entries import Entries
 from replog.replica.pending.reads import PendingReads
 from replog.replica.snapshots.policy import Snapshots
 from replog.storage.interface import Storage, Write
-from replog.types import SnapshotMeta
+from replog.types import Index, SnapshotMeta
 
 
 class Restorer:
@@ -42,6 +42,8 @@ class Restorer:
     ) -> None:
         self.is_under_way = False
         """The state machine is restoring a snapshot now."""
+        self.on_restored: Callable[[Index], None] = lambda _index: None
+        """Called with the index of each snapshot that has replaced the state."""
         self._core = core
         self._storage = storage
         self._application = application
@@ -92,4 +94,5 @@ class Restorer:
             self._entries.read_again()
             self._clock.restored(self._application.sessions.time, is_end=self._core.last_index == meta.index)
             yield from self._state_repair.restored(meta.index)
+            self.on_restored(meta.index)
         yield from self._quarantine.restore_ended()

@@ -157,6 +157,11 @@ class SnapshotReceiver:
                 raise
         return arrival.received_bytes, arrival.is_complete
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether there is a part to `take`."""
+        return self._arrival is not None and self._arrival.is_complete
+
     def take(self) -> SnapshotHeader:
         """Close the complete part. The caller renames the file at `path`, and calls `forget`."""
         arrival = self._arrival

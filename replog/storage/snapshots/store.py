@@ -100,7 +100,7 @@ class SnapshotStore:
                 found_newest = True
                 self._verified.add(key)
         self._headers = dict(sorted(self._headers.items()))
-        self._retain()
+        self.prune(self._retained)
 
     def _inspect(self, key: tuple[Index, Term], check: Callable[[File], SnapshotHeader]) -> SnapshotHeader | None:
         """The snapshot's header if it passes `check`, or else None. A corrupt file is renamed."""
@@ -224,12 +224,12 @@ class SnapshotStore:
             self._headers[key] = header
             self._headers = dict(sorted(self._headers.items()))
             self._verified.add(key)
-        self._retain()
+        self.prune(self._retained)
 
-    def _retain(self) -> None:
+    def prune(self, retained: int) -> None:
         """Remove all but the newest snapshots. What cannot be removed now is tried again later."""
         with self._lock:
-            surplus = list(self._headers)[: -self._retained]
+            surplus = list(self._headers)[:-retained]
         for key in surplus:
             with suppress(OSError):
                 if self._fs.exists(self._path(key)):
@@ -250,6 +250,9 @@ class SnapshotStore:
 
     def install(self, meta: SnapshotMeta) -> SnapshotMeta:
         """Publish the received snapshot. Durable on return."""
+        known = self._headers.get((meta.index, meta.term))
+        if known is not None and not self._arrivals.is_complete:
+            return known.meta  # a write is repeated, because its later steps found the disk full
         header = self._arrivals.take()
         assert (header.meta.index, header.meta.term) == (meta.index, meta.term)
         try:

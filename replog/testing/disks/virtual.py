@@ -146,6 +146,13 @@ class VirtualDisk(MemoryFileSystem):
             raise OSError(errno.EMFILE, "too many open files", path)
         return super().open(path, writable=writable)
 
+    def space(self, _path: str) -> tuple[int, int] | None:
+        """See `replog.filesystem.disk_space`."""
+        if self.room_bytes is None:
+            return None
+        free_bytes = max(0, self.room_bytes)
+        return free_bytes, free_bytes + sum(len(inode.content) for inode in self.inodes.values())
+
     def paths(self) -> list[str]:
         """The paths of all files, sorted."""
         return sorted(self.inodes)

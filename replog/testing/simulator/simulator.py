@@ -188,6 +188,7 @@ class Simulator:
         cluster = self._cluster if not joins else replace(self._cluster, initial_members={})
         settings: dict[str, Any] = dict(TEST_MIN)
         settings |= self._drawn_limits()
+        settings["auto_readmit"] = False  # it needs the real handshake, as in `VirtualCluster`
         config = ReplicaConfig(cluster=cluster, node=NodeConfig(node_id=name, data_dir=f"/{name}", **settings))
         node = SimulatedNode(self, name, config, self.stream(f"node {name}"), self.stream(f"disk {name}"))
         if self.weather.upgrades and self.stormy:

@@ -56,7 +56,7 @@ def test_a_node_that_cannot_read_the_snapshot_of_another_machine_says_where_it_i
 
             with pytest.raises(
                 ReplogError,
-                match=r"snapshot in data may be from another .*: move data aside, start n1 .* `replog member readmit n1`",
+                match=r"snapshot in data may be from another .*: run `replog reset data --yes` and start n1 again",
             ):
                 await cluster.start("n1")
 

@@ -313,7 +313,7 @@ def test_a_log_that_the_disk_cannot_read_has_a_way_back_too() -> None:
     files = used()
     failing = FaultyFileSystem(files, Fault(kind="pread", number=3, error=errno.EIO, sticky=True))
 
-    with pytest.raises(StorageFailed, match="`replog member readmit n1`"):
+    with pytest.raises(StorageFailed, match="`replog reset "):
         open_storage(failing)
 
 

@@ -1,0 +1,114 @@
+"""Free space of a data directory, and the file `reserve`, which holds some back.
+
+The reserve is preallocated, so that it survives when another program fills the disk. It shrinks in
+small steps, just before the node needs them, and grows again once the disk has room. Its contents
+mean nothing, and it may be deleted at any time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from replog import wal
+from replog.config import KIB, NodeConfig
+from replog.filesystem import FileSystem, disk_space, join
+from replog.storage.snapshots.store import SnapshotStore
+
+FILE_NAME: Final = "reserve"
+_RESERVE_SHARE: Final = 16
+_SEGMENT_SHARE: Final = 32
+"""The reserve and one segment take at most 1/n of a filesystem."""
+_SEGMENT_BYTES_MIN: Final = 4 * KIB
+_METADATA_BYTES: Final = 16 * KIB
+"""Enough for a new hard state and a new segment's header."""
+_RELEASE_STEPS: Final = 32
+
+
+class Space(NamedTuple):
+    """One measurement, in bytes."""
+
+    free_bytes: int
+    """Available on the filesystem. It excludes the next two."""
+    held_bytes: int
+    """In the reserve."""
+    preallocated_bytes: int
+    """Unused in the last segment."""
+    reserve_bytes: int
+    """The size of a complete reserve."""
+    segment_bytes: int
+    snapshot_bytes: int
+    """The size of the newest snapshot."""
+    log_bytes: int
+    """The size of the segments that have entries after that snapshot."""
+
+
+def fitted(fs: FileSystem, directory: str, node: NodeConfig) -> NodeConfig:
+    """`node`, with segments small enough that compaction can free space on this filesystem."""
+    found = disk_space(fs, directory)
+    limit = _segment_bytes(node, found[1]) if found is not None else node.segment_bytes_max
+    return node if limit == node.segment_bytes_max else replace(node, segment_bytes_max=limit)
+
+
+def _segment_bytes(node: NodeConfig, capacity_bytes: int) -> int:
+    return min(node.segment_bytes_max, max(_SEGMENT_BYTES_MIN, capacity_bytes // _SEGMENT_SHARE))
+
+
+class DirectorySpace:
+    """No method raises `OSError`: a reserve that cannot be changed stays as it is."""
+
+    def __init__(
+        self, fs: FileSystem, directory: str, node: NodeConfig, snapshots: SnapshotStore, log: Callable[[], wal.Log]
+    ) -> None:
+        self._fs = fs
+        self._directory = directory
+        self._path = join(directory, FILE_NAME)
+        self._node = node
+        self._snapshots = snapshots
+        self._log = log
+
+    def measure(self) -> Space | None:
+        """None if the filesystem does not report its size."""
+        found = disk_space(self._fs, self._directory)
+        if found is None:
+            return None
+        free_bytes, capacity_bytes = found
+        newest, segments = self._snapshots.newest(), self._log().segments()
+        covered = newest.index if newest is not None else 0
+        return Space(
+            free_bytes=free_bytes,
+            held_bytes=self._size(self._path),
+            preallocated_bytes=max(0, self._size(segments[-1].path) - segments[-1].end_offset),
+            reserve_bytes=min(self._node.disk_reserve_bytes, capacity_bytes // _RESERVE_SHARE),
+            segment_bytes=_segment_bytes(self._node, capacity_bytes),
+            snapshot_bytes=newest.size_bytes if newest is not None else 0,
+            log_bytes=sum(each.end_offset for each in segments if each.next_sequence > covered + 1),
+        )
+
+    def hold(self, size_bytes: int) -> None:
+        """Grow or shrink the reserve to this size."""
+        fs, path = self._fs, self._path
+        with suppress(OSError), closing(fs.open(path, writable=True) if fs.exists(path) else fs.create(path)) as file:
+            if size_bytes > file.size():
+                file.allocate(size_bytes)
+            else:
+                file.truncate(size_bytes)
+                file.sync()  # a journaling filesystem reuses the blocks only after that
+
+    def release(self, size_bytes: int) -> None:
+        """Give up enough of the reserve for a write of this size, and a step more."""
+        held_bytes = self._size(self._path)
+        if held_bytes:
+            self.hold(max(0, held_bytes - size_bytes - max(_METADATA_BYTES, held_bytes // _RELEASE_STEPS)))
+
+    def drop_fallbacks(self) -> None:
+        """Remove all snapshots but the newest."""
+        self._snapshots.prune(1)
+
+    def _size(self, path: str) -> int:
+        try:
+            return self._fs.size(path)
+        except OSError:
+            return 0

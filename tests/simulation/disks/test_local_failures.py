@@ -1,0 +1,157 @@
+"""A command that fails on one node only: it stops that node, or is detected across a restart."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import replog
+from replog import CommandFailed, LocalFailure, NodeStopped, OutcomeUnknown
+from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.shell import run
+from replog.types import CommandError
+from tests.simulation.disks.support import Pairs, cluster_of, local_failure, repairs, until, virtual, whole
+
+
+class Batching(Pairs):
+    def apply_batch(self, first_index, term, time, payloads):
+        return [self.apply(replog.Entry(first_index, term, 0, payload, time)) for payload in payloads]
+
+
+class Catching(Batching):
+    def apply_batch(self, first_index, term, time, payloads):
+        try:
+            return super().apply_batch(first_index, term, time, payloads)
+        except LocalFailure as error:
+            return [CommandError("Failed", "", error) for _ in payloads]
+
+
+class Expiring(Pairs):
+    def advance(self, time):
+        if self._node in self._errors:
+            raise self._errors.pop(self._node)
+
+
+class Durable(Pairs):
+    """Its state outlives the process, in `stored`."""
+
+    def __init__(self, errors, stored):
+        super().__init__(errors)
+        self._stored = stored
+        self._index, self.pairs = stored.get(self._node, (0, {}))
+
+    def apply(self, entry):
+        result = super().apply(entry)
+        self._stored[self._node] = entry.index, self.pairs
+        return result
+
+    def durable_index(self):
+        return self._index
+
+
+async def a_local_failure_is_no_result(machine=Pairs):
+    errors = {}
+    async with cluster_of(lambda: machine(errors)) as cluster, cluster.client() as client:
+        leader, *_ = await whole(cluster)
+        await client.propose(b"opens=session")
+        await asyncio.sleep(1)
+        errors[leader] = failure = local_failure()
+        node = cluster.nodes[leader]
+        assert await client.propose(b"k=1") == b"ok"
+        assert node.failure is failure
+        assert repairs(node) == {"local_failure": 1}
+        with pytest.raises(NodeStopped, match="my disk failed"):
+            await node.query(b"k", "stale")
+        await cluster.restart(leader)
+        await whole(cluster)
+        assert cluster.nodes[leader].state_machine.pairs["k"] == "1"
+
+
+@pytest.mark.parametrize("machine", [Pairs, Batching, Catching, Expiring])
+def test_a_local_failure_stops_the_node_and_the_caller_gets_the_real_result(machine):
+    run(a_local_failure_is_no_result(machine), seed=1)
+
+
+class Archive(replog.Replicated):
+    def __init__(self) -> None:
+        self.count = 0
+
+    @replog.command
+    def add(self) -> None:
+        raise local_failure()
+
+
+@virtual
+async def test_a_replicated_object_can_report_a_local_failure():
+    archive = Archive()
+    async with cluster_of(lambda: archive, count=1) as cluster:
+        await whole(cluster)
+        with pytest.raises(OutcomeUnknown):
+            await cluster.nodes["n1"].call(archive.add)
+        assert isinstance(cluster.nodes["n1"].failure, LocalFailure)
+
+
+async def an_unreported_error_is_found_after_a_restart(is_durable=True):
+    errors, stored = {}, {}
+    async with cluster_of(lambda: Durable(errors, stored) if is_durable else Pairs(errors)) as cluster:
+        leader, victim, third = await whole(cluster)
+        cluster.cut(third)  # no majority can contradict the victim yet
+        errors[victim] = OSError("database is locked")
+        await cluster.nodes[leader].propose_many([b"lost=1", b"next=1"])
+        node = cluster.nodes[victim]
+        await until(lambda: node.state_machine.pairs == {"next": "1"}, "the victim has applied both")
+        if not is_durable:
+            await node.take_snapshot()
+            await asyncio.sleep(0.1)
+        await cluster.restart(victim)
+        cluster.heal()
+        node = cluster.nodes[victim]
+        assert "lost" not in node.state_machine.pairs
+        await whole(cluster)
+        await cluster.nodes[leader].propose(b"last=1")
+        await until(lambda: "lost" in node.state_machine.pairs, "the victim is repaired", seconds=10)
+        assert node.status().divergences == 1
+
+
+@pytest.mark.parametrize("is_durable", [True, False])
+def test_an_ordinary_error_on_one_node_is_repaired_after_its_restart(is_durable):
+    run(an_unreported_error_is_found_after_a_restart(is_durable), seed=1)
+
+
+@virtual
+async def test_a_command_that_fails_everywhere_is_no_divergence():
+    stored = {}
+    async with cluster_of(lambda: Durable({}, stored)) as cluster:
+        leader, *followers = await whole(cluster)
+        with pytest.raises(CommandFailed):
+            await cluster.nodes[leader].propose(b"malformed")
+        await cluster.nodes[leader].propose(b"k=1")
+        await until(lambda: len(stored) == 3, "all have applied it")
+        for name in cluster.names:
+            cluster.kill(name)
+        await cluster.start()
+        await asyncio.sleep(3)
+        for name in (leader, *followers):
+            assert cluster.nodes[name].status().divergences == 0
+            assert not any(cluster.nodes[name]._group.owner.replica.storage.suspects.load())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("scenario", "edit"),
+    [
+        (
+            a_local_failure_is_no_result,
+            Edit("replog.statemachine", "apply_each", "CommandError.of(error)", "CommandError('Failed', '')"),
+        ),
+        (
+            an_unreported_error_is_found_after_a_restart,
+            Edit("replog.replica.outcomes", "Outcomes.save", "self._file.store(suspects)", "pass"),
+        ),
+    ],
+)
+def test_the_scenario_finds_its_mutant(scenario, edit):
+    mutant = Mutant(name=scenario.__name__, breaks="", edits=(edit,), kills=())
+    with planted(mutant), pytest.raises((AssertionError, CommandFailed)):
+        run(scenario(), seed=1)
