@@ -83,7 +83,7 @@ async def large_store(where: str, *, keys: int) -> AsyncIterator[str]:
         quieten_garbage_collection()
         async with KeyValueClient(local.client()) as store, AsyncExitStack() as opened:
             nodes = [await opened.enter_async_context(AdminClient(at, timeout=120.0)) for at in local.addresses]
-            await _fill(store, keys)
+            await fill(store, keys)
             await asyncio.sleep(_SETTLE_SECONDS)
             leader = await local.wait_leader()
             added = {name: (size - before[name]) / 1e6 for name, size in _memory(local).items()}
@@ -108,7 +108,7 @@ def _memory(local: LocalCluster) -> dict[NodeId, int]:
     return {name: rss_bytes(local.process(name).pid) for name in local.nodes}
 
 
-async def _fill(store: KeyValueClient, keys: int) -> None:
+async def fill(store: KeyValueClient, keys: int) -> None:
     """Keys of 32 bytes with values of 100."""
     following = iter(range(0, keys, _PUT_AT_ONCE))
 

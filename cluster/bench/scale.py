@@ -1,8 +1,8 @@
 """How cost grows with the size of batches, values and the cluster.
 
 `endurance` covers log length and time; `watches`, `large_store` and `stalls` the key-value store;
-and `certificates` TLS. Each measurement prints a Markdown table. On a busy machine, CPU per entry
-is more repeatable than throughput.
+`certificates` TLS; and `backup` backups. Each measurement prints a Markdown table. On a busy
+machine, CPU per entry is more repeatable than throughput.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from statistics import median
 from typing import Any, Final
 
+from cluster.bench.backup import backup
 from cluster.bench.certificates import certificates
 from cluster.bench.compare import machine
 from cluster.bench.endurance import failover, memory, startup
@@ -239,5 +240,6 @@ MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "watches": _watches,
     "keys": _keys,
     "stalls": _stalls,
+    "backup": lambda options, where: backup(where, keys=min(options.entries, KEYS_MAX)),
     "fast-paths": lambda options, where: fast_paths(where, seconds=options.seconds),
 }
