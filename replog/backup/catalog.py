@@ -175,15 +175,7 @@ class Catalog:
             raise self._not_covered(format_time(time), candidates)
         clusters = _clusters(begun)
         newest = clusters[-1]
-        began = min(each.ranges[0].first_time for each in newest)
-        # A cluster that ended before the newest one began is its predecessor, as after a restore.
-        self._check_unambiguous(
-            [
-                each
-                for each in clusters
-                if each[-1].ranges[-1].last_time >= began or each[-1].source.cluster_id != newest[-1].source.cluster_id
-            ]
-        )
+        self._check_unambiguous([each for each in clusters if not _precedes(each, newest)])
         if time is not None and time < newest[-1].ranges[-1].last_time:
             return self._point_at(newest, time)
         latest = max(reversed(newest), key=lambda each: each.ranges[-1].last_index)
@@ -271,6 +263,13 @@ class Catalog:
                 return self._point(backup, max(index, _last_index_at(part.open(self._store), unix_ms)))
             index = part.last_index
         return self._point(backup, index)
+
+
+def _precedes(cluster: Sequence[Backup], successor: Sequence[Backup]) -> bool:
+    """Whether `successor` was restored or recovered under the same id, after `cluster` ended."""
+    last, source = cluster[-1], successor[-1].source
+    began = min(backup.ranges[0].first_time for backup in successor)
+    return last.source.cluster_id == source.cluster_id and source.history > 0 and last.ranges[-1].last_time < began
 
 
 def _clusters(backups: Sequence[Backup]) -> list[list[Backup]]:
