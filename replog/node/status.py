@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
+from replog.backup.status import BackupStatus
 from replog.cluster_version import VERSION_2
 from replog.compat import attributes
 from replog.node.driver.owner import Owner
@@ -131,6 +132,8 @@ class NodeStatus:
     """
     revocation_error: str = ""
     """Why the revocation list could not be read completely; otherwise empty."""
+    backup: BackupStatus | None = None
+    """The state of continuous backup; None if `backup_to` is not set."""
     failure: str | None = None
     """The error that made the node fail; None if it has not failed."""
 

@@ -10,6 +10,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector, CollectorRegistry
 
+from replog.node.metrics.backup import backup_metrics
 from replog.node.metrics.definitions import METRICS, Counts
 from replog.node.status import NodeStatus
 from replog.storage.repairs import RepairKind
@@ -62,6 +63,8 @@ class NodeCollector(Collector):
         for row in METRICS:
             family = GaugeMetricFamily if row.kind == "gauge" else CounterMetricFamily
             yield family(row.name, row.help, value=float(row.value(status, counts)))
+        if status.backup is not None:
+            yield from backup_metrics(status.backup)
         if status.certificate_seconds_left is not None:
             yield GaugeMetricFamily(
                 "replog_certificate_seconds_left",
