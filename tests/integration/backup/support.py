@@ -2,9 +2,10 @@
 
 import asyncio
 import io
-from pathlib import Path
+import json
 
 from replog.backup import Catalog
+from replog.client.cluster_report import report_of
 from replog.config import KIB
 from replog.replica.application import Application
 from replog.types import EntryKind
@@ -50,8 +51,10 @@ async def shipped(node):
     await until(lambda: node.status().backup.index >= index)
 
 
-async def wait_for_path(folder, pattern):
-    await until(lambda: any(Path(folder).glob(pattern)))
+def notes_of(cluster):
+    """The notes of `replog status` about backups."""
+    report = report_of({node.bound_address: json.loads(node.status().to_json()) for node in cluster.nodes.values()})
+    return tuple(note for note in report.notes if "backup" in note)
 
 
 async def a_moment():

@@ -1,0 +1,96 @@
+"""An S3 server on loopback: SeaweedFS, with dummy credentials."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import time
+
+import pytest
+
+from replog.backup.location import parse_location
+from replog.backup.store import open_store
+from replog.errors import BackupStoreFailed
+from replog.server.local_files import free_ports
+
+ACCESS_KEY, SECRET_KEY = "DUMMYACCESSKEY", "dummy-secret-key"
+_START_SECONDS = 120
+
+
+def use_credentials(monkeypatch, access_key=ACCESS_KEY, secret_key=SECRET_KEY):
+    """Replace this machine's AWS and proxy settings, also for the processes that a test starts."""
+    for name in [*os.environ]:
+        if name.startswith("AWS_") or name.lower().endswith("_proxy"):
+            monkeypatch.delenv(name)
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", access_key)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", secret_key)
+
+
+class S3Server:
+    """A context manager. It has one bucket, `backups`; call `use_credentials` first."""
+
+    def __init__(self, directory):
+        if shutil.which("weed") is None:
+            pytest.skip("needs SeaweedFS (`weed`), from conda-forge")
+        self._directory = directory
+        services = [f"{name}.port{kind}" for name in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
+        self._ports = dict(zip(services, free_ports(len(services)), strict=True))
+
+    def url(self, key, bucket="backups"):
+        return f"s3://{bucket}/{key}?endpoint=http://127.0.0.1:{self._ports['s3.port']}&region=us-east-1"
+
+    def __enter__(self):
+        user = {"name": "test", "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]}
+        (self._directory / "s3.json").write_text(json.dumps({"identities": [{**user, "actions": ["Admin"]}]}))
+        options = {
+            **self._ports,
+            "dir": ".",
+            "ip": "127.0.0.1",
+            "ip.bind": "127.0.0.1",
+            "master.telemetry": "false",
+            "master.volumeSizeLimitMB": 64,
+            "volume.max": 32,
+            "s3.config": "s3.json",
+            "s3.port.iceberg": 0,
+            "s3.localSocket": "s3.sock",
+            "filer.localSocket": "filer.sock",
+        }
+        with open(self._directory / "weed.log", "wb") as log:
+            self._process = subprocess.Popen(
+                ["weed", "server", "-s3", *(f"-{name}={value}" for name, value in options.items())],
+                cwd=self._directory,
+                env={"PATH": os.environ["PATH"], "HOME": str(self._directory)},
+                stdout=log,
+                stderr=log,
+            )
+        try:
+            self._wait_until_writable()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def _wait_until_writable(self):
+        """The first upload of an administrator creates the bucket."""
+        store, deadline = open_store(parse_location("url", self.url("ready"))), time.monotonic() + _START_SECONDS
+        while True:
+            try:
+                upload = store.upload("")
+                upload.write(b"ready")
+                return upload.commit()
+            except BackupStoreFailed:
+                if time.monotonic() > deadline or self._process.poll() is not None:
+                    raise
+                time.sleep(0.2)
+
+    def pause(self):
+        """It keeps its connections, and answers nothing."""
+        self._process.send_signal(signal.SIGSTOP)
+
+    def resume(self):
+        self._process.send_signal(signal.SIGCONT)
+
+    def __exit__(self, *_):
+        self._process.kill()
+        self._process.wait()
