@@ -1,0 +1,133 @@
+"""`replog check` and `check_upgrade`, against a running node and its directory."""
+
+import asyncio
+import json
+import shutil
+
+import pytest
+
+import replog
+from replog.cli.main import run
+from replog.errors import ConfigError, IncompatibleSchema
+from replog.testing import check_upgrade
+from tests import ROOT
+from tests.data.compat import generate
+from tests.integration.cluster_of_nodes import free_ports
+from tests.unit.objects.releases import Sale, Store, release_1, release_2
+
+MODULE = "tests.unit.objects.releases"
+
+
+@pytest.fixture
+async def node(tmp_path):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    cluster = replog.ClusterConfig(initial_members={"n1": address})
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address, preallocate=False)
+    async with replog.Node(cluster, config, release_1()) as node:
+        await node.call(Store().put, "free", 0.0)
+        await node.take_snapshot()
+        await node.call(Store().sell, Sale("tea"))
+        yield node
+
+
+@pytest.fixture(params=["data_dir", "endpoints"])
+def check(request, node):
+    target = {request.param: node.config.directory if request.param == "data_dir" else node.bound_address}
+    return lambda objects: asyncio.to_thread(check_upgrade, objects, **target)
+
+
+def contents(directory):
+    return {path: (path.stat().st_mtime_ns, path.is_file() and path.read_bytes()) for path in directory.rglob("*")}
+
+
+class Careless(replog.Replicated):
+    def __init__(self) -> None:
+        self.prices: dict[str, float] = {}
+        self.sales: list[Sale] = []
+
+    @replog.command
+    def put(self, name: str, price: str) -> None: ...
+
+    sell = Store.sell
+
+
+async def test_compatible_code_passes_and_nothing_is_changed(node, check):
+    objects, index = release_2(), node.status().last_index
+
+    assert await check(release_1) == []
+    assert await check(objects) == []
+    assert await check(f"{MODULE}:release_2") == []
+
+    assert node.status().last_index == index
+    assert objects[0].catalog == {}
+    replog.Node(node.cluster, node.config, objects)  # they are not bound
+
+
+async def test_every_incompatible_change_is_reported(check):
+    with pytest.raises(IncompatibleSchema) as caught:
+        await check({"Store": Careless()})
+
+    assert all(
+        any(problem.startswith(start) for problem in caught.value.problems)
+        for start in (
+            "the object post is stored",
+            "Store.visits is stored",
+            "Store.put().price changed from float to str",
+            "the cluster uses Store.price,",
+        )
+    ), caught.value.problems
+
+
+async def test_a_declared_removal_of_a_command_is_a_warning(check):
+    mute = replog.removed("put")(type("Store", (Store,), {"put": None}))
+
+    assert await check([mute(), replog.removed("post")]) == [
+        "Store.put is removed; every node needs a snapshot from after its last call"
+    ]
+
+
+async def test_migrations_are_tried_on_the_data_of_a_directory_that_stays_as_it_is(node, tmp_path):
+    class Inverted(Store):
+        @replog.migration(2)
+        def invert(self) -> None:
+            self.prices = {name: 1 / price for name, price in self.prices.items()}
+
+    await node.stop()
+    before = contents(tmp_path)
+
+    with pytest.raises(IncompatibleSchema, match="invert to version 2 failed: ZeroDivisionError"):
+        check_upgrade({"Store": Inverted(), "post": replog.removed()}, data_dir=tmp_path / "n1")
+
+    assert contents(tmp_path) == before
+
+
+async def test_the_command_prints_its_findings_and_exits_with_1_for_an_error(node, capsys):
+    async def replog_check(*arguments):
+        code = await asyncio.to_thread(run, ["check", *arguments])
+        return code, capsys.readouterr().out.splitlines()
+
+    store, live = f"{MODULE}:Store", ("--endpoints", node.bound_address)
+
+    good = await replog_check(store, "post=replog.objects:Queue[str]", *live)
+    code, lines = await replog_check(store, "--data-dir", node.config.directory, "--json")
+
+    assert good == (0, ["compatible (errors: 0, warnings: 0)"])
+    assert (code, [json.loads(line)["level"] for line in lines]) == (1, ["error"])
+    assert (await replog_check("kv", *live))[0] == 2
+    assert (await replog_check(store, "--data-dir", "nowhere"))[0] == 2
+
+
+@pytest.mark.parametrize("release", ["format-2", "format-3"])
+def test_the_directory_of_an_earlier_release_can_be_checked(tmp_path, release):
+    fixture = ROOT / "tests/data/compat" / release
+    directory = shutil.copytree(next((fixture / "objects").rglob("hard_state")).parent, tmp_path / "objects")
+    objects = generate.objects()
+
+    (warning,) = check_upgrade(objects, data_dir=directory)
+    del objects["names"]
+
+    assert warning.startswith("no schema is recorded yet")
+    with pytest.raises(IncompatibleSchema, match="the object names is stored"):
+        check_upgrade(objects, data_dir=directory)
+    with pytest.raises(ConfigError, match="a node with replicated objects"):
+        check_upgrade(objects, data_dir=next((fixture / "kv").rglob("hard_state")).parent)
