@@ -14,6 +14,8 @@ import msgspec
 from replog.objects.shapes import RECORDS, Shape
 
 _ALIASES: Final = {"VarTuple": "List", "FrozenSet": "Set", "ByteArray": "Bytes", "MemoryView": "Bytes"}
+_LEAVES: Final = ("Literal", "Same")
+"""Shapes whose parts are values, not shapes."""
 _PYTHON: Final = {"Map": "record", "Fields": "named tuple", "VarTuple": "tuple", "Any": "Any", "None": "None"}
 
 
@@ -109,7 +111,7 @@ def bare(shape: Shape) -> Shape:
     if word in RECORDS:
         limits = {name: value for name, value in limits.items() if name not in ("renamed", "removed")}
         return [word, limits, *([name, is_required, bare(each)] for name, is_required, each in parts)]
-    if word == "Literal":
+    if word in _LEAVES:
         return shape
     return [word, limits, *(sorted(map(bare, parts), key=repr) if word == "Union" else map(bare, parts))]
 
@@ -149,7 +151,7 @@ def differences(old: Shape, new: Shape, path: str) -> Iterator[Difference]:
         for each, other in pairs:
             if other is not None and each[0] in RECORDS:
                 yield from _field_differences(each, other, path)
-            elif other is not None and "Literal" not in (each[0], other[0]):
+            elif other is not None and each[0] not in _LEAVES and other[0] not in _LEAVES:
                 for part, new_part in zip(each[2:], other[2:], strict=True):
                     yield from differences(part, new_part, f"{path}[]")
 
@@ -195,7 +197,9 @@ def _kind(shape: Shape) -> object:
         return "Int" if type(parts[0]) is int else "Str"
     if word in RECORDS:
         return word, limits.get("tag_field"), limits.get("tag")
-    return _ALIASES.get(word, word) if word not in ("Tuple", "Same") else (word, len(parts))
+    if word in ("Tuple", "Same"):
+        return word, len(parts) if word == "Tuple" else parts[0]
+    return _ALIASES.get(word, word)
 
 
 def _keeps_values(old: Shape, new: Shape) -> bool:
@@ -212,6 +216,6 @@ def describe(shape: Shape) -> str:
         return " | ".join(map(describe, parts))
     if word in RECORDS:
         return name + (f" with tag {limits['tag']!r}" if "tag" in limits else "")
-    inside: list[Any] = [*map(repr if word in ("Literal", "Same") else describe, parts)]
+    inside: list[Any] = [*map(repr if word in _LEAVES else describe, parts)]
     inside += [f"{limit}={value!r}" for limit, value in limits.items()]
     return f"{name}[{', '.join(inside)}]" if inside else name

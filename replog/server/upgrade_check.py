@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from copy import deepcopy
 from io import BytesIO
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import msgspec
 
@@ -18,7 +18,8 @@ from replog.objects.binding import name_in_cluster, named
 from replog.objects.compatibility import Finding
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
-from replog.objects.versions import VERSIONS_QUERY, Versions
+from replog.objects.snapshot import decode_snapshot
+from replog.objects.versions import VERSIONS_QUERY, Announcement, Versions
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.guards.state_digest import StateDigests
@@ -40,6 +41,25 @@ _UNRECORDED: Final = (
 )
 
 
+class _Trial(ObjectMachine):
+    """Keeps the schema of a state that it refuses, so that the other problems are found too."""
+
+    def restore(self, source: BinaryIO) -> None:
+        body = source.read()
+        self.versions = decode_snapshot(body).versions
+        super().restore(BytesIO(body))
+
+    def preview(
+        self, announcements: Sequence[tuple[Index, bytes]], commands: Callable[[Index, Index | None], Iterable[bytes]]
+    ) -> None:
+        try:
+            super().preview(announcements, commands)
+        except IncompatibleSchema:
+            for _, news in announcements:
+                self.versions.announce(msgspec.msgpack.decode(news, type=Announcement))
+            raise
+
+
 def trial_machine(objects: StateMachine | Objects) -> ObjectMachine:
     """A machine with copies of `objects`, which the caller can thus still give to a node."""
     if isinstance(objects, StateMachine):
@@ -51,8 +71,8 @@ def trial_machine(objects: StateMachine | Objects) -> ObjectMachine:
         return named(name_in_cluster(each), deepcopy(each), renamed_from=each._replog.former if each._replog else ())
 
     if isinstance(objects, Mapping):
-        return ObjectMachine({name: copied(each) for name, each in objects.items()})
-    return ObjectMachine(list(map(copied, objects)) if isinstance(objects, list | tuple) else copied(objects))
+        return _Trial({name: copied(each) for name, each in objects.items()})
+    return _Trial(list(map(copied, objects)) if isinstance(objects, list | tuple) else copied(objects))
 
 
 async def check_cluster(

@@ -66,7 +66,7 @@ async def test_a_rename_two_migrations_and_a_new_command_end_in_identical_state(
             await snapshot("n1")
             assert await asyncio.to_thread(check_upgrade, release_2, endpoints=cluster.addresses, tls="") == []
             for name in ("n1", "n3", "n2"):
-                with pytest.raises(replog.ReplogError, match="still to be upgraded|no object is called 'Shop'"):
+                with pytest.raises(replog.ReplogError, match=r"still to be upgraded|no object is called 'Shop'"):
                     await client.call(Shop().withdraw, "withdrawn")
                 await start(2, name)
                 await progress()

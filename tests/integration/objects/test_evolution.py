@@ -96,7 +96,7 @@ async def test_the_previous_class_runs_until_every_member_can_migrate(caplog):
             await node.read(new.history, "tea")
         with pytest.raises(UpgradePending, match="has not been migrated yet"):
             node.state_machine.own_objects[0].history("tea")
-        with pytest.raises(UnknownCall, match="mails.put was removed"):
+        with pytest.raises(UnknownCall, match=r"mails\.put was removed"):
             await client.call(release_2()[1].put, "too late")
 
         await fleet.deploy(release_3, "n2", "n3")
@@ -280,7 +280,7 @@ class ReorderedJobs(Jobs):
 async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names_were_recorded():
     async with Fleet(named_as("Jobs", Jobs), count=1, cluster_version_max=3) as fleet:
         await fleet.nodes["n1"].call(Jobs().add, "backup", "ann")
-        with pytest.raises(IncompatibleSchema, match="could be misassigned.*keyword-only"):
+        with pytest.raises(IncompatibleSchema, match=r"could be misassigned.*keyword-only"):
             await fleet.deploy(named_as("Jobs", QueuedJobs))
         del fleet._node_options["cluster_version_max"]
         await fleet.deploy(Jobs)
