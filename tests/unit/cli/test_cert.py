@@ -136,7 +136,7 @@ def test_a_stolen_key_is_shut_out_and_its_owner_gets_a_new_one(cert: Replog, tmp
     shutil.copytree(kept / "anna", stolen)
     serial = shown(cert)["n1"]["serial"]
 
-    assert "copy it beside the certificates of each node" in cert("revoke", "anna").out
+    assert "copy that file next to each node's certificates" in cert("revoke", "anna").out
     assert cert("revoke", serial.lower()).code == 0
     assert cert("revoke", "nobody").code == 2
     cert("node", "n2", "--out", "data/n2/certificates")  # as `replog up` does
