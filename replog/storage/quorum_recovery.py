@@ -239,15 +239,17 @@ def record_move(
         except OSError as error:
             raise storage_error(error, f"{directory}: reading the data directory") from error
         members = survey.membership.members if survey.membership is not None else {}
-        # Unknown names are allowed: this log may lack the entry that added them.
-        if missing := sorted({*members, survey.stored.node_id} - addresses.keys()):
-            allowed = f"an address for every member, even if it is unchanged; missing: {', '.join(missing)}"
+        # This log may lack the entry that added or removed a node. Both at once suggest a typo.
+        missing = ", ".join(sorted(members.keys() - addresses.keys()))
+        if not addresses or (missing and addresses.keys() - members.keys()):
+            allowed = f"the members that this directory knows, even if since removed; missing: {missing}"
             raise ConfigError("addresses", dict(addresses), allowed)
-        if len(set(addresses.values())) != len(addresses):
+        new = {node: member.address for node, member in members.items()} | dict(addresses)
+        if len(set(new.values())) != len(new):
             raise ConfigError("addresses", dict(addresses), "a different address for each node")
         if not dry_run:
             moved_addresses.store(fs, directory, addresses)
-    return {node: (member.address, addresses[node]) for node, member in members.items()}
+    return {node: (member.address, new[node]) for node, member in members.items()}
 
 
 def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: _Survey) -> None:

@@ -224,3 +224,14 @@ async def test_the_guide_undoes_a_deletion_from_a_continuous_backup(tmp_path):
     async with running(configs) as (_, store):
         assert await keys_of(store) == ORDERS
         assert await store.put(b"k", b"") > lost
+
+
+@pytest.mark.parametrize("data_format", [1, 2, 3])
+async def test_a_snapshot_that_an_earlier_release_exported_is_restored(data_format, tmp_path):
+    configs = configure(tmp_path / "new", "x")
+
+    restore_all(GUIDE.parents[1] / "tests" / "data" / "compat" / f"format-{data_format}" / "kv.snap", configs)
+
+    async with running(configs) as ((node,), _):
+        assert len(node.state_machine) > 0
+        assert node.state_machine.revision > 10**15

@@ -84,7 +84,7 @@ def test_a_cluster_moves_back_and_a_later_online_change_is_kept():
     run(main())
 
 
-def test_an_incomplete_list_or_a_corrupt_file_is_refused():
+def test_a_misspelled_name_or_a_corrupt_file_is_refused():
     async def main():
         async with Scene("store") as scene:
             cluster, disk = scene.cluster, scene.cluster.disks["n1"]
@@ -93,6 +93,7 @@ def test_an_incomplete_list_or_a_corrupt_file_is_refused():
                 record_move("data", {"n1": "a:1", "n2": "b:1", "n4": "c:1"}, fs=disk)
             with pytest.raises(ConfigError, match="a different address"):
                 record_move("data", {"n1": "a:1", "n2": "a:1", "n3": "c:1"}, fs=disk)
+            assert record_move("data", {"n1": "a:1"}, dry_run=True, fs=disk)["n2"] == ("n2:7000", "n2:7000")
             assert not disk.exists("data/addresses")
 
             move(cluster, 8000)
