@@ -86,7 +86,7 @@ async def pause_after_kill(kind, count, seed):
 def test_writes_resume_without_an_election_timeout(kind, count, seeds):
     pauses = [run(pause_after_kill(kind, count, seed), seed=seed) for seed in seeds]
 
-    assert max(pauses) < (0.1 if count == 3 else 0.15), pauses
+    assert max(pauses) < (0.06 if count == 3 else 0.15), pauses
 
 
 @pytest.mark.parametrize("kind", ["native", "embedded"])

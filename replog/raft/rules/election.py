@@ -91,8 +91,13 @@ def tick(state: State) -> None:
         campaign(state, ELECTION_TIMEOUT, pre_vote=state.config.pre_vote)
     elif state.failover is not None:
         failover.tick(state, state.failover)
-        if is_promotable(state) and failover.take_turn(state):
-            become_pre_candidate(state, LEADER_DOWN)
+        campaign_early(state)
+
+
+def campaign_early(state: State) -> None:
+    """Start a pre-vote if the leader is down, and it is this node's turn."""
+    if is_promotable(state) and failover.take_turn(state):
+        become_pre_candidate(state, LEADER_DOWN)
 
 
 def campaign(state: State, reason: str, *, pre_vote: bool) -> None:
@@ -255,6 +260,8 @@ def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     state.after_sync.append(
         PreVoteReply(source=state.node_id, target=message.source, term=term, granted=granted, conditional=conditional)
     )
+    if is_behind and is_free and failover.inherits_turn(state):
+        campaign_early(state)
 
 
 # -- replies -------------------------------------------------------------------------------------

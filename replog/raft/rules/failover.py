@@ -64,6 +64,15 @@ def take_turn(state: State) -> bool:
     return True
 
 
+def inherits_turn(state: State) -> bool:
+    """This node has refused a shorter log. Its turn is now, if there is no third candidate."""
+    failover = state.failover
+    if failover is None or failover.attempts or len(state.membership.all_voters) > 3:
+        return False
+    failover.wait_ticks = 0
+    return True
+
+
 def postpone(state: State) -> None:
     """An election is in progress, so give it time to finish."""
     failover = state.failover
