@@ -48,7 +48,7 @@ from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.sessions.interrupted import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX
 from replog.replica.start import restore_state
-from replog.statemachine import StateMachine
+from replog.statemachine import BuiltInStateMachine, StateMachine
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage, Write
@@ -58,6 +58,7 @@ from replog.validation.arguments import SECONDS_MAX, check_seconds
 
 _T = TypeVar("_T")
 _REPLAY_POLL_SECONDS: Final = 0.005
+_BULK_REPLAY_ENTRIES_MIN: Final = 10_000
 OpenStorage = Callable[[ClusterConfig, NodeConfig], Storage]
 
 
@@ -115,6 +116,7 @@ class Group:
         self._application = application
         repair_log = RepairLog(self.config.node_id, storage)
         repair_log.report()
+        locked_at = self.clock()
         try:
             await self._in_thread(restore_state, storage, application)
         except SnapshotDamaged as error:
@@ -134,6 +136,7 @@ class Group:
             draw_timeout=draw_timeout or _random_timeouts(self.cluster),
             application=application,
         )
+        replica.core.start_took(int((self.clock() - locked_at) * 1000 / self.cluster.tick_ms))
         return replica, repair_log
 
     def _new_application(self) -> Application:
@@ -181,12 +184,17 @@ class Group:
 
         The application may then read its state machine directly, bypassing the gate.
         """
-        replica = self.started().replica
+        replica, machine = self.started().replica, self.state_machine
         committed_index = replica.core.committed_index
-        while replica.applied_index < committed_index and self.is_running:
-            if replica.refusal() is not None:
-                return  # it may never apply the rest
+        is_bulk = committed_index - replica.applied_index >= _BULK_REPLAY_ENTRIES_MIN
+        if is_bulk and isinstance(machine, BuiltInStateMachine):
+            machine._begin_replay()
+        # A node that refuses reads may never apply the rest.
+        while replica.applied_index < committed_index and self.is_running and replica.refusal() is None:  # noqa: ASYNC110
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
+        if is_bulk and isinstance(machine, BuiltInStateMachine):
+            for _ in machine._end_replay():
+                await asyncio.sleep(0)
 
     def mark_ended(self) -> None:
         """Wake callers that wait for the node's end or for a leader."""

@@ -440,7 +440,8 @@ class Versions:
         log, upto = self.log, self._freeable()
         older = bisect_left(log, upto, key=_revision_of)
         for start, end in steps(self._looked_at, bisect_right(log, upto, lo=older, key=_revision_of), _STEP):
-            self._ordered()  # it needs the tombstones that `supersede` drops from `newest`
+            if self._ended:
+                self._ordered()  # it needs the tombstones that `supersede` drops from `newest`
             self._former.discard(supersede(log[start:end], self.newest, upto))
             yield
         kept, kept_marks, dropped_bytes = yield from copy_kept(log, self._marks, older, _STEP)

@@ -89,7 +89,8 @@ def test_a_replay_sorts_nothing_until_its_end():
     store = KeyValueStore()
     store._begin_replay()
     for number in range(100):
-        apply(store, [encode_put(b"%d" % number, b"")])
+        apply(store, [encode_put(b"%d" % number, b""), encode_command(Compact(number))])
+        store.versions.hurry()
     assert len(store.versions.fresh) == 100
 
     list(store._end_replay())
