@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import asdict, dataclass, field, replace
+from itertools import pairwise
 from typing import Any
 
 from cluster.writers import Record, Verdict, Writers, judge, read_everything
@@ -158,18 +159,13 @@ class Demo:
         killed = time.monotonic()
         self._cluster.kill(leader)
         survivors = [node_id for node_id in self._cluster.nodes if node_id != leader]
-        resumed = await self._next_promise(writers, killed)
         successor = await self._cluster.wait_leader(among=survivors)
+        await writers.wait_acknowledged()
+        # A few acknowledgements of the old leader may arrive after its death.
+        times = [killed, *(at for at in writers.record.acknowledged_at if at > killed)]
+        _, resumed = max(pairwise(times), key=lambda gap: gap[1] - gap[0])
         self._note(old_leader=leader, new_leader=successor, failover_seconds=round(resumed - killed, 3))
-        self._say(f"{successor} leads now; writes paused for {resumed - killed:.2f} s")
-
-    async def _next_promise(self, writers: Writers, since: float) -> float:
-        """The time of the first acknowledgement that can only come from the new leader.
-
-        It follows the completion of all requests that were in flight to the old one.
-        """
-        await asyncio.sleep(max(0.0, since + 0.05 - time.monotonic()))
-        return await writers.wait_acknowledged()
+        self._say(f"{successor} leads now; writes paused for {1000 * (resumed - killed):,.0f} ms")
 
     async def _bring_back(self, node_id: NodeId) -> None:
         began = time.monotonic()

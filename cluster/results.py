@@ -22,7 +22,7 @@ def print_demo(report: DemoReport) -> None:
         "acknowledged writes lost": "not read back" if report.lost is None else f"{report.lost:,}",
         "writes with unknown outcome": f"{report.unknown:,}",
         "writes per second, from 4 clients": f"{report.ops_per_second:,.0f}/s",
-        f"failover {report.old_leader} -> {report.new_leader}": f"{report.failover_seconds:.2f} s",
+        f"failover {report.old_leader} -> {report.new_leader}": f"{1000 * report.failover_seconds:,.0f} ms",
         "killed node caught up after": f"{report.catch_up_seconds:.2f} s",
         "all killed: writes resumed after": f"{report.restart_all_seconds:.2f} s",
         **{f"items read back from {node_id}": f"{items:,}" for node_id, items in report.read_back.items()},
