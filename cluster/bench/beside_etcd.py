@@ -23,12 +23,12 @@ from statistics import median
 from typing import Any, Final
 
 from cluster.bench.compare import machine
+from cluster.bench.etcd_cluster import EtcdCluster
 from cluster.bench.plain_etcd import field as encoded
 from cluster.bench.plain_etcd import put_request, with_prefix
 from cluster.bench.processes import Stolen, cpu_seconds
 from replog.errors import OperatorError
 from replog.server.local import LocalCluster
-from replog.server.local_files import free_ports
 
 WIDTHS: Final = (1, 64, 1024, 4096)
 TARGETS: Final = {("put", 1): 1.0, ("put", 64): 1.5, ("put", 1024): 3.0, ("put", 4096): 3.0} | {
@@ -77,32 +77,9 @@ def _ask(address: str, page: str, request: dict[str, str]) -> dict[str, Any]:
 @contextlib.contextmanager
 def run_etcd(binary: str, directory: Path) -> Iterator[System]:
     """Three members, which are killed at the end. Raises `OperatorError`."""
-    ports = free_ports(6)
-    peers = [f"http://127.0.0.1:{port}" for port in ports[:3]]
-    clients = [f"127.0.0.1:{port}" for port in ports[3:]]
-    members = ",".join(f"n{number}={peer}" for number, peer in enumerate(peers))
-    processes: list[subprocess.Popen[bytes]] = []
-    try:
-        for number, (peer, client) in enumerate(zip(peers, clients, strict=True)):
-            options = {
-                "name": f"n{number}",
-                "data-dir": str(directory / f"etcd{number}"),
-                "listen-peer-urls": peer,
-                "initial-advertise-peer-urls": peer,
-                "listen-client-urls": f"http://{client}",
-                "advertise-client-urls": f"http://{client}",
-                "initial-cluster": members,
-                "initial-cluster-state": "new",
-                "log-level": "fatal",
-            }
-            command = [binary, *(f"--{name}={value}" for name, value in options.items())]
-            processes.append(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
-        yield System("etcd", clients, [process.pid for process in processes])
-    finally:
-        for process in processes:
-            process.kill()
-        for process in processes:
-            process.wait()
+    with EtcdCluster(binary, directory) as etcd:
+        etcd.start_all()
+        yield System("etcd", list(etcd.addresses.values()), [process.pid for process in etcd.processes.values()])
 
 
 @contextlib.contextmanager

@@ -1,0 +1,270 @@
+"""Failover and restart times, beside etcd. Both systems have three nodes and default settings."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2s
+from itertools import cycle
+from pathlib import Path
+from random import Random
+from statistics import median
+from typing import Final, Self, TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from cluster.bench.etcd_cluster import EtcdCluster, etcd_version
+from cluster.bench.processes import cpu_seconds
+from replog.config import MIB, CertificateFiles
+from replog.errors import OperatorError
+from replog.kv.client import KeyValueClient
+from replog.rpc.channel import open_channel
+from replog.rpc.etcd import api_pb2 as pb
+from replog.server.local import LocalCluster
+
+_M = TypeVar("_M", bound=Message)
+Write = Callable[[], Awaitable[object]]
+Pauses = dict[str, list[float]]
+
+RETRY_SECONDS: Final = 0.02
+"""The gRPC client's retry interval. It does not wait for earlier attempts, because an etcd member
+holds a request that it has forwarded to a dead leader for seven seconds.
+"""
+_SECONDS_MAX: Final = 180.0
+_SETTLE_SECONDS: Final = 0.3
+_WRITES_BEFORE_KILL: Final = 10
+_PUTS_PER_BATCH: Final = 128
+"""etcd's limit for a transaction."""
+_BATCHES_IN_FLIGHT: Final = 16
+_PREFIX: Final = b"k"
+_GRPC: Final = "etcd client"
+
+
+class GrpcClient:
+    """A client of the etcd API with a channel to each node. It serves for both systems."""
+
+    def __init__(self, addresses: Mapping[str, str], tls: CertificateFiles | None) -> None:
+        backoff = [(f"grpc.{bound}_reconnect_backoff_ms", 100) for bound in ("initial", "max")]
+        self._channels = {name: open_channel(at, MIB, tls=tls, options=backoff) for name, at in addresses.items()}
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        for channel in self._channels.values():
+            await channel.close()
+
+    async def call(self, node: str, method: str, request: Message, response: type[_M], seconds: float = 10.0) -> _M:
+        unary = self._channels[node].unary_unary(f"/etcdserverpb.{method}")
+        return response.FromString(await unary(request.SerializeToString(), timeout=seconds))
+
+    async def until_answered(
+        self, node: str, method: str, request: Message, response: type[_M], seconds: float = 10.0
+    ) -> _M:
+        """Repeat the call to `node` until it succeeds."""
+        while True:
+            with suppress(grpc.aio.AioRpcError):
+                return await self.call(node, method, request, response, seconds)
+            await asyncio.sleep(RETRY_SECONDS)
+
+    async def put(self) -> None:
+        """Send a put to one node after another, until any attempt is acknowledged."""
+        done = asyncio.Event()
+
+        async def attempt(node: str) -> None:
+            with suppress(grpc.aio.AioRpcError):
+                await self.call(node, "KV/Put", pb.PutRequest(key=b"grpc", value=b"v"), pb.PutResponse)
+                done.set()
+
+        async def attempts() -> None:
+            async with asyncio.TaskGroup() as group:
+                for node in cycle(self._channels):
+                    group.create_task(attempt(node))
+                    await asyncio.sleep(RETRY_SECONDS)
+
+        trying = asyncio.create_task(attempts())
+        try:
+            await done.wait()
+        finally:
+            trying.cancel()
+            await asyncio.wait([trying])
+
+    async def until_serving(self) -> None:
+        """Wait until every node has answered a linearizable read."""
+        read = pb.RangeRequest(key=_PREFIX)
+        await asyncio.gather(
+            *(self.until_answered(node, "KV/Range", read, pb.RangeResponse, 0.25) for node in self._channels)
+        )
+
+    async def leader(self) -> str:
+        """Wait until all nodes serve, and return the leader."""
+        while True:
+            await self.until_serving()
+            for node in self._channels:
+                status = await self.until_answered(node, "Maintenance/Status", pb.StatusRequest(), pb.StatusResponse)
+                if status.leader == status.header.member_id:
+                    return node
+
+
+async def _limited(what: str, work: Awaitable[object]) -> None:
+    try:
+        await asyncio.wait_for(work, _SECONDS_MAX)
+    except TimeoutError:
+        raise OperatorError(f"{what} did not finish within {_SECONDS_MAX:.0f} s") from None
+
+
+# --- Failover
+
+
+async def failover(where: str, *, times: int, etcd: str, say: Callable[[str], None]) -> AsyncIterator[str]:
+    """The time from SIGKILL of the leader until each kind of client gets a write acknowledged.
+
+    All clients are measured in each kill. The two systems run concurrently, as both mostly wait.
+    """
+    theirs = f"etcd {etcd_version(etcd)}"
+    process = {"app": "kv", "log_level": "warning"}
+    local = LocalCluster.create(f"{where}/replog", 3, cluster_id="failover", process=process, secure=True)
+    local.command, local.stdout = (sys.executable, "-m", "cluster.bench.embedded_writer"), subprocess.PIPE
+    addresses, tls = {name: node.address for name, node in local.nodes.items()}, local.certificate_files
+    with local, EtcdCluster(etcd, Path(where), CertificateFiles.in_directory(local.node("n1").certificates)) as peer:
+        local.start_all()
+        peer.start_all()
+        await local.wait_serving()
+        async with (
+            KeyValueClient(local.client()) as native,
+            GrpcClient(addresses, tls) as to_replog,
+            GrpcClient(peer.addresses, tls) as to_etcd,
+        ):
+
+            def writers(follower: str) -> dict[str, Write]:
+                return {
+                    "native client": partial(native.put, b"native", b"v"),
+                    "embedded in a follower": partial(_embedded_write, local, follower),
+                    _GRPC: to_replog.put,
+                }
+
+            found = await asyncio.gather(
+                _kill_leaders(local, to_replog, writers, times, lambda line: say(f"replog: {line}")),
+                _kill_leaders(peer, to_etcd, lambda _: {_GRPC: to_etcd.put}, times, lambda line: say(f"etcd: {line}")),
+            )
+    yield "| System | Client | Kills | Minimum | Median | Maximum | Median / etcd's | Maximum / etcd's median |"
+    yield "|---|---|---:|---:|---:|---:|---:|---:|"
+    reference = median(found[1][_GRPC])
+    for system, pauses in zip(("replog", theirs), found, strict=True):
+        for client, seconds in pauses.items():
+            figures = " | ".join(f"{1000 * pick(seconds):,.0f} ms" for pick in (min, median, max))
+            ratios = f"{median(seconds) / reference:.2f} | {max(seconds) / reference:.2f}"
+            yield f"| {system} | {client} | {len(seconds)} | {figures} | {ratios} |"
+
+
+async def _embedded_write(local: LocalCluster, node: str) -> None:
+    process = local.process(node)
+    assert process.stdin is not None
+    assert process.stdout is not None
+    process.stdin.write(b"\n")
+    process.stdin.flush()
+    if not await asyncio.to_thread(process.stdout.readline):
+        raise OperatorError(f"{node} ended: {local.last_log_line(node)}")
+
+
+async def _kill_leaders(
+    nodes: LocalCluster | EtcdCluster,
+    client: GrpcClient,
+    writers: Callable[[str], Mapping[str, Write]],
+    times: int,
+    say: Callable[[str], None],
+) -> Pauses:
+    pauses: Pauses = defaultdict(list)
+    random = Random(times)
+
+    async def measure(name: str, write: Write, killed: float) -> None:
+        await write()
+        pauses[name].append(time.perf_counter() - killed)
+
+    async def kill_once() -> None:
+        await client.until_serving()
+        await asyncio.sleep(_SETTLE_SECONDS + random.random() / 10)  # at any phase of the heartbeats
+        leader = await client.leader()
+        writes = writers(random.choice([name for name in ("n1", "n2", "n3") if name != leader]))
+        for _ in range(_WRITES_BEFORE_KILL):
+            await asyncio.gather(*(write() for write in writes.values()))
+        killed = time.perf_counter()
+        nodes.kill(leader)
+        for name in writes:
+            pauses[name] += []  # keeps the rows in order
+        await asyncio.gather(*(measure(name, write, killed) for name, write in writes.items()))
+        nodes.start(leader)
+
+    for number in range(1, times + 1):
+        await _limited("a failover", kill_once())
+        say(f"kill {number} of {times}: " + ", ".join(f"{seconds[-1]:.3f} s" for seconds in pauses.values()))
+    return pauses
+
+
+# --- Restart
+
+
+async def restart(where: str, *, keys: int, etcd: str) -> AsyncIterator[str]:
+    """The time from starting all nodes, after SIGKILL, until each of them serves all keys again."""
+    theirs = f"etcd {etcd_version(etcd)}"
+    yield "| System | Keys | First write acknowledged | All nodes serve reads | CPU per node |"
+    yield "|---|---:|---:|---:|---:|"
+    local = LocalCluster.create(f"{where}/replog", 3, cluster_id="restart", process={"app": "kv"})
+    with local:
+        local.start_all()
+        await local.wait_serving()
+        async with KeyValueClient(local.client()) as native:
+            await _fill(keys, native.put_many)
+        async with GrpcClient({name: node.address for name, node in local.nodes.items()}, None) as client:
+            yield "| replog " + await _restart(local, lambda name: local.process(name).pid, client, keys)
+    with EtcdCluster(etcd, Path(where)) as peer:
+        peer.start_all()
+        async with GrpcClient(peer.addresses, None) as client:
+            await _limited("etcd's start", client.until_serving())
+            await _fill(keys, partial(_put_in_transaction, client, await client.leader()))
+            yield f"| {theirs} " + await _restart(peer, lambda name: peer.processes[name].pid, client, keys)
+
+
+async def _fill(keys: int, put_many: Callable[[list[tuple[bytes, bytes]]], Awaitable[object]]) -> None:
+    """Write keys of 32 bytes in random order, with values of 100 bytes."""
+    starts = iter(range(0, keys, _PUTS_PER_BATCH))
+
+    async def put() -> None:
+        for start in starts:
+            numbers = [b"%0100d" % number for number in range(start, min(keys, start + _PUTS_PER_BATCH))]
+            await put_many([(_PREFIX + blake2s(value).hexdigest()[:31].encode(), value) for value in numbers])
+
+    await asyncio.gather(*(put() for _ in range(_BATCHES_IN_FLIGHT)))
+
+
+async def _put_in_transaction(client: GrpcClient, node: str, pairs: list[tuple[bytes, bytes]]) -> None:
+    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key, value=value)) for key, value in pairs]
+    await client.until_answered(node, "KV/Txn", pb.TxnRequest(success=puts), pb.TxnResponse)
+
+
+async def _restart(nodes: LocalCluster | EtcdCluster, pid: Callable[[str], int], client: GrpcClient, keys: int) -> str:
+    names, seconds = ("n1", "n2", "n3"), {}
+
+    async def measure(name: str, work: Awaitable[None]) -> None:
+        await work
+        seconds[name] = time.perf_counter() - began
+
+    await _limited("catching up", client.until_serving())
+    nodes.kill(*names)
+    began = time.perf_counter()
+    nodes.start_all()
+    await _limited("the restart", asyncio.gather(measure("put", client.put()), measure("read", client.until_serving())))
+    cpu = sum(cpu_seconds(pid(name)) for name in names) / len(names)
+    everything = pb.RangeRequest(key=_PREFIX, range_end=_PREFIX + b"\xff", count_only=True)
+    for name in names:
+        found = (await client.call(name, "KV/Range", everything, pb.RangeResponse, _SECONDS_MAX)).count
+        if found != keys:
+            raise OperatorError(f"{name} has {found:,} of {keys:,} keys after the restart")
+    return f"| {keys:,} | {seconds['put']:.1f} s | {seconds['read']:.1f} s | {cpu:.1f} s |"
