@@ -26,6 +26,7 @@ nav:
       - Examples: examples.md
   - Operations:
       - Operating a cluster: operations.md
+      - Backup and restore: backup.md
       - Security: security.md
       - Upgrading: upgrading.md
       - WAL tools: wal-cli.md
@@ -42,6 +43,7 @@ nav:
           - replog.kv: reference/api/replog.kv.md
           - replog.blocking: reference/api/replog.blocking.md
           - replog.client: reference/api/replog.client.md
+          - replog.backup: reference/api/replog.backup.md
           - replog.testing: reference/api/replog.testing.md
           - replog.wal: reference/api/replog.wal.md
           - replog.raft: reference/api/replog.raft.md

@@ -30,6 +30,7 @@ The public API is what `__all__` lists here and in these packages. All other mod
 `replog.kv`         the key-value store, its client and its etcd API
 `replog.blocking`   the node and the client for programs with threads
 `replog.client`     the asyncio client and the admin client
+`replog.backup`     listing, verifying and reading backups
 `replog.errors`     the exceptions
 `replog.testing`    test clusters, state machine checks, linearizability
 `replog.wal`        the write-ahead log, usable alone
@@ -59,7 +60,7 @@ from replog.errors import (
 )
 
 if TYPE_CHECKING:
-    from replog import blocking, client, errors, kv, objects, raft, testing, wal
+    from replog import backup, blocking, client, errors, kv, objects, raft, testing, wal
     from replog.blocking.threaded_node import ThreadedNode
     from replog.client.client import ReplogClient
     from replog.config import CertificateFiles, ClusterConfig, NodeConfig
@@ -130,6 +131,7 @@ __all__ = [
     "Unavailable",
     "UpdateMember",
     "UpgradePending",
+    "backup",
     "blocking",
     "client",
     "command",

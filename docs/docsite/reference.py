@@ -42,6 +42,7 @@ PACKAGES: Final = (
     "replog.kv",
     "replog.blocking",
     "replog.client",
+    "replog.backup",
     "replog.testing",
     "replog.wal",
     "replog.raft",
@@ -130,7 +131,9 @@ def _default(field: dataclasses.Field[Any]) -> str:
 def node_metrics() -> Iterator[str]:
     with replog.testing.cluster(replog.objects.Counter, size=1) as cluster:
         (node,) = cluster.nodes.values()
-        status = dataclasses.replace(node.status(), certificate_seconds_left=1)  # exported only with TLS
+        # Some metrics exist only with TLS, or on a leader with continuous backup.
+        backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0)
+        status = dataclasses.replace(node.status(), certificate_seconds_left=1, backup=backup)
     counts = Counts(**{field.name: 0 for field in dataclasses.fields(Counts)})
     NodeCollector(registry := CollectorRegistry(), lambda: (status, counts))
     yield metrics_of(registry)
