@@ -14,7 +14,7 @@ def test_the_image_has_a_version_of_each_dependency_that_will_do() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     extras = project["project"]["optional-dependencies"]
     for name, needed in (
-        ("image", [*project["project"]["dependencies"], *extras["speed"]]),
+        ("image", [*project["project"]["dependencies"], *extras["speed"], *extras["s3"]]),
         ("build", project["build-system"]["requires"]),
     ):
         text = (ROOT / "cluster" / "requirements" / f"{name}.txt").read_text(encoding="utf-8")
