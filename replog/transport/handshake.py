@@ -296,7 +296,8 @@ class Identity:
 
     def _judge_run(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> pb.Refused | None:
         incarnation, epoch, joining = shown.incarnation, shown.epoch, shown.joining
-        if shown.roster.index and (epoch == self.epoch or self.joining()):
+        is_credible = isinstance(shown, pb.Accepted) or not self._may_be_foreign(node)
+        if is_credible and shown.roster.index and (epoch == self.epoch or self.joining()):
             self.on_roster_seen(node, incarnation, _decoded_roster(shown.roster))
         expected = self.expected_incarnation(node)
         if expected is None:
@@ -304,7 +305,7 @@ class Identity:
             if epoch < self.epoch and not joining:
                 return self._refused("epoch", epoch, self.epoch)
             return self._refused("source", node, _A_MEMBER)
-        if isinstance(shown, pb.Accepted) or not self._may_be_foreign(node):
+        if is_credible:
             self.on_incarnation_seen(node, incarnation)
         if not joining:
             self.on_log_seen(node)

@@ -127,6 +127,7 @@ def test_an_old_member_with_the_same_name_and_address_is_kept_out(was_restored):
             history = await back_up(scene)
             if was_restored:  # from the same backup, so it has the same origin
                 await restore(scene, history)
+            await scene.write(50)  # its log is longer than the new cluster's will be
             await converged(scene)
             await asyncio.sleep(2)
             old = scene.leader
@@ -140,6 +141,22 @@ def test_an_old_member_with_the_same_name_and_address_is_kept_out(was_restored):
             assert scene.cluster.nodes[old].state_machine.revision == before
             assert ("incarnation" if was_restored else "restored_from") in refusal(scene, scene.leader, old)
             await restore(scene, history, old)  # its name was not bound to the old directory
+            await converged(scene)
+
+    run(main())
+
+
+def test_a_member_that_is_restored_again_rejoins_with_the_state_of_the_others():
+    async def main():
+        async with Scene("store") as scene:
+            history = await back_up(scene)
+            await restore(scene, history)
+            await converged(scene)
+            await asyncio.sleep(2)
+
+            await restore(scene, history, scene.leader)  # the others have its former last entries
+            scene.leader = await scene.cluster.leader()
+
             await converged(scene)
 
     run(main())
