@@ -44,6 +44,7 @@ nav:
           - replog.blocking: reference/api/replog.blocking.md
           - replog.client: reference/api/replog.client.md
           - replog.backup: reference/api/replog.backup.md
+          - replog.restore: reference/api/replog.restore.md
           - replog.testing: reference/api/replog.testing.md
           - replog.wal: reference/api/replog.wal.md
           - replog.raft: reference/api/replog.raft.md

@@ -31,6 +31,7 @@ The public API is what `__all__` lists here and in these packages. All other mod
 `replog.blocking`   the node and the client for programs with threads
 `replog.client`     the asyncio client and the admin client
 `replog.backup`     listing, verifying and reading backups
+`replog.restore`    restoring a new cluster from a backup
 `replog.errors`     the exceptions
 `replog.testing`    test clusters, state machine checks, linearizability
 `replog.wal`        the write-ahead log, usable alone
@@ -60,7 +61,7 @@ from replog.errors import (
 )
 
 if TYPE_CHECKING:
-    from replog import backup, blocking, client, errors, kv, objects, raft, testing, wal
+    from replog import backup, blocking, client, errors, kv, objects, raft, restore, testing, wal
     from replog.blocking.threaded_node import ThreadedNode
     from replog.client.client import ReplogClient
     from replog.config import CertificateFiles, ClusterConfig, NodeConfig
@@ -144,6 +145,7 @@ __all__ = [
     "raft",
     "removed",
     "renamed_from",
+    "restore",
     "testing",
     "wal",
 ]

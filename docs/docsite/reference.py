@@ -43,6 +43,7 @@ PACKAGES: Final = (
     "replog.blocking",
     "replog.client",
     "replog.backup",
+    "replog.restore",
     "replog.testing",
     "replog.wal",
     "replog.raft",

@@ -36,7 +36,7 @@ from replog.testing.shell import VirtualCluster, run
 from replog.wal.metrics import WalMetrics
 
 LIST = Path(__file__).with_name("surface.txt")
-PUBLIC_PACKAGES = ("backup", "blocking", "client", "errors", "kv", "objects", "raft", "testing", "wal")
+PUBLIC_PACKAGES = ("backup", "blocking", "client", "errors", "kv", "objects", "raft", "restore", "testing", "wal")
 _SOURCE = Path(replog.__file__).parent
 
 
