@@ -10,8 +10,8 @@ from replog.client.attempts import Attempts
 from replog.client.call import Call, OnFailure
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, QueryCall
 from replog.errors import ClientClosed, QueryFailed, TryLater, Unavailable
-from replog.objects.access import exception_of
-from replog.objects.calls import Method
+from replog.objects.calls import Method, is_exact
+from replog.objects.exceptions import exception_of
 from replog.rpc import client_pb2 as pb
 from replog.types import Applied, Index, Page, PageOfEpoch
 from replog.validation.arguments import check_seconds
@@ -68,7 +68,7 @@ class FollowCall(Call):
 async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args: Any, **kwargs: Any) -> bool:
     """See `ObjectAccess.wait_for`. The node re-evaluates the query whenever its state changes."""
     check_seconds("seconds", seconds)
-    request = method.encode(*args, **kwargs)
+    request = method.encode_compatibly(*args, **kwargs)
     clock = asyncio.get_running_loop().time
     ends, pause = clock() + seconds, _LOOK_SECONDS_MIN
     while True:
@@ -77,7 +77,7 @@ async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args:
             if method.decode_result(await _ask(attempts, request, max(ends - asked, 0.001))):
                 return True
         except QueryFailed as failure:
-            raise exception_of(failure, method) from failure
+            raise exception_of(failure, method.scope, is_exact=is_exact(request)) from failure
         except ClientClosed:
             raise
         except TryLater:

@@ -21,6 +21,7 @@ from prometheus_client import CollectorRegistry
 from replog.backup.catalog import Backup
 from replog.backup.create import Export, create_backup
 from replog.client.requests import Consistency
+from replog.cluster_version import VERSION_4
 from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
@@ -434,6 +435,10 @@ class Node(ObjectAccess):
         """For the deprecated `Node.commands_seen`."""
         self._group.started().replica.announcer.commands_seen(node, commands)
 
+    def _makes_exact_calls(self) -> bool:
+        """See `ObjectAccess`."""
+        return self._objects is not None and self._objects.machine.cluster_version >= VERSION_4
+
     def _in_older_words(self, call: bytes) -> bytes | None:
         """See `ObjectAccess`."""
         return self._objects.machine.in_older_words(call) if self._objects is not None else None
@@ -477,7 +482,7 @@ class Node(ObjectAccess):
         did.
         """
         check_seconds("seconds", seconds)
-        request = query_of(method).encode(*args, **kwargs)
+        request = query_of(method).encode_exact(*args, **kwargs)
         await self._before_objects(reads=True)
         return bool(await self._query_until_true(request, seconds))
 

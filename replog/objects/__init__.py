@@ -15,6 +15,7 @@ from replog.objects.binding import named
 from replog.objects.declarations import migration, removed, renamed_from
 from replog.objects.recipes import Counter, Dict, Job, Queue, Set
 from replog.objects.replicated import Replicated, command, query
+from replog.objects.scalars import register_type
 
 if TYPE_CHECKING:
     from replog.objects.changes import Change, Changes
@@ -52,6 +53,7 @@ __all__ = [
     "migration",
     "named",
     "query",
+    "register_type",
     "removed",
     "renamed_from",
 ]

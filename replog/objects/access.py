@@ -2,28 +2,25 @@
 
 from __future__ import annotations
 
-import ast
 import asyncio
-import builtins
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from functools import cached_property
-from types import ModuleType
-from typing import Any, Final, Literal, ParamSpec, TypeVar, get_args
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import cached_property, partial
+from math import inf
+from typing import Any, Final, Literal, NoReturn, ParamSpec, TypeVar, get_args
 
 from replog.compat import attributes
 from replog.config import check_choice
 from replog.errors import (
     CommandFailed,
     QueryFailed,
-    ReplogError,
     UnknownCall,
     UpgradePending,
-    WrongClass,
 )
 from replog.objects.binding import method_of
-from replog.objects.calls import Method
+from replog.objects.calls import EXACT, Method
 from replog.objects.changes import Changes
+from replog.objects.exceptions import exception_of, understood_exact
 from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
 from replog.objects.recipes.barriers import Barrier, DoubleBarrier
 from replog.objects.recipes.election import Election
@@ -37,8 +34,12 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 Consistency = Literal["linearizable", "lease", "stale"]
 _ANNOUNCE_PAUSE_SECONDS: Final = 0.02
-_NOT_RAISED: Final = (StopIteration, StopAsyncIteration, ReplogError)
-"""Coroutines cannot raise the first two. replog's own errors describe a request's outcome."""
+_NOT_APPLIED: Final = (UPGRADE_PENDING, UnknownCall.__name__)
+_PLAIN_SECONDS: Final = 1.0
+"""How long a caller makes plain calls after the cluster has rejected an exact one."""
+_VERSION_4_ATTEMPTS: Final = 10
+_VERSION_4_PAUSE_SECONDS: Final = 0.2
+"""A call that needs cluster version 4 waits a little: a new cluster is about to reach it."""
 
 
 class Caller:
@@ -66,33 +67,36 @@ class Caller:
         known = _method(method, "command", "read")
         if not self._access._objects_ready:
             await self._access._before_objects(self._timeout)
-        payload, is_new = known.encode(*args, **kwargs), True
+        access, payload = self._access, known.encode_exact(*args, **kwargs)
+        is_exact, is_new, attempts = True, True, 0
+        if not access._makes_exact_calls() and known.has_plain_form(payload):
+            payload, is_exact = known.encode(*args, **kwargs), False
         while True:
             try:
-                answer = await self._access.propose(payload, timeout=self._timeout)
-                break
+                result: _R = known.decode_result(await access.propose(payload, timeout=self._timeout))
             except CommandFailed as failure:
-                older = self._access._in_older_words(payload) if failure.kind == UPGRADE_PENDING and is_new else None
-                if older is not None:
+                if failure.kind == NOT_ANNOUNCED:
+                    await asyncio.sleep(_ANNOUNCE_PAUSE_SECONDS)
+                elif is_exact and failure.kind in _NOT_APPLIED and not understood_exact(failure):  # below version 4
+                    access._plain_until = asyncio.get_running_loop().time() + _PLAIN_SECONDS
+                    if known.has_plain_form(payload):
+                        payload, is_exact = known.encode(*args, **kwargs), False
+                    elif (attempts := attempts + 1) < _VERSION_4_ATTEMPTS:
+                        await asyncio.sleep(min(_VERSION_4_PAUSE_SECONDS, (self._timeout or inf) / _VERSION_4_ATTEMPTS))
+                    else:
+                        raise _needs_version_4(known) from failure
+                elif failure.kind == UPGRADE_PENDING and is_new and (older := access._in_older_words(payload)):
                     payload, is_new = older, False
-                    continue
-                if failure.kind != NOT_ANNOUNCED:
-                    raise exception_of(failure, known) from failure
-            await asyncio.sleep(_ANNOUNCE_PAUSE_SECONDS)
-        result: _R = known.decode_result(answer)
-        return result
+                else:
+                    _raise(failure, known, is_exact=is_exact)
+            else:
+                return result
 
     async def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.read`."""
         known = query_of(method)
-        if not self._access._objects_ready:
-            await self._access._before_objects(self._timeout, reads=True)
-        request = known.encode(*args, **kwargs)
-        try:
-            answer = await self._access.query(request, self._consistency, self._max_age, self._timeout)
-        except QueryFailed as failure:
-            raise exception_of(failure, known) from failure
-        result: _R = known.decode_result(answer)
+        send = partial(self._access.query, consistency=self._consistency, max_age=self._max_age, timeout=self._timeout)
+        result: _R = known.decode_result(await self._query(send, known, args, kwargs))
         return result
 
     async def read_with_index(
@@ -100,14 +104,48 @@ class Caller:
     ) -> tuple[_R, Index]:
         """See `ObjectAccess.read_with_index`."""
         known = query_of(method)
+        send = partial(self._access.query_with_index, timeout=self._timeout)
+        answer, index = await self._query(send, known, args, kwargs)
+        return known.decode_result(answer), index
+
+    async def _query(
+        self, send: Callable[[bytes], Awaitable[_R]], method: Method, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> _R:
+        """Send an exact query. If the node runs an earlier release, send a plain one."""
         if not self._access._objects_ready:
             await self._access._before_objects(self._timeout, reads=True)
-        request = known.encode(*args, **kwargs)
+        request = method.encode_exact(*args, **kwargs)
         try:
-            answer, index = await self._access.query_with_index(request, timeout=self._timeout)
+            return await send(request)
         except QueryFailed as failure:
-            raise exception_of(failure, known) from failure
-        return known.decode_result(answer), index
+            # Only an earlier release quotes the name with its suffix.
+            if failure.kind != UnknownCall.__name__ or f"{method.tag}{EXACT}" not in failure.detail:
+                _raise(failure, method, is_exact=True)
+            if not method.has_plain_form(request):
+                raise _needs_version_4(method) from failure
+        try:
+            return await send(method.encode(*args, **kwargs))
+        except QueryFailed as failure:
+            _raise(failure, method, is_exact=False)
+
+
+def _raise(failure: CommandFailed | QueryFailed, method: Method, *, is_exact: bool) -> NoReturn:
+    """Raise the exception of `method`. After a local query, that is the original one."""
+    original = failure.__cause__ if isinstance(failure, QueryFailed) else None
+    is_original = isinstance(original, Exception) and type(original).__name__ == failure.kind
+    if original is not None and is_original and not isinstance(original, StopIteration | StopAsyncIteration):
+        raise original from original.__cause__
+    error = exception_of(failure, method.scope, is_exact=is_exact)
+    if error is failure:
+        raise failure
+    raise error from failure
+
+
+def _needs_version_4(method: Method) -> UpgradePending:
+    return UpgradePending(
+        f"an argument of {method.name}, such as a time with a time zone, would not arrive unchanged before cluster"
+        " version 4; upgrade and start all members"
+    )
 
 
 @attributes.of_object_access
@@ -150,6 +188,14 @@ class ObjectAccess(ABC):
         objects.
         """
 
+    _plain_until = 0.0
+
+    def _makes_exact_calls(self) -> bool:
+        """False if the cluster version is known to be below 4."""
+        if self._plain_until and asyncio.get_running_loop().time() >= self._plain_until:
+            self._plain_until = 0.0
+        return not self._plain_until
+
     def _in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
         """Re-encode `call` for members that are not upgraded yet; None if that is impossible."""
         return None
@@ -162,11 +208,11 @@ class ObjectAccess(ABC):
         """Run a command on every node: `await node.call(flags.put, "dark", True)`.
 
         Returns the method's result once the command is durable on a majority. If the method raises,
-        the state is unchanged and the exception is re-raised here. It keeps its type if that is a
-        builtin or is visible in the module of the object's class, and becomes `CommandFailed`
-        otherwise.
+        the state is unchanged and the exception is re-raised here. It keeps its class, arguments
+        and attributes. If the caller has not imported its class, it becomes `CommandFailed`.
 
-        Also raises `TypeError` for wrong arguments, `UpgradePending`, and the errors of `propose`.
+        Also raises `TypeError` for an argument that cannot arrive unchanged, `UpgradePending`, and
+        the errors of `propose`.
         """
         return self._caller.call(method, *args, **kwargs)
 
@@ -289,39 +335,3 @@ def _method(method: object, kind: str, other: str) -> Method:
     if known.kind != kind:
         raise WrongArgument("method", method, f"a {kind}; {known.name} is a {known.kind}: use `{other}`")
     return known
-
-
-def exception_of(failure: CommandFailed | QueryFailed, method: Method) -> Exception:
-    """Reconstruct for the caller the exception that `method` raised on the nodes."""
-    if failure.kind == UPGRADE_PENDING:
-        return UpgradePending(failure.detail)
-    for own in (UnknownCall, WrongClass):
-        if failure.kind == own.__name__:
-            return own(failure.detail)
-    kind = _known_exception(failure.kind, method.scope)
-    if kind is None or issubclass(kind, _NOT_RAISED):
-        return failure
-    text = failure.detail
-    try:
-        argument = ast.literal_eval(text) if kind is KeyError else text  # its text is the `repr` of the key
-        error = kind(argument)
-        if str(error) != text:
-            raise ValueError  # it formats its own message # noqa: TRY301
-    except Exception:  # noqa: BLE001 - an application's constructor may take other arguments
-        try:
-            error = kind.__new__(kind)
-            error.args = (text,)
-            if text not in str(error):
-                error.add_note(text)  # it formats its message from attributes, like `UnicodeDecodeError`
-        except Exception:  # noqa: BLE001 - it cannot exist without its constructor arguments
-            return failure
-    return error
-
-
-def _known_exception(name: str, scope: Mapping[str, Any]) -> type[Exception] | None:
-    """Resolve the exception class `name` in `scope`, the builtins or the modules in `scope`."""
-    modules = [each for each in scope.values() if isinstance(each, ModuleType)]
-    for found in (scope.get(name), getattr(builtins, name, None), *(vars(each).get(name) for each in modules)):
-        if isinstance(found, type) and issubclass(found, Exception):
-            return found
-    return None

@@ -23,7 +23,7 @@ from replog.objects.generics import Variables as Variables
 from replog.objects.generics import class_variables, substitute
 from replog.objects.records import is_frozen
 from replog.objects.replicated import Replicated
-from replog.objects.values import Codec, name_of, parts
+from replog.objects.values import name_of, parts
 
 _CONTAINERS: Final = (list, dict, set, frozenset, tuple, deque)
 
@@ -155,11 +155,6 @@ def _type_of(cls: type, name: str, value: object) -> Any:
 
 def _example(value: object) -> str:
     return "dict[str, int]" if isinstance(value, dict) else f"{type(value).__name__}[str]"
-
-
-def check_encodable(where: str, hint: Any) -> types.Type:
-    """Return msgspec's description of `hint`. Raises `WrongClass` if it cannot be encoded."""
-    return Codec(where, hint).info
 
 
 def check_no_cache(where: str, hint: types.Type) -> None:

@@ -24,6 +24,7 @@ class Applying(Protocol):
 
     thread: int
     """The ID of the thread that is applying commands; 0 for none."""
+    cluster_version: int
 
 
 class Binding:

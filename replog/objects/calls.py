@@ -7,13 +7,17 @@
 A command's tag is its name and a fingerprint of its parameter types. Changing the parameters
 therefore creates a different command, which old and new nodes cannot confuse
 (`replog.objects.versions`).
+
+From cluster version 4 on, callers make *exact* calls, whose tag ends with `!`. Their arguments,
+result and exception arrive unchanged (`replog.objects.values`). *Plain* calls are those of earlier
+releases, and keep their rules: msgspec converts each value to its declared type.
 """
 
 from __future__ import annotations
 
 import inspect
 import re
-from collections import ChainMap, Counter
+from collections import ChainMap, Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy, deepcopy
 from hashlib import blake2b
@@ -22,22 +26,30 @@ from typing import Any, Final, Union
 import msgspec
 
 from replog.errors import WrongClass
+from replog.objects import records, scalars, tags
 from replog.objects.annotations import (
     Variables,
-    check_encodable,
     check_keys,
     has_floats,
     has_sets,
     method_types,
     type_variables,
 )
+from replog.objects.converters import MAPPINGS, ORDERED, UNORDERED
 from replog.objects.replicated import Exported, Replicated, exported
 from replog.objects.shapes import Command, shape_of
 from replog.objects.survey import PLAIN, field_names
+from replog.objects.values import Codec, decode_extension, describe
 from replog.validation.arguments import WrongArgument
 
 encode: Final = msgspec.msgpack.Encoder().encode
-_EXACT: Final = PLAIN - {float}
+EXACT: Final = "!"
+"""The suffix of an exact call's tag."""
+_CONVERTIBLE: Final = frozenset(
+    ("int", "bytes", "bytearray", *(cls.__name__ for cls in (*ORDERED, *UNORDERED, *MAPPINGS)))
+)
+"""The type tags of the values that a plain call converts without losing content."""
+_UNCHANGED: Final = PLAIN - {float}
 _WHOLE_MAX: Final = 2.0**53
 """Floats represent all integers up to this exactly."""
 _POSITION: Final = re.compile(r" - at `\$\[(\d+)\]([^`]*)`")
@@ -54,7 +66,7 @@ class Method:
         function = noted.function
         where = f"{cls.__name__}.{name.rpartition('.')[2]}"
         if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-            raise WrongClass(f"{where}: a {noted.kind} is a plain function, and cannot wait; write `def`")
+            raise WrongClass(f"{where}: a {noted.kind} is a plain function and cannot be async; use `def`")
         if inspect.isgeneratorfunction(function):
             raise WrongClass(f"{where}: a {noted.kind} gives one result, and cannot `yield`; return a list")
         hints = method_types(cls, function, variables)
@@ -68,12 +80,14 @@ class Method:
         command = Command(noted.since)
         self.infos: dict[str, msgspec.inspect.Type] = {}
         """The type of each parameter."""
+        self._codecs: list[Codec] = []
         for parameter in parameters:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise WrongClass(f"{where}: `*{parameter.name}` cannot be encoded; name each parameter, or take a list")
             hint = hints.get(parameter.name, Any)
             of_parameter = f"{where}: parameter `{parameter.name}`"
-            known = self.infos[parameter.name] = check_encodable(of_parameter, hint)
+            self._codecs.append(codec := Codec(of_parameter, hint))
+            known = self.infos[parameter.name] = codec.info
             if noted.kind == "command":
                 check_keys(of_parameter, known)
             shape = shape_of(known)
@@ -96,6 +110,11 @@ class Method:
             function.__name__, fields, tag=self.tag, array_like=True, forbid_unknown_fields=True
         )
         """The struct of a call. It has a value for every parameter, including defaults."""
+        self.exact_arguments: type[msgspec.Struct] = msgspec.defstruct(
+            function.__name__, [], bases=(self.arguments,), tag=self.tag + EXACT
+        )
+        self.is_native = all(each.is_native for each in self._codecs)
+        """Whether msgspec supports the types of all parameters."""
         self._given = self.arguments
         if not keywords and any(parameter.default is not parameter.empty for parameter in parameters):
             given = [_field(parameter, hint) for parameter, (_, hint) in zip(parameters, fields, strict=True)]
@@ -103,16 +122,75 @@ class Method:
         self.run = _by_name(function, keywords) if keywords else function
         """Takes the object, then the values of `parameters` positionally."""
         result = hints.get("return", Any)
-        known = self.result_info = check_encodable(f"{where}: the result", result)
-        self.encode_result = encode
-        """A command's result must encode identically on all nodes, which compare them."""
-        if noted.kind == "command" and (has_sets(known) or has_floats(known)):
-            self.encode_result = encode_in_order if has_sets(known) else encode_numbers
-        self._decode = msgspec.msgpack.Decoder(self.arguments).decode
-        self._decode_result = msgspec.msgpack.Decoder(result).decode
+        self._result = Codec(f"{where}: the result", result, "result" if noted.kind == "command" else "response")
+        known = self.result_info = self._result.info
+        self._encode_plain_result: Callable[[Any], bytes] = encode if self._result.is_native else self._result.encode
+        if noted.kind == "command" and self._result.is_native and (has_sets(known) or has_floats(known)):
+            # A command's result must encode identically on all nodes, which compare them.
+            self._encode_plain_result = encode_in_order if has_sets(known) else encode_numbers
+        if self.is_native:
+            self._decode = msgspec.msgpack.Decoder(self.arguments).decode
+
+    @property
+    def call_types(self) -> tuple[type[msgspec.Struct], type[msgspec.Struct]]:
+        return self.arguments, self.exact_arguments
+
+    def result_encoder(self, call_type: type[msgspec.Struct]) -> Callable[[Any], bytes]:
+        return self._result.encode if call_type is self.exact_arguments else self._encode_plain_result
+
+    def encode_exact(self, *args: Any, **kwargs: Any) -> bytes:
+        """Encode an exact call. Raises `TypeError` unless all arguments can arrive unchanged."""
+        return self._encode_values(self.tag + EXACT, self._bind(args, kwargs))
+
+    def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
+        try:
+            return self.arranged(args, kwargs) if self._has_names else _as_tuple(self._given(*args, **kwargs))
+        except TypeError as error:
+            raise TypeError(f"{self.name}: {error}") from error
+
+    def _encode_values(self, tag: str, values: Sequence[Any]) -> bytes:
+        parts: list[Any] = [tag]
+        try:
+            for codec, value in zip(self._codecs, values, strict=True):
+                if type(value) in codec.always_valid:
+                    parts.append(value)
+                else:
+                    codec.decode(data := codec.encode(value))  # checks the constraints
+                    parts.append(msgspec.Raw(data))
+            return encode(parts)
+        except OverflowError as error:
+            self._check_numbers(values)
+            raise TypeError(f"{self.name}: {error}") from error
+        except (TypeError, ValueError) as error:
+            name = self.parameters[len(parts) - 1] if len(parts) <= len(values) else "$"
+            raise TypeError(f"{self.name}: {describe(error, name)}") from error.__cause__
+
+    def encode_call(self, call: msgspec.Struct) -> bytes:
+        """The inverse of decoding."""
+        if type(call) is self.arguments and self.is_native:
+            return encode(call)
+        return self._encode_values(str(call.__struct_config__.tag), _as_tuple(call))
+
+    def decode_arguments(self, arguments: Sequence[bytes | msgspec.Raw], *, exact: bool) -> msgspec.Struct:
+        """Decode each argument with its codec. Raises `msgspec.DecodeError`."""
+        if len(arguments) != len(self._codecs):
+            raise msgspec.ValidationError(f"Expected {len(self._codecs)} arguments, got {len(arguments)}")
+        values = [codec.decode(each) for codec, each in zip(self._codecs, arguments, strict=True)]
+        return (self.exact_arguments if exact else self.arguments)(*values)
+
+    def encode_compatibly(self, *args: Any, **kwargs: Any) -> bytes:
+        """Encode a plain call if that loses no content, and otherwise an exact one."""
+        payload = self.encode_exact(*args, **kwargs)
+        return self.encode(*args, **kwargs) if self.has_plain_form(payload) else payload
+
+    def has_plain_form(self, payload: bytes) -> bool:
+        """Whether a plain call can carry the content of the exact call `payload`."""
+        return not self.is_native or _CONVERTIBLE.issuperset(tags.tag_names(tags.parse(payload)))
 
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
-        """Encode a call. Raises `TypeError` for arguments that a node would reject."""
+        """Encode a plain call. Raises `TypeError` for arguments that a node would reject."""
+        if not self.is_native:  # no earlier release has such a method
+            return self._encode_values(self.tag, self._bind(args, kwargs))
         try:
             if self._has_names:
                 args, kwargs = self.arranged(args, kwargs), {}
@@ -133,7 +211,7 @@ class Method:
         """Raise `WrongArgument` for the parameter whose integer exceeds 64 bits."""
         for name, value in zip(self.parameters, values, strict=True):
             try:
-                encode(value)
+                _encode_loosely(value)
             except OverflowError:
                 raise WrongArgument(f"{self.name}: `{name}`", value, "numbers from -2**63 to 2**64 - 1") from None
 
@@ -161,7 +239,9 @@ class Method:
 
         return _POSITION.sub(place, str(error))
 
-    def read_foreign(self, arguments: list[Any], names: Sequence[str] = ()) -> msgspec.Struct | None:
+    def read_foreign(
+        self, arguments: list[Any], names: Sequence[str] = (), *, exact: bool = True
+    ) -> msgspec.Struct | None:
         """Decode a call that another version of this method encoded.
 
         `names` are the names of the trailing arguments. Returns None unless the call can be read in
@@ -172,21 +252,44 @@ class Method:
         if count > len(self.command.positional) or named.keys() - self.parameters[count:]:
             return None
         values = arguments[:count]
+        if exact or not self.is_native:
+            return self._read_tagged(dict(zip(self.parameters, values, strict=False)) | named, exact=exact)
         try:
             for name in self.parameters[count:]:
                 values.append(named[name] if name in named else plain(self._signature.parameters[name].default))
-            call = self._decode(encode([self.tag, *values]))
+            call = self._decode(tags.write([self.tag, *values]))
         except (TypeError, ValueError, OverflowError, RecursionError):  # msgspec's errors are among them
             return None
         (_, *read) = msgspec.msgpack.decode(encode(call))
         return call if holds(read, values) else None
 
+    def _read_tagged(self, given: dict[str, Any], *, exact: bool) -> msgspec.Struct | None:
+        """`read_foreign` for arguments by name, as `tags.parse` returns them."""
+        try:
+            encoded = [
+                tags.write(given[name]) if name in given else codec.encode(self._default(name))
+                for name, codec in zip(self.parameters, self._codecs, strict=True)
+            ]
+            call = self.decode_arguments(encoded, exact=exact)
+            again = [codec.encode(each) for codec, each in zip(self._codecs, _as_tuple(call), strict=True)]
+        except (TypeError, ValueError, OverflowError, RecursionError):  # msgspec's errors are among them
+            return None
+        return call if all(map(brings_back_tagged, again, encoded)) else None
+
+    def _default(self, name: str) -> Any:
+        parameter = self._signature.parameters[name]
+        if parameter.default is parameter.empty:
+            raise TypeError(f"`{name}` is missing")
+        return parameter.default
+
     def decode_result(self, answer: bytes) -> Any:
         """Raises `TypeError` if the result does not match the method's return annotation."""
         try:
-            return self._decode_result(answer)
+            return self._result.decode(answer)
         except msgspec.DecodeError as error:
-            raise TypeError(f"{self.name} was done, but its result is not what its annotation says: {error}") from error
+            raise TypeError(
+                f"{self.name} was applied, but its result does not match its annotation: {error}"
+            ) from error
 
 
 def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:
@@ -202,17 +305,58 @@ def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:
         noted = exported(function)
         if noted is None and exported(getattr(function, "fget", getattr(function, "__func__", None))) is not None:
             kind = type(function).__name__
-            raise WrongClass(f"{cls.__name__}.{attribute}: a {kind} can be no command and no query; make it a method")
+            raise WrongClass(f"{cls.__name__}.{attribute}: a {kind} cannot be a command or a query; make it a method")
         if noted is not None:
             found[function] = Method(f"{name}.{attribute}", cls, noted, variables)
     cls._replog_known[key] = found
     return found
 
 
-def decoder(methods: Iterable[Method], *others: type[msgspec.Struct]) -> Callable[[bytes], msgspec.Struct]:
-    """A decoder for calls to `methods`, and for `others`. The result's type tells which."""
-    known = (*(method.arguments for method in methods), *others)
-    return msgspec.msgpack.Decoder(Union[known or _Nothing]).decode  # noqa: UP007
+class CallDecoder:
+    """Decodes plain and exact calls of some methods. The type of a decoded call tells which."""
+
+    def __init__(self, methods: Iterable[Method]) -> None:
+        unique = dict.fromkeys(methods)
+        native = tuple(call_type for each in unique if each.is_native for call_type in each.call_types)
+        self.fast = msgspec.msgpack.Decoder(Union[native or _Nothing], ext_hook=decode_extension).decode  # noqa: UP007
+        """Decodes in C, but rejects the calls that need a converter."""
+        self._by_tag = {each.tag + EXACT: each for each in unique} | {
+            each.tag: each for each in unique if not each.is_native
+        }
+
+    def __call__(self, payload: bytes) -> msgspec.Struct:
+        """Raises `msgspec.DecodeError`."""
+        try:
+            call: msgspec.Struct = self.fast(payload)
+        except msgspec.ValidationError:
+            tag = tag_of(payload) or ""
+            if tag not in self._by_tag:
+                raise
+            return self._by_tag[tag].decode_arguments(_split(payload)[1:], exact=tag.endswith(EXACT))
+        return call
+
+
+class _AnyCall(msgspec.Struct, array_like=True):
+    """The prefix that calls of all versions share."""
+
+    tag: str
+
+
+def tag_of(payload: bytes) -> str | None:
+    """The tag of a call, including any suffix; None if `payload` is not a call."""
+    try:
+        return _decode_prefix(payload).tag
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return None
+
+
+def is_exact(payload: bytes) -> bool:
+    return (tag_of(payload) or "").endswith(EXACT)
+
+
+_decode_prefix: Final = msgspec.msgpack.Decoder(_AnyCall).decode
+_split: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_as_tuple: Final = msgspec.structs.astuple
 
 
 class _Nothing(msgspec.Struct, tag="", array_like=True):
@@ -233,6 +377,26 @@ def encode_in_order(value: Any) -> bytes:
     return encode(rebuilt(value, _sorted))
 
 
+def comparable(value: Any) -> bytes:
+    """Like `encode_in_order`, for every supported type. The result cannot be decoded."""
+    return _encode_loosely(rebuilt(value, _sorted))
+
+
+def _stand_in(value: Any) -> Any:
+    """A value that msgspec can encode, for one that only a `Codec` can."""
+    cls = type(value)
+    if cls in scalars.REGISTERED:
+        return rebuilt(scalars.REGISTERED[cls].encode(value), _sorted)
+    if cls is deque or records.is_model(cls):
+        return rebuilt(list(value) if cls is deque else dict(records.values_of(value)), _sorted)
+    if cls in scalars.BY_CLASS or cls.__module__.startswith("pydantic"):
+        return str(value)
+    raise TypeError(f"Encoding objects of type {cls.__name__} is unsupported")
+
+
+_encode_loosely: Final = msgspec.msgpack.Encoder(enc_hook=_stand_in).encode
+
+
 def encode_numbers(value: Any) -> bytes:
     """Like `encode_in_order`, for a value without sets. Dicts keep their order."""
     return encode(rebuilt(value, _whole))
@@ -244,7 +408,8 @@ def is_of_result(error: BaseException) -> bool:
     Valid only in the frame that called both, where the traceback starts.
     """
     below = error.__traceback__.tb_next if error.__traceback__ is not None else None
-    is_encoder = below is None or below.tb_frame.f_code in (encode_in_order.__code__, encode_numbers.__code__)
+    encoders = (encode_in_order.__code__, encode_numbers.__code__, Codec.encode.__code__)
+    is_encoder = below is None or below.tb_frame.f_code in encoders
     return is_encoder and isinstance(error, TypeError | ValueError | OverflowError)
 
 
@@ -254,7 +419,7 @@ def rebuilt(value: Any, make: Callable[[type, Any], Any]) -> Any:
     Lists of other plain values are shared, not copied.
     """
     kind: Any = type(value)
-    if kind in _EXACT:
+    if kind in _UNCHANGED:
         return value
     if kind is float:
         return make(kind, value)
@@ -263,7 +428,7 @@ def rebuilt(value: Any, make: Callable[[type, Any], Any]) -> Any:
     if isinstance(value, dict):
         return make(dict, [(rebuilt(key, make), rebuilt(part, make)) for key, part in value.items()])
     if isinstance(value, list | tuple):
-        if _EXACT.issuperset(map(type, value)):
+        if _UNCHANGED.issuperset(map(type, value)):
             return value
         parts = [rebuilt(part, make) for part in value]
         return parts if isinstance(value, list) else getattr(kind, "_make", tuple)(parts)
@@ -290,8 +455,8 @@ def _sorted(kind: type, items: Any) -> Any:
     if kind is float:
         return _whole(kind, items)
     if kind is dict:
-        return dict(sorted(items, key=lambda item: encode(item[0])))
-    return tuple(sorted(items, key=encode))
+        return dict(sorted(items, key=lambda item: _encode_loosely(item[0])))
+    return tuple(sorted(items, key=_encode_loosely))
 
 
 def plain(value: Any) -> Any:
@@ -320,6 +485,11 @@ def brings_back(again: bytes, encoded: bytes) -> bool:
         return holds(msgspec.msgpack.decode(again), msgspec.msgpack.decode(encoded))
     except msgspec.DecodeError:  # a dict has object keys, which only their class can decode
         return Counter(again) == Counter(encoded)
+
+
+def brings_back_tagged(again: bytes, encoded: bytes) -> bool:
+    """Like `brings_back`, for the output of a `Codec`."""
+    return again == encoded or brings_back(tags.untagged(again), tags.untagged(encoded))
 
 
 def holds(read: Any, given: Any) -> bool:

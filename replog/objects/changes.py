@@ -12,12 +12,14 @@ from typing import Any, Final, Self
 import msgspec
 
 from replog.errors import IndexUnknown, QueryFailed
+from replog.objects import tags
 from replog.objects.binding import name_in_cluster
-from replog.objects.calls import Method, decoder, methods_of
+from replog.objects.calls import CallDecoder, Method, methods_of
 from replog.objects.compatibility import decode_call
 from replog.objects.lineage import CallReader, former_names
 from replog.objects.replicated import Replicated
 from replog.objects.schema import names_in, split
+from replog.objects.values import Codec
 from replog.objects.versions import VERSIONS_QUERY, Tag, Versions, name_of, object_of
 from replog.types import INDEX_MAX, Applied, Index, Page, PageOfEpoch, Time
 from replog.validation.arguments import WrongArgument, check_number
@@ -123,6 +125,7 @@ def _plain(command: Applied) -> Change:
     return Change(command.index, command.time, command.payload, "", _NO_ARGUMENTS)
 
 
+_ANY: Final = Codec("an argument", Any)
 _NO_ARGUMENTS: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -135,8 +138,10 @@ class _Calls:
                 raise WrongArgument("objects", each, "replicated objects, as in `node.changes(flags)`")
         self.names = {name_in_cluster(each) for each in objects}
         self._objects = {name: each for each in objects for name in _all_names(each)}
-        self._methods = {method.arguments: method for each in objects for method in _commands_of(each)}
-        self._decode = decoder(self._methods.values())
+        self._methods = {
+            call_type: method for each in objects for method in _commands_of(each) for call_type in method.call_types
+        }
+        self._decode = CallDecoder(self._methods.values())
         self._query = query
         self._foreign: dict[Tag, tuple[CallReader | None, list[str] | None]] = {}
         """For each tag of another version: the method that reads it, and its parameter names."""
@@ -164,7 +169,7 @@ class _Calls:
                 call = reader.read(dict(zip(names, arguments, strict=True)))
             if call is not None:
                 return _change(command, reader.method, call)
-        numbered = {str(number): value for number, value in enumerate(arguments, 1)}
+        numbered = {str(number): _ANY.decode(tags.write(value)) for number, value in enumerate(arguments, 1)}
         return Change(command.index, command.time, command.payload, name_of(tag), numbered)
 
     async def learn(self, tag: Tag) -> None:

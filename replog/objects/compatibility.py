@@ -15,8 +15,8 @@ import msgspec
 from msgspec import Raw
 
 from replog.errors import IncompatibleSchema
-from replog.objects import remedies
-from replog.objects.calls import Method, encode
+from replog.objects import remedies, tags
+from replog.objects.calls import EXACT, Method, is_exact
 from replog.objects.conversion import downgrader
 from replog.objects.lineage import CallReader, Generation, Lineage, check_names
 from replog.objects.schema import Schema, accepts, bare, current_name, differences, names_in, query_key, split
@@ -53,7 +53,7 @@ class Code:
 
     # -- calls of other versions ------------------------------------------------------------------
 
-    def read_command(self, versions: Versions, tag: Tag, given: list[Any]) -> msgspec.Struct | None:
+    def read_command(self, versions: Versions, tag: Tag, given: list[Any], *, exact: bool) -> msgspec.Struct | None:
         """The own call for the valid arguments of an admitted command; None for a removed object.
 
         Raises `IncompatibleSchema` if this code cannot apply the call in full.
@@ -72,7 +72,7 @@ class Code:
         parameters = recorded or by_position(versions.admitted[name][tag], method)
         if recorded is None:
             self._assumed[tag] = names_in(parameters)
-        call = generation.reader(method).read(dict(zip(names_in(parameters), given, strict=True)))
+        call = generation.reader(method).read(dict(zip(names_in(parameters), given, strict=True)), exact=exact)
         if call is None:
             found = differences(parameters, generation.schema_of(method).parameters, f"{name}()")
             reasons = [remedies.of_parameters(each) for each in found if each.is_fatal or each.kind == "narrowed"]
@@ -85,17 +85,14 @@ class Code:
     ) -> msgspec.Struct | None:
         """The own call for a query of another version; None if it has no counterpart."""
         method = generation.method(name)
-        try:
-            _, *given = msgspec.msgpack.decode(request, type=list[Any])
-        except (TypeError, ValueError, RecursionError):  # msgspec's errors are among them
-            return None
-        if method is None:
+        tag, given = decode_call(request)
+        if tag is None or method is None:
             return None
         recorded = versions.parameters.get(query_key(name, len(given)))
         names = names_in(recorded) if recorded is not None else method.parameters
-        return (
-            generation.reader(method).read(dict(zip(names, given, strict=True))) if len(names) == len(given) else None
-        )
+        if len(names) != len(given):
+            return None
+        return generation.reader(method).read(dict(zip(names, given, strict=True)), exact=is_exact(request))
 
     def older_call(
         self, versions: Versions, method: Method, arguments: list[Any], meant: msgspec.Struct
@@ -103,15 +100,19 @@ class Code:
         """Encode the call `meant` with an admitted signature; None if that would lose anything."""
         lineage = self.lineages[object_of(method.tag)]
         reader = lineage.newest.reader(method)
-        named = Raw(encode(dict(zip(method.parameters, arguments, strict=True))))
+        named = Raw(tags.write(dict(zip(method.parameters, arguments, strict=True))))
+        exact = type(meant) is method.exact_arguments
         for tag, command in reversed(list(versions.commands())):
             if object_of(tag) in lineage.names and lineage.newest.method(tag) is method:
                 old = versions.parameters.get(tag) or by_position(command, method)
-                values = msgspec.msgpack.decode(downgrader(reader.schema.parameters, old)(named))
+                values = tags.parse(downgrader(reader.schema.parameters, old)(named))
                 given = command.read([values[name] for name in names_in(old) if name in values])
                 # Compare calls, not bytes: msgspec omits a default that was not passed.
-                if given is not None and reader.read(dict(zip(names_in(old), given, strict=True))) == meant:
-                    return encode([tag, *given])
+                if (
+                    given is not None
+                    and reader.read(dict(zip(names_in(old), given, strict=True)), exact=exact) == meant
+                ):
+                    return tags.write([tag + EXACT * exact, *given])
         return None
 
     def command_name(self, name: str) -> str:
@@ -176,7 +177,7 @@ class Code:
             for payload in commands(first, end) if doubtful else ():
                 tag, arguments = decode_call(payload)
                 if tag in doubtful and (given := each.admitted[name_of(tag)][tag].read(arguments)) is not None:
-                    self.read_command(each, tag, given)
+                    self.read_command(each, tag, given, exact=is_exact(payload))
         self._assumed.clear()
 
     def refusals(self, versions: Versions, before: Versions | None = None) -> list[str]:
@@ -303,9 +304,15 @@ class Code:
                 yield Finding(f"the result of {name} changed; callers with the old code may misread it", False)
 
 
-def decode_call(payload: bytes) -> tuple[Tag | None, list[Any]]:
-    """The tag and the arguments of a call of any version. The tag is None if it is not a call."""
+def decode_call(payload: bytes, *, knows_exact: bool = True) -> tuple[Tag | None, list[Any]]:
+    """The tag and the arguments of a call of any version. The tag is None if it is not a call.
+
+    Without `knows_exact`, an exact call keeps the suffix of its tag, as in earlier releases.
+    """
     try:
+        if knows_exact and is_exact(payload):
+            tag, *arguments = tags.parse(payload)
+            return tag.removesuffix(EXACT), arguments
         tag, *arguments = msgspec.msgpack.decode(payload, type=list[Any])
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None, []

@@ -13,6 +13,7 @@ from msgspec import Raw
 
 from replog.objects.schema import counterpart, current_name, members, names_in
 from replog.objects.shapes import RECORDS, Shape, type_of
+from replog.objects.tags import convert_content
 
 Convert = Callable[[Raw], Raw]
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -81,7 +82,7 @@ def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert
         for each, convert in choices:
             if _is_instance(raw, each):
                 return convert(raw)
-        return raw  # another alternative, or a value that the decoder will reject
+        return convert_content(raw, choose) or raw  # or another alternative, or a value that the decoder will reject
 
     return choose
 

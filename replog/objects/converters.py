@@ -29,7 +29,8 @@ _FACTORIES: Final[dict[Any, Any]] = {None: None} | {
     cls.__name__: cls for cls in (bool, int, float, str, bytes, *_CONTAINERS.values())
 }
 """The default factories that a `defaultdict` may have."""
-Role = Literal["argument", "result", "state"]
+Role = Literal["argument", "result", "response", "state"]
+"""A result is that of a command, and a response that of a query."""
 
 
 @dataclass(slots=True)

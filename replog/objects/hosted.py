@@ -1,20 +1,23 @@
-"""A hosted object: its methods, its state, and its shadow copy (`Twin`) for rollback."""
+"""A hosted object: its methods, its state, and its shadow copy for rollback."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from copy import deepcopy
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from replog.cluster_version import VERSION_4
 from replog.errors import SnapshotDamaged, WrongClass
+from replog.objects import tags
+from replog.objects.annotations import has_floats
 from replog.objects.binding import Applying, Binding
-from replog.objects.calls import Method, decoder, methods_of
+from replog.objects.calls import CallDecoder, Method, methods_of
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.state import Attributes, StateCodec
-from replog.objects.undo import Twin
+from replog.objects.undo import ShadowCopy, Step
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.loggers import named_logger
 
@@ -25,9 +28,9 @@ REPEATED_CALLS: Final = 10
 COMPARED_EVERY: Final = 16
 """The shadow copy is compared with the object once in this many catch-ups."""
 
-_LOOK_FOR: Final = (
-    "Look for random, uuid, time, datetime, the order of a set, and what is outside of the object. Draw or look up such"
-    " things before the call, and pass them. Sort what comes out of a set"
+_ADVICE: Final = (
+    "Look for random, uuid, time, datetime, set iteration order and state outside the object. Compute such values"
+    " before the call and pass them as arguments, and sort what comes out of a set"
 )
 
 logger = named_logger("replog")
@@ -55,28 +58,29 @@ class Hosted:
         self.instance = instance
         self.methods = methods_of(name, instance)
         if not self.methods:
-            raise WrongClass(f"{type(instance).__name__}: has no @command and no @query, so nobody could use it")
-        self.state = StateCodec(instance)
+            raise WrongClass(f"{type(instance).__name__}: has no @command and no @query")
+        self._by = by
+        self.state = StateCodec(instance, lambda: by.cluster_version >= VERSION_4)
         cls = type(instance)
         self.advances = cls.advance is not Replicated.advance
-        self._runs: dict[type[msgspec.Struct], Callable[..., Any]] = {}
-        for method in self.methods.values():
-            self._runs[method.arguments] = method.run
-        needs_twin = any(method.kind == "command" and method.undo for method in self.methods.values())
-        self._decode = decoder(method for method in self.methods.values() if method.kind == "command")
-        self.twin = Twin(instance, self._run) if needs_twin else None
+        self._runs = {call_type: method.run for method in self.methods.values() for call_type in method.call_types}
+        needs_shadow = any(method.kind == "command" and method.undo for method in self.methods.values())
+        self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
+        self.shadow = ShadowCopy(instance, self._run) if needs_shadow else None
         self.attributes_count = len(vars(instance))
-        self._looks_checked = Counter[str]()
-        self._is_blamed = False
+        self._reads_checked = Counter[str]()
+        self._has_reported_failure = False
         self._catches_up = 0
         self._differed: set[str] = set()
         """Attributes and commands that were already reported as nondeterministic."""
         instance._replog = Binding(name, self.methods, by)
 
-    def runner(self, method: Method, check: Callable[[bytes], None] | None = None) -> Runner:
+    def runner(
+        self, method: Method, call_type: type[msgspec.Struct], check: Callable[[bytes], None] | None = None
+    ) -> Runner:
         """`check` replaces `note`, and must record the command itself."""
-        note = self.twin.steps.append if self.twin is not None else None
-        return Runner(self.instance, method.run, method.encode_result, check or note, self)
+        note = self.shadow.steps.append if self.shadow is not None else None
+        return Runner(self.instance, method.run, method.result_encoder(call_type), check or note, self)
 
     def check_call(self, method: Method, payload: bytes, count: int) -> None:
         """Check and record the `count`th call of `method`, which has just run.
@@ -84,46 +88,47 @@ class Hosted:
         Raises `TypeError` if the call violated a rule; it is then rolled back.
         """
         self._check_state()
-        if self.twin is not None:
+        if self.shadow is not None:
             if count <= REPEATED_CALLS:
-                self._check_repeatable(self.twin, method, payload)
-            self.twin.steps.append(payload)
+                self._check_repeatable(self.shadow, method, payload)
+            self.shadow.steps.append(payload)
 
     def _check_state(self) -> None:
         """Raise `TypeError` if the last command made the state stop round-tripping a snapshot."""
         try:
             self.state.check_small(self.instance)
         except TypeError:
-            if self.twin is not None and self.twin.catch_up() and self.state.is_exact(self.twin.instance):
-                self.twin.undo_all()
+            if self.shadow is not None and self.shadow.catch_up() and self.state.is_exact(self.shadow.instance):
+                self.shadow.undo_all()
                 raise
 
-    def _check_repeatable(self, twin: Twin, method: Method, payload: bytes) -> None:
+    def _check_repeatable(self, shadow: ShadowCopy, method: Method, payload: bytes) -> None:
         """Raise `TypeError` if rerunning the last command leaves a different state.
 
         If only the result differs, the command stands and an error is logged: whether that is
         detected varies between nodes, so it must not affect their states.
         """
         is_tiny = self.state.is_tiny
-        if not (is_tiny(self.instance) and twin.catch_up() and is_tiny(twin.instance)):
+        if not (is_tiny(self.instance) and shadow.catch_up() and is_tiny(shadow.instance)):
             return
         try:
-            runs = [twin.again(payload, method.encode_result, elsewhere=each) for each in (False, True)]
+            encode_result = method.result_encoder(type(self._decode(payload)))
+            runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in (False, True)]
             found = next(filter(None, (self._difference(state) for state, _ in runs)), "")
         except Exception as error:  # noqa: BLE001 - it did not raise before
             runs, found = [], f"it has raised {type(error).__name__}: {error}"
         if found:
-            twin.undo_all()
-            raise TypeError(f"{method.name} does not do the same on every node: run again, {found}. {_LOOK_FOR}")
+            shadow.undo_all()
+            raise TypeError(f"{method.name} does not do the same on every node: run again, {found}. {_ADVICE}")
         one, other = (result for _, result in runs)
         if one != other and method.name not in self._differed:
             self._differed.add(method.name)
             logger.error(
                 "%s does not return the same on every node: here %.100r, and then %.100r. %s",
                 method.name,
-                msgspec.msgpack.decode(one),
-                msgspec.msgpack.decode(other),
-                _LOOK_FOR,
+                _shown(one),
+                _shown(other),
+                _ADVICE,
             )
 
     def _difference(self, state: Attributes) -> str:
@@ -141,33 +146,36 @@ class Hosted:
 
         This catches nondeterminism that appears only after a command's first calls.
         """
-        if self.twin is None or not self.twin.catch_up():
+        if self.shadow is None or not self.shadow.catch_up():
             return
         is_due = self._catches_up % COMPARED_EVERY == 0
         self._catches_up += 1
         if not is_due:
             return
-        now, again = (self.state.encode_small(each) for each in (self.instance, self.twin.instance))
+        now, again = (self.state.encode_small(each) for each in (self.instance, self.shadow.instance))
         if now == again or now is None or again is None:
             return
-        state = vars(self.twin.instance)
+        state = vars(self.shadow.instance)
         changed = self.state.first_change(self.instance, state)
         if changed is not None:
             if changed not in self._differed:
                 self._differed.add(changed)
                 logger.error(
                     "%s.%s became %.100r, and %.100r when the same commands ran again, so the nodes have different"
-                    " states. A command has drawn a number, asked a clock or looked at something outside, or the object"
-                    " was changed by something else than a command",
+                    " states. A command has used randomness, a clock or external state, or the object was changed"
+                    " outside a command",
                     self.name,
                     changed,
                     vars(self.instance)[changed],
                     state.get(changed),
                 )
-            self.twin.reset(deepcopy(vars(self.instance)))
+            self.shadow.reset()
 
     def _run(self, instance: Replicated, payload: bytes) -> object:
-        call = self._decode(payload)
+        try:
+            call = self._decode.fast(payload)
+        except msgspec.DecodeError:
+            call = self._decode(payload)
         return self._runs[type(call)](instance, *msgspec.structs.astuple(call))
 
     def check_attributes(self) -> None:
@@ -186,14 +194,14 @@ class Hosted:
         objects still wake up.
         """
         try:
-            time: int | None = self._run_read_only(f"{self.name}.wakes_at", "only looks", _asked)
+            time: int | None = self._run_read_only(f"{self.name}.wakes_at", "is read-only", _wakes_at)
         except BaseException as error:
             pass_on_ctrl_c(error)
-            if self._is_blamed:
+            if self._has_reported_failure:
                 return None
-            self._is_blamed = True
+            self._has_reported_failure = True
             raise
-        self._is_blamed = False
+        self._has_reported_failure = False
         return time
 
     def _run_read_only(self, name: str, what: str, function: Callable[..., Any], *arguments: Any) -> Any:
@@ -202,8 +210,8 @@ class Hosted:
         Such a change would exist on this node only.
         """
         before = None
-        if self._looks_checked[name] < CHECKED_CALLS:
-            self._looks_checked[name] += 1
+        if self._reads_checked[name] < CHECKED_CALLS:
+            self._reads_checked[name] += 1
             before = self.state.encode_small(self.instance)
         try:
             return function(self.instance, *arguments)
@@ -214,17 +222,32 @@ class Hosted:
             ):
                 for attribute in list(attributes)[self.attributes_count :]:
                     del attributes[attribute]
-                if before is not None and self.twin is not None and self.twin.catch_up():
-                    self.twin.undo_all()
+                if before is not None and self.shadow is not None and self.shadow.catch_up():
+                    self.shadow.undo_all()
                 elif before is not None:
                     self.replace(before)()
                 raise WrongClass(f"{name} {what}, and must not change the state; do that in a @replog.command")
 
-    def undo(self, method: Method | None) -> None:
-        """Roll back after `method` has raised; None stands for `advance`."""
-        if self.twin is not None and (method is None or method.undo):
-            self.twin.undo()
-            self.attributes_count = len(vars(self.instance))
+    def undo(self, method: Method | None, step: Step, error: BaseException) -> None:
+        """Roll back after `step` has raised `error`. For `advance`, `method` is None."""
+        if self.shadow is None or (method is not None and not method.undo):
+            return
+        if self._by.cluster_version >= VERSION_4:
+            self.shadow.undo(step, error)
+        else:
+            self.shadow.undo_before_version_4()
+        self.attributes_count = len(vars(self.instance))
+
+    def normalize_numbers(self) -> None:
+        """Make the state what an untagged snapshot would restore, before results become exact.
+
+        A node that has restored such a snapshot holds 0.0 where the others may still hold 0.
+        """
+        if any(map(has_floats, self.state.infos.values())):
+            with suppress(TypeError, SnapshotDamaged):  # then no node has a snapshot of this state
+                attributes = self.state.encode(self.instance)
+                self.state.check_restored(self.state.survey(self.instance), attributes)
+                self.replace(attributes)()
 
     def advance(self, time: int) -> None:
         """Call the object's `advance`. If it raises, roll back and re-raise."""
@@ -232,11 +255,11 @@ class Hosted:
             self.instance.advance(time)
             if len(vars(self.instance)) != self.attributes_count:
                 self.check_attributes()
-        except BaseException:
-            self.undo(None)
+        except BaseException as error:
+            self.undo(None, time, error)
             raise
-        if self.twin is not None:
-            self.twin.steps.append(time)
+        if self.shadow is not None:
+            self.shadow.steps.append(time)
 
     def replace(self, state: Attributes) -> Callable[[], None]:
         """Decode a state and return the function that installs it. Raises `SnapshotDamaged`."""
@@ -244,21 +267,25 @@ class Hosted:
             attributes = self.state.decode(state)
         except SnapshotDamaged as error:
             raise SnapshotDamaged(
-                f"{error}. If a new version of the program has that type, start the old one again, and give what is new"
-                " another name"
+                f"{error}. If a new version of the application has changed the type, restart the old one, and give the"
+                " changed attribute another name"
             ) from error
-        copy = self.state.decode(state) if self.twin is not None else None
+        copy = self.state.decode(state) if self.shadow is not None else None
 
         def put() -> None:
             set_state(self.instance, attributes)
             self.attributes_count = len(attributes)
-            if self.twin is not None and copy is not None:
-                self.twin.reset(copy)
+            if self.shadow is not None and copy is not None:
+                self.shadow.reset(copy)
 
         return put
 
 
-def _asked(instance: Replicated) -> int | None:
+def _shown(result: bytes) -> object:
+    return tags.parse(tags.untagged(result))
+
+
+def _wakes_at(instance: Replicated) -> int | None:
     """Call `wakes_at`. Raises `TypeError` unless it returns an int or None."""
     time = instance.wakes_at()
     if time is not None and type(time) is not int:

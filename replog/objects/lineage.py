@@ -24,9 +24,9 @@ import msgspec
 from msgspec import Raw
 
 from replog.errors import IncompatibleSchema, SnapshotDamaged, UpgradePending, WrongClass
-from replog.objects import remedies
+from replog.objects import remedies, tags
 from replog.objects.binding import Applying, check_object
-from replog.objects.calls import Method, encode, encode_in_order
+from replog.objects.calls import Method, comparable, encode
 from replog.objects.conversion import Convert, UnknownField, downgrader, fields_in, upgrade_large, upgrader
 from replog.objects.declarations import declared, migrations_of
 from replog.objects.hosted import Hosted
@@ -56,13 +56,14 @@ class CallReader:
     def _upgrade(self) -> Convert:
         return upgrader(self.schema.parameters, "")
 
-    def read(self, arguments: dict[str, Any]) -> msgspec.Struct | None:
+    def read(self, arguments: dict[str, Any], *, exact: bool = True) -> msgspec.Struct | None:
         """The call for `arguments` by their old names; None if some would be lost."""
         try:
-            named = msgspec.msgpack.decode(self._upgrade(Raw(encode(arguments))))
+            data = self._upgrade(Raw(tags.write(arguments)))
+            named = tags.parse(data) if exact else msgspec.msgpack.decode(data)
         except (TypeError, ValueError, RecursionError):  # msgspec's errors are among them
             return None
-        return self.method.read_foreign(list(named.values()), list(named))
+        return self.method.read_foreign(list(named.values()), list(named), exact=exact)
 
 
 class Generation:
@@ -275,7 +276,7 @@ def _check_unique(where: str, former: dict[str, Any]) -> None:
 
 def _digest(value: object) -> bytes:
     with suppress(TypeError, ValueError):
-        return blake2b(encode_in_order(value), digest_size=8).digest()
+        return blake2b(comparable(value), digest_size=8).digest()
     return b""
 
 

@@ -16,12 +16,13 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from replog.cluster_version import VERSION_2, VERSION_4
-from replog.errors import IncompatibleSchema, UnknownCall, UpgradePending, WrongClass
+from replog.errors import IncompatibleSchema, QueryFailed, ReplogError, UnknownCall, UpgradePending, WrongClass
 from replog.objects.announcements import Announcements, advertisement
 from replog.objects.binding import check_object, name_in_cluster
-from replog.objects.calls import Method, decoder, encode, is_of_result
+from replog.objects.calls import EXACT, CallDecoder, Method, encode, is_exact, is_of_result, tag_of
 from replog.objects.compatibility import Code, decode_call
 from replog.objects.declarations import Declaration
+from replog.objects.exceptions import with_details, without_details
 from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
 from replog.objects.lineage import Lineage
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
@@ -29,6 +30,7 @@ from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
 from replog.objects.snapshot import Writer, check_format, decode_snapshot, prepare_restore
+from replog.objects.values import describe
 from replog.objects.versions import (
     VERSIONS_QUERY,
     Announcement,
@@ -40,6 +42,7 @@ from replog.objects.versions import (
 )
 from replog.statemachine import CommandError, SnapshotWriter, VersionedStateMachine, beyond_loss
 from replog.system.interrupts import pass_on_ctrl_c
+from replog.text.escaping import readable
 from replog.types import Declined, Entry, Index, NodeId, Term, Time
 from replog.validation.arguments import WrongArgument
 
@@ -57,12 +60,6 @@ _MISTAKES: Final = (TypeError, AttributeError, NameError, AssertionError, Recurs
 `ValueError("sold out")`, is a regular outcome.
 """
 _as_tuple: Final = msgspec.structs.astuple
-
-
-class _AnyCall(msgspec.Struct, array_like=True):
-    """The prefix that calls of all versions share."""
-
-    name: str
 
 
 def no_object(name: str, known: Collection[str]) -> UnknownCall:
@@ -124,10 +121,13 @@ class ObjectMachine(VersionedStateMachine):
         self.hosted = hosted
         self.own_hosted = [each for name, each in hosted.items() if name not in _EVERYWHERE]
         self._methods = {
-            method.arguments: (each, method) for each in hosted.values() for method in each.methods.values()
+            call_type: (each, method)
+            for each in hosted.values()
+            for method in each.methods.values()
+            for call_type in method.call_types
         }
-        self._decode = decoder(method for _, method in self._methods.values() if method.kind == "command")
-        self._decode_query = decoder(method for _, method in self._methods.values() if method.kind == "query")
+        self._decode = CallDecoder(method for _, method in self._methods.values() if method.kind == "command")
+        self._decode_query = CallDecoder(method for _, method in self._methods.values() if method.kind == "query")
 
     # -- commands ---------------------------------------------------------------------------------
 
@@ -155,11 +155,14 @@ class ObjectMachine(VersionedStateMachine):
 
     def _apply(self, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
         results: list[bytes | CommandError] = []
-        append, decode, runners = results.append, self._decode, self._runners
+        append, decode, runners = results.append, self._decode.fast, self._runners
         for payload in payloads:
             call = None
             try:
-                call = decode(payload)
+                try:
+                    call = decode(payload)
+                except msgspec.DecodeError:
+                    call = self._decode(payload)
                 instance, function, encode_result, note, hosted = runners[type(call)]
                 result = encode_result(function(instance, *_as_tuple(call)))
                 if len(instance.__dict__) != hosted.attributes_count:
@@ -182,16 +185,16 @@ class ObjectMachine(VersionedStateMachine):
 
     def _failed(self, payload: bytes, call: msgspec.Struct | None, error: BaseException) -> bytes | CommandError:
         """The result of a call that left the fast path: undecodable, not admitted, or raising."""
-        if call is None:
-            return self._apply_foreign(payload)
+        if call is None or type(call) not in self._runners:
+            exact = self.cluster_version >= VERSION_4 and is_exact(payload)
+            return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods[type(call)]
-        if type(call) not in self._runners:
-            return self._refusal(method.tag)
-        hosted.undo(method)
+        hosted.undo(method, payload, error)
         if is_of_result(error):
-            error = TypeError(f"the result of {method.name} cannot be encoded: {error}")
+            error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
         is_answer = isinstance(error, Exception) and not isinstance(error, _MISTAKES)
-        return Declined.of(error) if is_answer else CommandError.of(error)
+        message = with_details(error, method.scope) if type(call) is method.exact_arguments else readable(error)
+        return (Declined if is_answer else CommandError)(type(error).__name__, message, error)
 
     def _refusal(self, tag: str) -> CommandError:
         """The error for a command that is not admitted.
@@ -214,13 +217,28 @@ class ObjectMachine(VersionedStateMachine):
             f" still to be upgraded: {lacking}",
         )
 
-    def _apply_foreign(self, payload: bytes) -> bytes | CommandError:
-        """Apply a call that the decoder rejected: it is malformed, or from another version.
+    def _apply_foreign(self, payload: bytes, *, is_decoded: bool, exact: bool) -> bytes | CommandError:
+        """Apply a call that has no runner: it is malformed, not admitted, or from another version.
 
         Raises `ApplicationOutdated` for a command that other nodes apply but this one cannot. A
         malformed call cannot trigger that, because all nodes validate against the same shapes.
         """
-        tag, arguments = decode_call(payload)
+        if is_decoded and (exact or not is_exact(payload)):
+            call: msgspec.Struct | CommandError = self._refusal((tag_of(payload) or "").removesuffix(EXACT))
+        else:
+            call = self._read_foreign(payload, exact=exact)
+        if isinstance(call, CommandError):
+            return type(call)(call.kind, without_details(call.message)) if exact else call
+        _, method = self._methods[type(call)]
+        # The old signature is admitted, so the new one may run even if it is not admitted itself.
+        self._runners.setdefault(type(call), self._runner(type(call)))
+        (result,) = self._apply([method.encode_call(call)])
+        if not self.versions.admits(method.tag):
+            del self._runners[type(call)]
+        return result
+
+    def _read_foreign(self, payload: bytes, *, exact: bool) -> msgspec.Struct | CommandError:
+        tag, arguments = decode_call(payload, knows_exact=exact)
         if tag is None:
             return CommandError(UnknownCall.__name__, "not a call of a command")
         if not self.versions.admits(tag):
@@ -230,17 +248,11 @@ class ObjectMachine(VersionedStateMachine):
         given = None if is_own else self.versions.admitted[name][tag].read(arguments)
         if given is None:
             return CommandError(UnknownCall.__name__, f"the arguments are none of {name}")
-        call = self.code.read_command(self.versions, tag, given)
+        call = self.code.read_command(self.versions, tag, given, exact=exact)
         if call is None:
             self._results_may_differ = True
             return Declined(UnknownCall.__name__, f"the object {object_of(tag)} was removed")
-        today = encode(call)
-        # The old signature is admitted, so the new one may run even if it is not admitted itself.
-        self._runners.setdefault(type(call), self._runner(type(call)))
-        (result,) = self._apply([today])
-        if not self.versions.admits(self._methods[type(call)][1].tag):
-            del self._runners[type(call)]
-        return result
+        return call
 
     def in_older_words(self, payload: bytes) -> bytes | None:
         """Re-encode a call for nodes that run an older application version.
@@ -251,7 +263,7 @@ class ObjectMachine(VersionedStateMachine):
             meant = self._decode_newest(payload)
         except msgspec.DecodeError:
             return None  # the caller's class differs from this node's
-        _, *arguments = msgspec.msgpack.decode(payload, type=list[Any])
+        _, arguments = decode_call(payload)
         return self.code.older_call(self.versions, self._newest_methods[type(meant)][1], arguments, meant)
 
     # -- versions ---------------------------------------------------------------------------------
@@ -262,7 +274,11 @@ class ObjectMachine(VersionedStateMachine):
         return describe_objects({name: cls.__name__ for name, cls in classes.items() if name not in _EVERYWHERE})
 
     def set_cluster_version(self, version: int) -> None:
+        if self.cluster_version < VERSION_4 <= version and self.versions.admitted:
+            for each in self.hosted.values():
+                each.normalize_numbers()
         self.cluster_version = version
+        self._admit()
 
     def known_commands(self) -> bytes:
         return advertisement(self.commands, self.code.schema)
@@ -316,20 +332,23 @@ class ObjectMachine(VersionedStateMachine):
         self._host_active()
         self._runners.clear()  # `apply_batch` may hold this very dict
         for arguments, (_, method) in self._methods.items():
-            if self.versions.admits(method.tag):
+            if self.versions.admits(method.tag) and (
+                arguments is method.arguments or self.cluster_version >= VERSION_4
+            ):
                 self._runners[arguments] = self._runner(arguments)
 
     def _runner(self, arguments: type[msgspec.Struct]) -> Runner:
         hosted, method = self._methods[arguments]
         if method.undo and self._checked.get(method.name, 0) < CHECKED_CALLS:
-            return hosted.runner(method, partial(self._check_call, hosted, method))
-        return hosted.runner(method)
+            return hosted.runner(method, arguments, partial(self._check_call, hosted, method))
+        return hosted.runner(method, arguments)
 
     def _check_call(self, hosted: Hosted, method: Method, payload: bytes) -> None:
         """Raise `TypeError` if a call has violated the rules for commands."""
         count = self._checked[method.name] = self._checked.get(method.name, 0) + 1
         if count == CHECKED_CALLS:
-            self._runners[method.arguments] = hosted.runner(method)
+            for call_type in self._runners.keys() & method.call_types:
+                self._runners[call_type] = hosted.runner(method, call_type)
         hosted.check_call(method, payload, count)
 
     # -- time -------------------------------------------------------------------------------------
@@ -359,7 +378,7 @@ class ObjectMachine(VersionedStateMachine):
         """Skip the fencing tokens and job numbers that lost entries may have issued."""
         for each in self.hosted.values():
             each.catch_up()
-            for instance in (each.instance, each.twin and each.twin.instance):
+            for instance in (each.instance, each.shadow and each.shadow.instance):
                 if isinstance(instance, Locks):
                     instance.last_token = beyond_loss(instance.last_token, floor)
                 elif isinstance(instance, Queue):
@@ -378,8 +397,17 @@ class ObjectMachine(VersionedStateMachine):
     def query(self, request: bytes) -> bytes:
         if request == VERSIONS_QUERY:
             return encode(self._described())
-        hosted, method, arguments = self.read_query(request)
-        return method.encode_result(hosted.query(method, arguments))
+        call = self._query_call(request)
+        hosted, method = self._methods[type(call)]
+        try:
+            return method.result_encoder(type(call))(hosted.query(method, _as_tuple(call)))
+        except Exception as error:
+            if type(call) is method.arguments or isinstance(error, ReplogError):
+                raise
+            raised = error
+            if is_of_result(error):
+                raised = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
+            raise QueryFailed(type(raised).__name__, with_details(raised, method.scope)) from raised
 
     def _described(self) -> Versions:
         """`versions`, with this node's own schema if the cluster has not recorded any."""
@@ -391,18 +419,20 @@ class ObjectMachine(VersionedStateMachine):
 
     def read_query(self, request: bytes) -> tuple[Hosted, Method, tuple[Any, ...]]:
         """Raises `UnknownCall`, or `UpgradePending` if the query needs a pending migration."""
-        try:
-            call = self._decode_query(request)
-        except (msgspec.DecodeError, RecursionError) as error:
-            call = self._foreign_query(request, error)
+        call = self._query_call(request)
         hosted, method = self._methods[type(call)]
         return hosted, method, _as_tuple(call)
 
+    def _query_call(self, request: bytes) -> msgspec.Struct:
+        try:
+            return self._decode_query(request)
+        except (msgspec.DecodeError, RecursionError) as error:
+            return self._foreign_query(request, error)
+
     def _foreign_query(self, request: bytes, error: Exception) -> msgspec.Struct:
         """Decode a query from another version of the application."""
-        try:
-            name = msgspec.msgpack.decode(request, type=_AnyCall).name
-        except (msgspec.DecodeError, RecursionError):
+        name = (tag_of(request) or "").removesuffix(EXACT)
+        if not name:
             raise UnknownCall("not a call of a query") from None
         lineage = self.code.by_any_name.get(object_of(name))
         if lineage is None:

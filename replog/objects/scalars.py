@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable
-from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from datetime import MAXYEAR, MINYEAR, UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from functools import cache
 from pathlib import Path, PurePosixPath, PureWindowsPath
@@ -57,6 +57,8 @@ def tagged(value: Any) -> Tagged:
         return Tagged(scalar.name, str(value) if scalar.is_text else value)
     offset = value.utcoffset()
     rounded = None if offset is None else timezone(int(offset / _MINUTE) * _MINUTE)  # RFC 3339 has no seconds
+    if rounded is not None and getattr(value, "year", None) in (MINYEAR, MAXYEAR):
+        rounded = UTC  # the time in UTC may be out of range
     return Tagged(scalar.name, value.replace(tzinfo=rounded).isoformat(), value.fold, _zone_details(value.tzinfo))
 
 

@@ -21,6 +21,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect as types
 
+from replog.objects import tags
 from replog.objects.declarations import declared
 
 Shape = list[Any]
@@ -63,7 +64,10 @@ class Command(msgspec.Struct, array_like=True):
         fields = [[f"{at}", True, each] for at, each in enumerate((*self.positional, *self.named.values()))]
         shape = ["Fields", {"forbids": True}, *fields]
         try:
-            call = msgspec.msgpack.decode(msgspec.msgpack.encode(arguments), type=type_of(shape))
+            if any(tags.tag_names(arguments)):
+                msgspec.msgpack.decode(tags.untagged(tags.write(arguments)), type=type_of(shape))
+                return list(arguments)
+            call = msgspec.msgpack.decode(tags.write(arguments), type=type_of(shape))
             read: list[Any] = msgspec.msgpack.decode(msgspec.msgpack.encode(call))
         except (TypeError, ValueError, RecursionError):  # msgspec's errors are among them
             return None

@@ -1,8 +1,8 @@
 """Serialization of an object's state.
 
 The state is every attribute that `__init__` sets. Attributes are decoded by their type
-(`replog.objects.annotations`), so dataclasses and tuples round-trip. An attribute of type `Any` is
-restored as JSON types and bytes.
+(`replog.objects.annotations`) and restored unchanged (`replog.objects.values`). Before cluster
+version 4, snapshots have no type tags, so a state that needs them is refused.
 
 An attribute that is missing from a snapshot gets its initial value. `replog.objects.lineage`
 handles the other differences between application versions.
@@ -10,16 +10,19 @@ handles the other differences between application versions.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from replog.errors import SnapshotDamaged, WrongClass
-from replog.objects.annotations import attribute_types, check_constants, check_encodable, check_no_cache, type_variables
-from replog.objects.calls import brings_back, encode, encode_in_order
+from replog.objects.annotations import attribute_types, check_constants, check_no_cache, type_variables
+from replog.objects.calls import brings_back, brings_back_tagged, comparable, encode
+from replog.objects.converters import Mismatch
 from replog.objects.replicated import Replicated
 from replog.objects.survey import Survey, difference, survey
+from replog.objects.values import Codec, describe
 
 Attributes = Mapping[str, msgspec.Raw]
 _SMALL: Final = 10_000
@@ -31,8 +34,11 @@ _TINY: Final = 1_000
 class StateCodec:
     """Encodes the attributes of one object."""
 
-    def __init__(self, instance: Replicated) -> None:
-        """Raises `WrongClass`, naming the class, attribute and type that are not supported."""
+    def __init__(self, instance: Replicated, may_tag: Callable[[], bool]) -> None:
+        """`may_tag` tells whether type tags are allowed yet.
+
+        Raises `WrongClass`, naming the class, attribute and type that are not supported.
+        """
         cls = type(instance)
         self._class = cls.__name__
         slots = [name for base in cls.__mro__ if base is not Replicated for name in base.__dict__.get("__slots__", ())]
@@ -42,29 +48,34 @@ class StateCodec:
         variables = type_variables(instance)
         vars(instance).pop("__orig_class__", None)  # set by `typing`, and not part of the state
         hints = attribute_types(instance, variables)
-        self.infos = {name: check_encodable(f"{self._class}.{name}", hint) for name, hint in hints.items()}
+        self._codecs = {name: Codec(f"{self._class}.{name}", hint, "state") for name, hint in hints.items()}
+        self.infos = {name: codec.info for name, codec in self._codecs.items()}
         """The type of each attribute."""
         for name, info in self.infos.items():
             check_no_cache(f"{self._class}.{name}", info)
         self.names = frozenset(hints)
-        self._decoders = {name: msgspec.msgpack.Decoder(hint) for name, hint in hints.items()}
         self._in_order = dict.fromkeys(vars(instance), msgspec.Raw())
         """Preserves the attribute order, because a command may iterate over `vars(self)`."""
         self._initial: dict[str, msgspec.Raw] = {}
+        self._may_tag: Callable[[], bool] = lambda: True
         try:
             self._initial = self.encode(instance)
             self.check_restored(self.survey(instance), self._initial)
         except (TypeError, SnapshotDamaged) as error:
-            raise WrongClass(f"{error}; this is how it begins") from error
+            raise WrongClass(f"{error}; this is the initial state") from error
+        self._may_tag = may_tag
 
     def encode(self, instance: Replicated) -> dict[str, msgspec.Raw]:
         """Encode each attribute. Raises `TypeError`, naming one that cannot be encoded."""
-        encoded = {}
+        encoded, may_tag = {}, self._may_tag()
         for name, value in sorted(vars(instance).items()):
             if name not in self.names:
                 raise TypeError(self._unknown(name))
+            codec = self._codecs[name]
             try:
-                encoded[name] = msgspec.Raw(encode(value))
+                encoded[name] = msgspec.Raw(codec.encode(value) if may_tag or not codec.is_native else encode(value))
+            except Mismatch as error:
+                raise TypeError(f"{self._class}.{name} cannot be encoded: {describe(error, name)}") from error
             except (TypeError, ValueError, OverflowError, RecursionError) as error:
                 raise TypeError(f"{self._class}.{name} cannot be encoded: {error}") from error
         return encoded
@@ -80,29 +91,40 @@ class StateCodec:
         """Decode the attributes. Raises `SnapshotDamaged`, naming one of the wrong type."""
         attributes = {}
         for name, raw in {**self._in_order, **self._initial, **encoded}.items():
-            if name in self._decoders:
+            if name in self._codecs:
                 try:
-                    attributes[name] = self._decoders[name].decode(raw)
+                    attributes[name] = self._codecs[name].decode(raw)
                 except msgspec.DecodeError as error:
-                    raise SnapshotDamaged(f"{self._class}.{name} is not what its annotation says: {error}") from error
+                    raise SnapshotDamaged(f"{self._class}.{name} does not match its annotation: {error}") from error
         return attributes
 
     def survey(self, instance: Replicated) -> Survey:
         """The input of `check_restored`. Raises `TypeError` if a value is aliased."""
-        return survey(self._class, vars(instance)) or {}
+        found = survey(self._class, vars(instance))
+        return {} if self._may_tag() else found or {}  # a codec keeps the types
 
     def check_restored(self, now: Survey, encoded: Attributes) -> None:
         """Raise `TypeError` or `SnapshotDamaged` unless `encoded` restores the same state."""
         decoded = self.decode(encoded)
-        changed = difference(now, survey(self._class, decoded) or {})
+        restored = survey(self._class, decoded) if now else None
+        changed = difference(now, restored or {})
         if changed:
             raise TypeError(f"{changed}; change the value, or its annotation")
         for name in decoded.keys() & encoded.keys():
-            if not brings_back(encode(decoded[name]), bytes(encoded[name])):
+            if not self._encodes_to(name, decoded[name], bytes(encoded[name])):
                 raise TypeError(
-                    f"{self._class}.{name} would have another value after a restart. Does a class in it have a"
-                    " __post_init__? It runs again then, so it must change nothing that is there"
+                    f"{self._class}.{name} would have another value after a restart. A __post_init__ runs again"
+                    " when a snapshot is restored, so it must not change existing values"
                 )
+
+    def _encodes_to(self, name: str, value: Any, encoded: bytes) -> bool:
+        codec = self._codecs[name]
+        with suppress(TypeError, ValueError):
+            if codec.is_native and brings_back(encode(value), encoded):
+                return True
+        with suppress(TypeError, ValueError):
+            return brings_back_tagged(codec.encode(value), encoded)
+        return False
 
     def check_small(self, instance: Replicated) -> bool:
         """Raise `TypeError` if the state of `instance` would not round-trip through a snapshot.
@@ -113,7 +135,7 @@ class StateCodec:
         if now is None:
             return False
         try:
-            self.check_restored(now, self.encode(instance))
+            self.check_restored({} if self._may_tag() else now, self.encode(instance))
         except SnapshotDamaged as error:
             raise TypeError(str(error)) from None  # avoid logging three tracebacks
         return True
@@ -128,7 +150,7 @@ class StateCodec:
     def first_change(self, instance: Replicated, other: Mapping[str, Any]) -> str | None:
         """The name of the first attribute that differs in `other`, or None."""
         for name, value in vars(instance).items():
-            if name not in other or encode_in_order(value) != encode_in_order(other[name]):
+            if name not in other or comparable(value) != comparable(other[name]):
                 return name
         return None
 
@@ -149,6 +171,6 @@ class StateCodec:
 
     def _unknown(self, name: str) -> str:
         return (
-            f"{self._class}.{name} was set by a command, and not by __init__; set it there, or annotate it in the body"
-            " of the class"
+            f"{self._class}.{name} was set by a command, and not by __init__; set it there, or annotate it in the"
+            " class body"
         )

@@ -73,11 +73,11 @@ def survey(name: str, attributes: Mapping[str, object], values_max: int | None =
             same = values if len(kinds) == 1 else [value for value in values if type(value) is kind]
             if _can_change(kind):
                 # An immutable container may itself be aliased, so its items' counts prove nothing.
-                _check_shared(place, same, _ONCE + (same is not values) if _can_change(holder) else 0, shared)
+                _check_shared(place, same, UNSHARED + (same is not values) if _can_change(holder) else 0, shared)
                 if seen[place] <= _PLAIN_ENOUGH:
                     _check_fields(place, kind, same)
             if issubclass(kind, _ZONED):
-                types.update(value.tzinfo for value in same)
+                types.update(getattr(value.tzinfo, "key", value.tzinfo) for value in same)
             if depth == _DEPTH_MAX:
                 raise TypeError(f"{place[:80]}...: found values in each other more than {_DEPTH_MAX} deep")
             for part, inside in _parts(kind, same):
@@ -97,12 +97,12 @@ def difference(now: Survey, restored: Survey) -> str | None:
     return None
 
 
-def _references(values: list[Any]) -> list[int]:
+def reference_counts(values: list[Any]) -> list[int]:
     """The reference count of each value, including the reference from `values`."""
     return list(map(getrefcount, values))
 
 
-_ONCE: Final = _references([[]])[0] + 1
+UNSHARED: Final = reference_counts([[]])[0] + 1
 """The count for a value that is referenced once by the state and once by `values`."""
 
 
@@ -111,7 +111,7 @@ def _check_shared(place: str, values: list[Any], once: int, shared: dict[int, st
 
     Only values with more than `once` references can be aliased, so only those are recorded.
     """
-    counts = _references(values)
+    counts = reference_counts(values)
     if max(counts) <= once:
         return
     for value, count in zip(values, counts, strict=True):

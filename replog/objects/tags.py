@@ -11,7 +11,7 @@ The second item, the content, is always the untagged encoding. Tags require clus
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -20,6 +20,7 @@ from msgspec.msgpack import Decoder, Encoder, Ext
 CODE: Final = 82
 _MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The length of a msgpack map's header, by its first byte."""
+_EXTENSION_HEADERS: Final = frozenset((0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)))
 
 
 class Tagged:
@@ -105,6 +106,17 @@ write: Final = Encoder(enc_hook=_write_part).encode
 def untagged(data: bytes | msgspec.Raw) -> bytes:
     """`data` with each tag replaced by its content. Raises `msgspec.DecodeError`."""
     return _write_untagged(parse(data))
+
+
+def convert_content(raw: msgspec.Raw, convert: Callable[[msgspec.Raw], msgspec.Raw]) -> msgspec.Raw | None:
+    """Apply `convert` to the content of a tag. Returns None if `raw` is not a tag."""
+    if memoryview(raw)[0] not in _EXTENSION_HEADERS:
+        return None
+    extension = msgspec.msgpack.decode(raw)
+    if type(extension) is not Ext or extension.code != CODE:
+        return None
+    name, content, *details = _split(extension.data)
+    return msgspec.Raw(write(Ext(CODE, write([name, convert(content), *details]))))
 
 
 def tag_names(tree: Any) -> Iterator[str]:

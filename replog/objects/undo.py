@@ -1,32 +1,35 @@
 """Rollback of a command that raised, using a shadow copy of the object.
 
-The shadow copy (`Twin`) lags behind the object and replays its successful commands in batches. A
-command that raises is never replayed, so the copy holds the previous state, and only the attributes
-that differ are copied back.
+The shadow copy lags behind the object and replays its successful commands in batches. A command
+that raises is never replayed, so the copy holds the previous state, and the parts that the command
+touched are copied back (`replog.objects.tracking`).
 
-The cost is a second run of each command, memory for a second state, and a comparison of both states
-when a command raises. `@command(undo=False)` opts out for commands that raise before they change
-anything. If all commands of an object opt out, it has no shadow copy.
+The cost is a second run of each command, and memory for a second state. `@command(undo=False)` opts
+out for commands that raise before they change anything. If all commands of an object opt out, it
+has no shadow copy.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from copy import deepcopy
+from functools import partial
 from typing import Any
 
-from replog.objects.calls import encode, rebuilt
+from replog.objects.calls import encode
+from replog.objects.copying import Copier
 from replog.objects.replicated import Replicated, set_state
+from replog.objects.tracking import state_before
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
 
 Step = bytes | int
-"""A command that has succeeded, or a time that `advance` was called with."""
+"""An encoded command, or a time that `advance` was called with."""
 
 
-class Twin:
-    """A shadow copy of `original`, and the steps that it has not replayed yet."""
+class ShadowCopy:
+    """A copy of `original`, and the successful steps that it has not replayed yet."""
 
     def __init__(self, original: Replicated, run: Callable[[Replicated, bytes], object]) -> None:
         """`run` applies an encoded command to an object."""
@@ -34,12 +37,12 @@ class Twin:
         self._original = original
         self._run = run
         self.instance = type(original).__new__(type(original))
-        self.reset(deepcopy(vars(original)))
+        self.reset()
 
-    def reset(self, attributes: dict[str, Any]) -> None:
-        """Restart from `attributes`, a copy of the original's new state."""
+    def reset(self, attributes: dict[str, Any] | None = None) -> None:
+        """Restart from the original's state. `attributes` is a copy of it, if there is one."""
         self.steps.clear()
-        set_state(self.instance, attributes)
+        set_state(self.instance, _copy_state(self._original) if attributes is None else attributes)
 
     def catch_up(self) -> bool:
         """Replay the pending steps.
@@ -56,70 +59,80 @@ class Twin:
                     self._run(self.instance, step)  # type: ignore[arg-type]  # the line above has narrowed it
         except Exception:
             logger.exception(
-                "%r did the same again, and failed: its commands must not depend on a clock, randomness or anything"
-                " outside",
+                "a command of %r failed when it was replayed: commands must not depend on a clock, randomness or"
+                " anything outside the object",
                 self._original,
             )
-            self.reset(deepcopy(vars(self._original)))
+            self.reset()
             return False
         return True
 
-    def again(
-        self, step: bytes, encode_result: Callable[[Any], bytes], *, elsewhere: bool
+    def rerun(
+        self, step: bytes, encode_result: Callable[[Any], bytes], *, reorder_sets: bool
     ) -> tuple[dict[str, Any], bytes]:
         """Run the command `step` on a copy of the shadow copy; return its state and result.
 
-        Exceptions propagate. `elsewhere` changes the order of sets, to simulate another node.
+        Exceptions propagate. `reorder_sets` simulates another node.
         """
         copy = type(self._original).__new__(type(self._original))
-        state = deepcopy(vars(self.instance))
-        set_state(copy, rebuilt(state, _in_another_order) if elsewhere else state)
+        set_state(copy, _copy_state(self.instance, _SetReorderer if reorder_sets else Copier))
         result = encode_result(self._run(copy, step))
         return vars(copy), result
 
-    def undo(self) -> None:
-        """Restore the original's state from before the step that failed."""
+    def undo(self, step: Step, error: BaseException) -> None:
+        """Restore the original's state from before `step` raised `error`."""
         if not self.catch_up():
             return  # the previous state is unknown
+        self._original._replog_cache = self.instance._replog_cache = None
+        try:
+            state = state_before(self._original, self.instance, partial(self._run_step, step), error)
+        except Exception:  # noqa: BLE001 - deep nesting, or an application's `__eq__` or `__hash__`
+            state = _copy_state(self.instance)
+        set_state(self._original, state)
+
+    def _run_step(self, step: Step, instance: Replicated) -> object:
+        return instance.advance(step) if isinstance(step, int) else self._run(instance, step)
+
+    def undo_all(self) -> None:
+        """Give the original a copy of the whole state."""
+        set_state(self._original, _copy_state(self.instance))
+
+    def undo_before_version_4(self) -> None:
+        """Copy back the attributes whose encoding differs. This misses types and aliases."""
+        if not self.catch_up():
+            return
         now, before = vars(self._original), vars(self.instance)
         for name in now.keys() - before.keys():
             del now[name]
         for name, value in before.items():
-            if name not in now or not _same(now[name], value):
-                now[name], before[name] = self._copied(value, now.get(name))
-
-    def undo_all(self) -> None:
-        """Like `undo`, but copy the whole state.
-
-        `undo` compares encodings, so it misses changed types and aliasing.
-        """
-        set_state(self._original, deepcopy(vars(self.instance)))
-
-    def _copied(self, value: object, spoilt: object) -> tuple[object, object]:
-        """`value` for the original and for the twin."""
-        try:
-            return deepcopy(value), value
-        except Exception:
-            # All nodes do the same here. The failed command is unlikely to have changed this value.
-            logger.exception("%r holds a %s, which cannot be copied", self._original, type(value).__name__)
-            return value, spoilt
+            if name not in now or not _encode_alike(now[name], value):
+                now[name] = Copier().one(value)
 
 
-def _same(one: object, other: object) -> bool:
-    """Whether both encode identically. Unlike `==`, this notices the order of dicts."""
+def _copy_state(instance: Replicated, copier: type[Copier] = Copier) -> dict[str, Any]:
+    try:
+        return copier().attributes(instance)
+    except RecursionError:  # `deepcopy` needs fewer frames for each level
+        return deepcopy(vars(instance))
+
+
+def _encode_alike(one: object, other: object) -> bool:
+    """Unlike `==`, this notices the order of dicts."""
     try:
         return encode(one) == encode(other)
     except (TypeError, ValueError, OverflowError, RecursionError):
         return False
 
 
-def _in_another_order(kind: type, items: Any) -> Any:
-    """Rebuild a set with a larger hash table, which changes its iteration order."""
-    if kind is not set:
-        return kind(items)
-    found = set(items)
-    others = {((number,),) for number in range(100 + 10 * len(items))} - found
-    found |= others
-    for other in others:
-        found.remove(other)  # `found -= others` would make the table smaller
-    return found
+class _SetReorderer(Copier):
+    """Gives each set a larger hash table, which changes its iteration order."""
+
+    def one(self, value: Any) -> Any:
+        if type(value) is not set:
+            return super().one(value)
+        found = set(list(value))  # noqa: C414 - `set(value)` would copy the table
+        others = {((number,),) for number in range(100 + 10 * len(value))} - found
+        found |= others
+        for other in others:
+            found.remove(other)  # `found -= others` would make the table smaller
+        return found

@@ -25,6 +25,7 @@ from replog.objects import records, scalars, tags
 from replog.objects.converters import (
     MAPPINGS,
     ORDERED,
+    PLAIN,
     UNORDERED,
     Alternatives,
     Anything,
@@ -84,6 +85,8 @@ class Codec:
         """Describes the untagged encoding."""
         self._native = msgspec.msgpack.Decoder(hint, ext_hook=decode_extension).decode if self.is_native else None
         self._unchecked = self._root.unchecked
+        self.always_valid = self._unchecked & PLAIN if not compiler.has_constraints else frozenset[type]()
+        """Values of these types need neither `encode` nor validation."""
         self._verifies = compiler.has_post_init and role != "state"  # the state is verified as a whole
         compiler.options.sorts_sets |= self._verifies
 
@@ -183,11 +186,12 @@ class _Compiler:
         self.options = options
         self.has_extensions = False
         """A converter's encoding is not msgspec's."""
-        self.has_post_init = False
+        self.has_post_init = self.has_constraints = False
         self._records: dict[Any, Record] = {}
 
     def compile(self, hint: Any) -> Converter:
         bare, constraints = _unwrap(hint)
+        self.has_constraints |= bool(constraints)
         cls, arguments = get_origin(bare) or bare, get_args(bare)
         if cls is Any or cls is object:
             return Anything(self.options)

@@ -30,6 +30,7 @@ from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 
 from replog.client import ReplogClient
 from replog.node.node import Node
+from replog.objects import tags
 from replog.objects.binding import method_of
 from replog.objects.machine import Objects
 from replog.statemachine import StateMachine
@@ -301,4 +302,6 @@ def encode_call(method: Callable[_P, Any], /, *args: _P.args, **kwargs: _P.kwarg
 
     For example, `encode_call(flags.put, "dark", True)`.
     """
-    return method_of(method).encode(*args, **kwargs)
+    known = method_of(method)
+    exact = known.encode_exact(*args, **kwargs)
+    return exact if any(tags.tag_names(tags.parse(exact))) else known.encode(*args, **kwargs)

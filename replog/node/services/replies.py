@@ -79,7 +79,7 @@ def _item_failure(result: object, limit: int, error: ErrorClass) -> pb.Failure:
         return failure_of(result.error)
     if isinstance(result, CommandError):
         return failure_of(CommandFailed(result.kind, result.message))
-    if isinstance(result, ReplogError) and error is CommandFailed:
+    if isinstance(result, QueryFailed) or (isinstance(result, ReplogError) and error is CommandFailed):
         return failure_of(result)
     if isinstance(result, Exception):
         return failure_of(QueryFailed(type(result).__name__, readable(result)))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
 
-from replog.objects.calls import encode_in_order
+from replog.objects.calls import comparable
 from replog.objects.machine import ObjectMachine
 from replog.statemachine import StateMachine
 from replog.testing.machines.hooks import StateMachineFault
@@ -35,9 +35,9 @@ def _states(one: StateMachine, other: StateMachine) -> Iterator[tuple[str, objec
         yield "the state_digest", one.state_digest(), other.state_digest()
         return
     for each in one.own_hosted:
-        twin = other.hosted.get(each.name)
-        if twin is not None:
-            theirs = vars(twin.instance)
+        counterpart = other.hosted.get(each.name)
+        if counterpart is not None:
+            theirs = vars(counterpart.instance)
             for attribute, value in vars(each.instance).items():
                 if attribute in theirs:  # else the nodes run two versions of the program
                     yield f"{each.name}.{attribute}", value, theirs[attribute]
@@ -45,6 +45,6 @@ def _states(one: StateMachine, other: StateMachine) -> Iterator[tuple[str, objec
 
 def _encoded(value: object) -> bytes:
     try:
-        return encode_in_order(value)
+        return comparable(value)
     except (TypeError, ValueError, OverflowError, RecursionError):
         return b""  # a snapshot says so by name

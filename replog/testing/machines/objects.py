@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Final
 
-import msgspec
-
-from replog.objects.calls import encode_in_order
+from replog.cluster_version import NEWEST_VERSION
+from replog.objects import tags
+from replog.objects.calls import comparable
+from replog.objects.compatibility import decode_call
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.versions import name_of
 
@@ -24,25 +25,24 @@ class CheckedObjects(ObjectMachine):
     def __init__(self, objects: Objects) -> None:
         """Raises `WrongClass`, and `TypeError` if there are none."""
         super().__init__(objects, announced=True)
+        self.set_cluster_version(NEWEST_VERSION)
         if not self.own_objects:
             raise TypeError("no replicated object")
 
     def state_digest(self) -> bytes:
         state = {name: vars(each.instance) for name, each in self.hosted.items()}
-        return blake2b(encode_in_order(state), digest_size=16).digest()
+        return blake2b(comparable(state), digest_size=16).digest()
 
     def query(self, request: bytes) -> bytes:
         """Equal states give equal answers here, also where these have sets in them."""
         hosted, method, arguments = self.read_query(request)
-        return encode_in_order(hosted.query(method, arguments))
+        return comparable(hosted.query(method, arguments))
 
 
 def as_call(data: bytes) -> str:
     """``Flags.put('dark', True)``; empty if these are not the bytes of a call."""
-    try:
-        tag, *arguments = msgspec.msgpack.decode(data, type=list[Any])
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    tag, arguments = decode_call(data)
+    if tag is None or not _TAG.fullmatch(tag):
         return ""
-    if type(tag) is not str or not _TAG.fullmatch(tag):
-        return ""
+    arguments = tags.parse(tags.untagged(tags.write(arguments)))
     return f"{name_of(tag)}({', '.join(map(repr, arguments))})"

@@ -36,9 +36,10 @@ def test_nodes_and_clients_call_methods_and_get_results_and_exceptions(caplog: p
                     await user.call(accounts.move, "carl", "bob")
             with pytest.raises(UnicodeEncodeError) as caught:
                 await client.call(accounts.spoil, "ascii only")
-            assert "can't encode character" in caught.value.__notes__[0]
-            with pytest.raises(CommandFailed, match="ExceptionGroup: two"):
+            assert (caught.value.object, caught.value.encoding) == ("ä", "ascii")
+            with pytest.raises(ExceptionGroup, match="two") as group:
                 await client.call(accounts.spoil, "group")
+            assert repr(group.value.exceptions) == "(ValueError('one'),)"
             assert await client.read(accounts.total) == 4
             assert not caplog.messages, "an exception that says no is an answer, and no fault of a node"
             with pytest.raises(TypeError):

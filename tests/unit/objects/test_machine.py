@@ -225,7 +225,7 @@ class Forgetful(replog.Replicated):
     ("how", "said"),
     [
         ("raises", "no idea"),
-        ("changes", r"Forgetful\.wakes_at only looks, and must not change the state"),
+        ("changes", r"Forgetful\.wakes_at is read-only, and must not change the state"),
         ("returns a float", r"Forgetful.* found float 2\.5 in wakes_at, allowed: an int or None"),
     ],
 )
@@ -343,5 +343,5 @@ def test_a_state_whose_type_a_new_version_has_changed_is_refused_with_what_to_do
     old, new = alone(flags), ObjectMachine(replog.named("Flags", CountedFlags()))
     apply(old, flags.put, "dark", True)
 
-    with pytest.raises(IncompatibleSchema, match=r"CountedFlags\.flags is .*migration\(2, previous="):
+    with pytest.raises(IncompatibleSchema, match=r"CountedFlags\.flags does .*migration\(2, previous="):
         new.restore(BytesIO(snapshot(old)))

@@ -165,7 +165,7 @@ SPOILT = {
     "an enum for a text": r"Board\.jobs\[\.\.\.\]\.owner: found Colour, and a snapshot would make str of it",
     "a tuple for anything": r"Board\.anything\[\.\.\.\]\[\.\.\.\]: found tuple, and a snapshot would make list of it",
     "a time zone": r"Board\.at: found Europe/Berlin, and a snapshot would make UTC of it",
-    "a text for a number": r"Board\.count is not what its annotation says: Expected `int`, got `str`",
+    "a text for a number": r"Board\.count does not match its annotation: Expected `int`, got `str`",
     "a large number": r"Board\.count cannot be encoded",
     "half a character": r"Board\.name cannot be encoded",
     "an object": r"Board\.anything cannot be encoded: .*object",
@@ -319,7 +319,7 @@ class OfTheClass(replog.Replicated):
 @pytest.mark.parametrize(
     ("wrong", "said"),
     [
-        (Shared, r"the same list stands in Shared\.\w+ and in Shared\.\w+.*this is how it begins"),
+        (Shared, r"the same list stands in Shared\.\w+ and in Shared\.\w+.*this is the initial state"),
         (Shop, r"Shop\.carts: Cart\.total is a cached_property; make it a method, or Cart frozen"),
         (OfTheClass, r"OfTheClass\.jobs: a dict in the class body .* set it in __init__"),
     ],

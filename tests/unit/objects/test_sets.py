@@ -81,7 +81,7 @@ def test_a_command_that_depends_on_the_order_of_a_set_raises_on_a_single_node() 
     taken = [apply(machine, draw.take) for _ in range(10)]  # one of them may be the same by chance
     refused = [each for each in taken if isinstance(each, CommandError)]
 
-    assert "the order of a set" in refused[0].message
+    assert "set iteration order" in refused[0].message
     assert len(draw.names) == len(names) - len(taken) + len(refused)
 
 
@@ -141,4 +141,4 @@ def test_a_command_that_returns_a_set_in_its_own_order_is_named_in_the_log(caplo
     assert listed.names == {*names, "one more"}
     (line,) = caplog.messages
     assert "Listed.add does not return the same on every node" in line
-    assert "Sort what comes out of a set" in line
+    assert "sort what comes out of a set" in line
