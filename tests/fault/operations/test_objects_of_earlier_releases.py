@@ -1,0 +1,102 @@
+"""A cluster of objects under a real earlier release is upgraded, and then its application is."""
+
+import asyncio
+
+import msgspec
+import pytest
+
+import replog
+from replog.errors import ConfigError
+from replog.server.local import SERVE, LocalCluster
+from replog.testing import check_upgrade
+from tests.fault.operations.test_rolling_upgrade import FORMAT_2, FORMAT_3, old_program, output_of, restart
+
+pytestmark = [pytest.mark.long, pytest.mark.fault]
+
+OLD_APPLICATION = """
+import replog
+
+class Jobs(replog.Replicated):
+    def __init__(self) -> None:
+        self.jobs: list[tuple[str, str]] = []
+
+    @replog.command
+    def add(self, name: str, owner: str = "") -> int:
+        self.jobs.append((name, owner))
+        return len(self.jobs)
+
+    @replog.query
+    def all(self) -> list[tuple[str, str]]:
+        return self.jobs
+"""
+OLD_CLIENT = """
+import asyncio
+from old_jobs import Jobs
+
+async def main():
+    async with replog.ReplogClient(sys.argv[1:], timeout=60) as client:
+        count = await client.call(Jobs().add, "backup", "ann")
+        assert await client.read(Jobs().all) == [("backup", "ann")] * count
+        print(count)
+
+asyncio.run(main())
+"""
+NEW_APPLICATION = """
+import replog
+
+@replog.renamed_from("Jobs", tasks="jobs")
+class Tasks(replog.Replicated):
+    def __init__(self) -> None:
+        self.tasks: list[tuple[str, str]] = []
+
+    @replog.renamed_from("add")
+    @replog.command
+    def submit(self, name: str, queue: str = "", owner: str = "") -> int:
+        self.tasks.append((queue + name, owner))
+        return len(self.tasks)
+
+    @replog.query
+    def all(self) -> list[tuple[str, str]]:
+        return self.tasks
+"""
+
+
+@pytest.mark.parametrize("commit", [FORMAT_2, FORMAT_3])
+async def test_old_data_old_nodes_and_old_clients_keep_working(commit, tmp_path, monkeypatch):
+    old, client = (*old_program(commit, tmp_path), "serve"), old_program(commit, tmp_path, OLD_CLIENT)
+    (tmp_path / "old_jobs.py").write_text(OLD_APPLICATION)
+    (tmp_path / "new_jobs.py").write_text(NEW_APPLICATION)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    cluster = LocalCluster.create(str(tmp_path / "cluster"), 2, node={"preallocate": False})
+
+    async def without_snapshot(name, command):
+        await asyncio.to_thread(cluster.stop, name)
+        cluster.command = command
+        cluster.start(name)
+        await cluster.wait_serving(name)
+
+    with cluster:
+        cluster.command = (*old, "old_jobs:Jobs")
+        cluster.start_all()
+        await cluster.wait_serving()
+        assert await output_of(*client, *cluster.addresses) == "1\n"
+        with pytest.raises(ConfigError, match="for an earlier one, check its data directory"):
+            await asyncio.to_thread(check_upgrade, replog.objects.Counter, endpoints=cluster.addresses)
+
+        await restart(cluster, "n1", (*SERVE, "old_jobs:Jobs"))
+        assert await output_of(*client, *cluster.addresses) == "2\n"
+        await restart(cluster, "n1", (*old, "old_jobs:Jobs"))
+        await restart(cluster, "n1", (*SERVE, "old_jobs:Jobs"))
+        await without_snapshot("n2", (*SERVE, "old_jobs:Jobs"))
+        assert await output_of(*client, *cluster.addresses) == "3\n"
+        for name in cluster.nodes:
+            await without_snapshot(name, (*SERVE, "new_jobs:Tasks"))
+        assert await output_of(*client, *cluster.addresses) == "4\n"
+
+        states = []
+        for address in cluster.addresses:
+            async with replog.ReplogClient([address], follow_leader=False, through_others=False, timeout=60) as one:
+                states.append(await one.query(msgspec.msgpack.encode(["Tasks.all"])))
+        await cluster.disconnect()
+
+    assert states == [msgspec.msgpack.encode([("backup", "ann")] * 4)] * 2
