@@ -13,7 +13,7 @@ from replog.objects.calls import encode
 from replog.objects.compatibility import Code
 from replog.objects.schema import Schema, names_in
 from replog.objects.shapes import Command
-from replog.objects.versions import Announcement, Commands, Tag, Versions, agreed_objects, targets_of
+from replog.objects.versions import Announcement, Commands, Tag, Versions, agreed_objects, agreed_parameters, targets_of
 from replog.text.loggers import named_logger
 from replog.types import NodeId
 
@@ -61,14 +61,18 @@ class Announcements:
         if with_schemas:
             news = Announcement(list(members), {node: commands[node] for node in schemas}, schemas)
             news.migrate = self._due_migrations(versions, members, {**versions.schemas, **schemas})
+            if not versions.schemas:
+                news.parameters = versions.parameters
         else:
             news = Announcement(list(members), _with_older_commands(commands, schemas))
             if len(schemas) == (len(members) if versions.admitted else len(commands)):
                 news.targets = targets_of(schemas.values())
+                named = agreed_parameters(schemas.values())
+                news.parameters = {key: each for key, each in named.items() if key not in versions.parameters}
         is_known = (
             news.commands.items() <= versions.announced.items() and news.schemas.items() <= versions.schemas.items()
         )
-        if versions.members == news.members and is_known and not news.migrate:
+        if versions.members == news.members and is_known and not (news.migrate or news.parameters):
             return None
         return news if news.schemas or not versions.schemas else None
 

@@ -64,6 +64,12 @@ class Announcement(msgspec.Struct, omit_defaults=True):
     """The objects to migrate. The leader has tried their migrations on a copy."""
     targets: dict[str, Target] = {}
     """Before cluster version 4, for objects with migrations. A new object starts at its target."""
+    parameters: dict[str, Shape] = {}
+    """Parameter names from before cluster version 4, since a new cluster may accept calls earlier.
+
+    They admit nothing, because earlier releases ignore them. The first announcement of schemas
+    repeats the leader's, so that all nodes have the same from then on.
+    """
 
 
 class Record(msgspec.Struct):
@@ -109,6 +115,8 @@ class Versions(msgspec.Struct, omit_defaults=True):
     def announce(self, news: Announcement) -> None:
         if self.schemas and not news.schemas:
             return  # its leader had not applied the cluster version yet, and announces again
+        if not self.schemas:
+            self.parameters = dict(news.parameters) if news.schemas else news.parameters | self.parameters
         known, schemas = {**self.announced, **news.commands}, {**self.schemas, **news.schemas}
         self.members = news.members
         self.announced = {node: known[node] for node in news.members if node in known}
@@ -182,11 +190,8 @@ class Versions(msgspec.Struct, omit_defaults=True):
                 self.state_versions.pop(name, None)
 
     def _record_parameters(self) -> None:
-        offered: dict[str, list[Shape]] = {}
-        for schema in self.schemas.values():
-            for method in schema.methods():
-                offered.setdefault(method.key, []).append(bare(method.parameters))
-        self.parameters |= {key: one for key, (one, *rest) in offered.items() if all(one == each for each in rest)}
+        offered = {method.key for schema in self.schemas.values() for method in schema.methods()}
+        self.parameters |= agreed_parameters(self.schemas.values())
         for tag, command in self.commands():
             # It predates the schemas, so its arguments have always been matched by position.
             for node, schema in self.schemas.items() if tag not in self.parameters and tag not in offered else ():
@@ -260,6 +265,15 @@ def agreed_objects(schemas: Sequence[Schema]) -> dict[str, ObjectSchema]:
             former = sorted({old for it in each for old in it.former})
             found[name] = ObjectSchema(one.version, state, initial, {}, former)
     return found
+
+
+def agreed_parameters(schemas: Iterable[Schema]) -> dict[str, Shape]:
+    """The parameters of each signature, unless two of the `schemas` name them differently."""
+    offered: dict[str, list[Shape]] = {}
+    for schema in schemas:
+        for method in schema.methods():
+            offered.setdefault(method.key, []).append(bare(method.parameters))
+    return {key: one for key, (one, *rest) in offered.items() if all(one == each for each in rest)}
 
 
 def targets_of(schemas: Iterable[Schema]) -> dict[str, Target]:

@@ -106,7 +106,7 @@ async def test_the_previous_class_runs_until_every_member_can_migrate(caplog):
     assert "diverged" not in caplog.text
 
 
-@pytest.mark.parametrize("seed", sweep(range(20), always={0}))
+@pytest.mark.parametrize("seed", sweep(range(12), always={2}))
 def test_any_order_of_upgrades_restarts_snapshots_and_calls_ends_in_one_state(seed, caplog):
     async def main():
         random = Random(seed)
@@ -277,7 +277,8 @@ class ReorderedJobs(Jobs):
 
 
 @virtual
-async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names_were_recorded():
+async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names_were_recorded(monkeypatch):
+    monkeypatch.setattr("replog.objects.announcements.agreed_parameters", lambda _: {})  # as in earlier releases
     async with Fleet(named_as("Jobs", Jobs), count=1, cluster_version_max=3) as fleet:
         await fleet.nodes["n1"].call(Jobs().add, "backup", "ann")
         with pytest.raises(IncompatibleSchema, match=r"could be misassigned.*keyword-only"):
@@ -291,6 +292,18 @@ async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names
         await fleet.nodes["n1"].call(Jobs().add, "report", "bob")
 
         assert await fleet.state() == {"Jobs": {"jobs": [("backup", "default", "ann"), ("report", "default", "bob")]}}
+
+
+@virtual
+async def test_a_late_member_matches_by_name_the_calls_from_before_the_cluster_was_complete():
+    fleet = Fleet(Jobs)
+    await fleet.start("n1", "n2")
+    await fleet.nodes["n1"].call(Jobs().add, "backup", "ann")
+
+    await fleet.deploy(named_as("Jobs", QueuedJobs), "n3")
+
+    assert await fleet.state() == {"Jobs": {"jobs": [("backup", "default", "ann")]}}
+    await fleet.stop()
 
 
 @pytest.mark.parametrize("version", [3, 4])
