@@ -18,6 +18,7 @@ nav:
   - Tutorial: getting-started.md
   - Guides:
       - Replicated objects: embedding.md
+      - Evolving objects: evolution.md
       - State machines: state-machines.md
       - Key-value store and etcd API: etcd.md
       - Guarantees: promises.md
