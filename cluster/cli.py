@@ -296,7 +296,7 @@ def bench(
         ),
     ] = False,
     etcd: Annotated[
-        str, typer.Option("--etcd", parser=values.path, help="With --beside-etcd: path of the etcd binary.")
+        str, typer.Option("--etcd", parser=values.path, help="Path of the etcd binary to compare with.")
     ] = "etcd",
     lease_reads: Annotated[
         bool, typer.Option("--lease-reads", help="With --beside-etcd: enable lease reads on replog.")
@@ -309,7 +309,7 @@ def bench(
         typer.Option(
             "--scale",
             help="Measure how cost grows: cost, payload, nodes, sessions, certificates, memory, startup, failover,"
-            " watches, keys, stalls, backup, fast-paths or all; may be given several times.",
+            " restart, watches, keys, stalls, backup, fast-paths or all; may be given several times.",
         ),
     ] = None,
     entries: Annotated[
@@ -318,7 +318,7 @@ def bench(
             "--entries", help="With --scale: number of entries in the longest log and in the memory benchmark."
         ),
     ] = 10_000_000,
-    times: Annotated[int, typer.Option("--times", help="With --scale failover: number of leaders to kill.")] = 20,
+    times: Annotated[int, typer.Option("--times", help="With --scale failover: number of leaders to kill.")] = 30,
     as_json: AsJson = False,
 ) -> None:
     """Benchmark a durable cluster on this machine. Every write is synced on a majority."""
@@ -328,7 +328,7 @@ def bench(
         _run(
             run_scale(
                 parsing.items("--scale", [each.lower() for each in scale]),
-                ScaleOptions(seconds=seconds, entries=entries, times=times, directory=directory),
+                ScaleOptions(seconds=seconds, entries=entries, times=times, etcd=etcd, directory=directory),
             )
         )
         return

@@ -1,4 +1,4 @@
-"""Memory growth, startup time and failover time."""
+"""Memory growth and startup time."""
 
 from __future__ import annotations
 
@@ -6,16 +6,13 @@ import asyncio
 import contextlib
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
-from statistics import median
-from typing import Any, Final
+from typing import Final
 
 from cluster.bench.processes import bytes_on_disk, cpu_seconds, rss_bytes
 from cluster.bench.run import BenchOptions, answer_on_stdout, embedded
-from replog.client.client import ReplogClient
-from replog.config import MIB, ClusterConfig
-from replog.errors import ReplogError
+from replog.config import MIB
 from replog.kv import commands
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
@@ -180,69 +177,3 @@ def write_log(local: LocalCluster, node: NodeId, length: int) -> None:
             storage.persist(Write(frames=[codec.encode(first, 1, EntryKind.COMMAND, payloads)]))
     finally:
         storage.close()
-
-
-# --- Failover
-
-
-async def failover(where: str, *, times: int, say: Callable[[str], None]) -> Lines:
-    """Kill the leader `times` times, with default settings.
-
-    Measures the time until a client's first write after the kill is acknowledged.
-    """
-    default = ClusterConfig()
-    timeout = [
-        ticks * default.tick_ms / 1000
-        for ticks in (default.election_timeout_ticks_min, default.election_timeout_ticks_max)
-    ]
-    gaps: list[float] = []
-    local = LocalCluster.create(where, 3, cluster_id="failover", process={"log_level": "warning"})
-    with local:
-        local.start_all()
-        await local.wait_serving()
-        async with local.client() as client:
-            for number in range(times):
-                leader = await local.wait_leader()
-                await _caught_up(local)
-                await _write_for(client, 0.5)
-                local.kill(leader)
-                gaps.append(await _gap(client))
-                say(f"kill {number + 1} of {times}: {gaps[-1]:.3f} s")
-                local.start(leader)
-                await local.wait_serving()
-        await asyncio.to_thread(local.stop_all)
-        await local.disconnect()
-    worst = max(gaps)
-    limit = 2 * timeout[0]
-    yield "| kills | best s | median s | worst s | election timeout s | target: worst below twice its minimum |"
-    yield "|---:|---:|---:|---:|---:|---|"
-    yield (
-        f"| {times} | {min(gaps):.2f} | {median(gaps):.2f} | {worst:.2f} | {timeout[0]:g} - {timeout[1]:g} "
-        f"| {limit:g}: {'yes' if worst < limit else 'NO'} |"
-    )
-
-
-async def _gap(client: ReplogClient) -> float:
-    began = time.perf_counter()
-    while True:
-        with contextlib.suppress(ReplogError):
-            await client.propose(commands.encode_put(b"gap", b"v"), timeout=30.0)
-            return time.perf_counter() - began
-
-
-async def _write_for(client: ReplogClient, seconds: float) -> None:
-    until = time.perf_counter() + seconds
-    while time.perf_counter() < until:
-        await client.propose(commands.encode_put(b"gap", b"v"), timeout=30.0)
-
-
-async def _caught_up(local: LocalCluster) -> None:
-    """Wait until every node has applied what the leader has committed."""
-    while True:
-        statuses: list[dict[str, Any] | None] = list((await local.statuses()).values())
-        known = [status for status in statuses if status is not None]
-        if len(known) == len(statuses) and min(status["applied_index"] for status in known) >= max(
-            status["committed_index"] for status in known
-        ):
-            return
-        await asyncio.sleep(0.05)

@@ -20,9 +20,10 @@ from typing import Any, Final
 from cluster.bench.backup import backup
 from cluster.bench.certificates import certificates
 from cluster.bench.compare import machine
-from cluster.bench.endurance import failover, memory, startup
+from cluster.bench.endurance import memory, startup
 from cluster.bench.fast_paths import fast_paths
 from cluster.bench.large_store import large_store
+from cluster.bench.outages import failover, restart
 from cluster.bench.run import BenchOptions, run_bench
 from cluster.bench.stalls import stalls
 from cluster.bench.watches import watches
@@ -51,7 +52,9 @@ class ScaleOptions:
     """Length of each run."""
     entries: int = 10_000_000
     """Entries in the longest log, and in the run for memory."""
-    times: int = 20
+    etcd: str = "etcd"
+    """The etcd binary that failover and restart are compared with."""
+    times: int = 30
     """How often a leader is killed."""
     directory: str | None = None
     """Where the logs go. None: a temporary directory."""
@@ -209,7 +212,14 @@ async def _startup(options: ScaleOptions, where: str) -> Lines:
 
 
 async def _failover(options: ScaleOptions, where: str) -> Lines:
-    async for line in failover(where, times=options.times, say=lambda line: print(line, file=sys.stderr, flush=True)):
+    async for line in failover(
+        where, times=options.times, etcd=options.etcd, say=lambda line: print(line, file=sys.stderr, flush=True)
+    ):
+        yield line
+
+
+async def _restart(options: ScaleOptions, where: str) -> Lines:
+    async for line in restart(where, keys=min(options.entries, KEYS_MAX), etcd=options.etcd):
         yield line
 
 
@@ -237,6 +247,7 @@ MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "memory": _memory,
     "startup": _startup,
     "failover": _failover,
+    "restart": _restart,
     "watches": _watches,
     "keys": _keys,
     "stalls": _stalls,
