@@ -1,8 +1,8 @@
 """How cost grows with the size of batches, values and the cluster.
 
 `endurance` covers log length and time; `watches`, `large_store` and `stalls` the key-value store;
-`certificates` TLS; and `backup` backups. Each measurement prints a Markdown table. On a busy
-machine, CPU per entry is more repeatable than throughput.
+`outages` failover and restart; `certificates` TLS; and `backup` backups. Each measurement prints a
+Markdown table. On a busy machine, CPU per entry is more repeatable than throughput.
 """
 
 from __future__ import annotations

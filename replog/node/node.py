@@ -367,6 +367,8 @@ class Node(ObjectAccess):
         """Like `read_barrier`, but uses the leader's lease to save a round of messages.
 
         This is safe as long as no clock runs more than `lease_drift_percent` faster than another.
+        The leader keeps its lease for an election timeout after each call, and a failover must wait
+        for that lease to expire.
         """
         return await lease_read(self._group, timeout)
 
@@ -380,8 +382,8 @@ class Node(ObjectAccess):
     def staleness_seconds(self) -> float:
         """Return an upper bound on the age of the local state, or infinity if none is known.
 
-        The state includes everything that was committed that many seconds ago. This is normally a
-        few ticks on the leader, and two or three heartbeat intervals on a follower. It grows while
+        The state includes everything that was committed that many seconds ago. This is normally
+        up to one heartbeat interval on the leader, and two or three on a follower. It grows while
         the node hears from no leader that has a quorum.
         """
         return self._group.staleness_seconds()
