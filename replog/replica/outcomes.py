@@ -20,7 +20,7 @@ from replog.replica.effects import Effect, Send
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.messages import OutcomeQuery, OutcomeReply
 from replog.storage.suspects import FAILED_MAX, Suspects, SuspectsFile
-from replog.types import Index, NodeId
+from replog.types import Index, NodeId, Term
 
 _ASK_TICKS: Final = 10
 
@@ -85,11 +85,15 @@ class Outcomes:
         if not self._failed or now_ticks < self._ask_tick or self._state_repair.wrong_since is not None:
             return
         self._ask_tick = now_ticks + _ASK_TICKS
-        core, indexes = self._core, tuple(self._failed)
-        voters = filter(self._understands, sorted(core.membership.all_voters))
-        queries = [OutcomeQuery(source=self._node_id, target=node, term=core.term, indexes=indexes) for node in voters]
+        term, indexes = self._durable_term(), tuple(self._failed)
+        voters = filter(self._understands, sorted(self._core.membership.all_voters))
+        queries = [OutcomeQuery(source=self._node_id, target=node, term=term, indexes=indexes) for node in voters]
         if queries:
             yield Send(queries)
+
+    def _durable_term(self) -> Term:
+        """The term for a message. The current one may not be on the disk yet."""
+        return self._core.term_at(self._applier.applied_index) or 0
 
     def answer(self, query: OutcomeQuery) -> Iterator[Effect]:
         """Tell a peer how its failed commands ended here."""
@@ -97,10 +101,12 @@ class Outcomes:
         known_after = max(self._known_after, without_effect.complete_from)
         applied = [index for index in query.indexes if index <= self._applier.applied_index]
         known = [index for index in applied if index > known_after]
+        if not applied:
+            return
         reply = OutcomeReply(
             source=self._node_id,
             target=query.source,
-            term=self._core.term,
+            term=self._durable_term(),
             succeeded=tuple(index for index in known if index not in without_effect),
             failed=tuple(index for index in known if index in without_effect),
             forgotten=tuple(index for index in applied if index <= known_after),

@@ -177,6 +177,8 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
     other = _other_version(data)
     if other is not None:
         raise FormatUnknown(path, other, VERSION)
+    if len(data) > _FIXED.size and _is_intact(data) and _BEGINNING.unpack_from(data) == (MAGIC, VERSION):
+        check_supported(_FIXED.unpack_from(data)[2], path)  # a newer one may have another layout
     half, rest = divmod(len(data) - _CHECK.size, 2)
     if half > 0 and not rest and not half % SECTOR_BYTES:
         for record in filter(_is_intact, (data[:half], data[half : 2 * half])):

@@ -134,7 +134,7 @@ async def test_a_read_replica_follows_and_is_not_promoted_until_it_is_asked_for(
 
 
 async def test_a_wiped_disk_is_recognised_and_the_node_comes_back_by_one_command(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(node={"auto_readmit": False})
     async with running(cluster) as leader:
         await recorded(cluster)
         lost = others_than(cluster, leader)[0]

@@ -58,7 +58,7 @@ async def take_back(cluster: LocalCluster, node_id: NodeId) -> None:
 async def test_a_copy_of_a_running_nodes_files_is_known_even_where_nobody_has_seen_what_came_after_it(
     make_cluster: MakeCluster,
 ) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(node={"auto_readmit": False})
     async with running(cluster):
         await recorded(cluster)
         async with Writers(cluster.client) as writers:
@@ -88,7 +88,7 @@ async def test_a_copy_of_a_running_nodes_files_is_known_even_where_nobody_has_se
 async def test_a_disk_that_was_set_back_is_known_by_its_runs_also_after_all_nodes_have_restarted(
     make_cluster: MakeCluster,
 ) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(node={"auto_readmit": False})
     async with running(cluster):
         await recorded(cluster)
         async with Writers(cluster.client) as writers:
@@ -123,7 +123,7 @@ async def test_a_disk_that_was_set_back_is_known_by_its_runs_also_after_all_node
 async def test_a_disk_that_was_set_back_within_one_run_is_known_by_what_it_has_acknowledged(
     make_cluster: MakeCluster,
 ) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(node={"auto_readmit": False})
     async with running(cluster) as leader:
         await recorded(cluster)
         restored = next(node_id for node_id in cluster.nodes if node_id != leader)

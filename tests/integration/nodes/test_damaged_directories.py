@@ -37,7 +37,9 @@ class DiskCluster(NodeCluster):
     demand."""
 
     def __init__(self, root: Path) -> None:
-        super().__init__(3, segment_bytes_max=4096, trailing_entries=0, snapshot_entries=0, snapshot_bytes=0)
+        super().__init__(
+            3, auto_readmit=False, segment_bytes_max=4096, trailing_entries=0, snapshot_entries=0, snapshot_bytes=0
+        )
         self.root = root
         self.files: FileSystem = OS_FILE_SYSTEM
 
@@ -106,7 +108,7 @@ def lose_the_end(data: Path) -> None:
 
 
 REFUSED: dict[str, tuple[Callable[[Path], None], str]] = {
-    "hard state rotted": (lambda data: flip(data / "hard_state", 20), "hard_state: checksum mismatch"),
+    "hard state rotted": (lambda data: (data / "hard_state").write_bytes(b"x" * 200), "hard_state: magic is"),
     "hard state lost": (lambda data: (data / "hard_state").unlink(), "hard_state: missing"),
     "entry rotted": (lambda data: flip(segments(data)[1], 200), "damaged entry"),
     "segment lost": (lambda data: segments(data)[1].unlink(), "the previous segment, .* ends at sequence"),
@@ -144,21 +146,18 @@ async def test_a_node_that_refuses_its_directory_says_the_way_back_and_that_way_
         await replog("wal", "repair", str(data / "wal"), "--yes")
         assert way_back(await said_at_start(cluster, "n3")) in ways
 
-        moving, command = ways.pop()
-        _, source, target = shlex.split(moving)
-        Path(source).rename(target)
+        await replog(*shlex.split(ways.pop()))
         await cluster.start("n3")
-        done = await replog(*command.split(), "-e", cluster.endpoints)
+        done = await replog("member", "readmit", "n3", "-e", cluster.endpoints)
         assert done.out == "n3 is a voter, with its current data directory\n"
         await cluster.write(10)
 
 
-def way_back(said: str) -> tuple[str, str]:
-    """The two commands that a refusal names."""
-    moving, command = re.search(r"\((mv [^)]*)\)", said), re.search(r"`replog (member readmit n3)`", said)
-    assert moving, said
+def way_back(said: str) -> str:
+    """The command that a refusal names."""
+    command = re.search(r"`replog (reset [^`]*)`", said)
     assert command, said
-    return moving[1], command[1]
+    return command[1]
 
 
 async def test_what_a_start_repairs_is_in_the_log_the_metrics_and_the_status(

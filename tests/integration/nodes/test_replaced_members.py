@@ -68,7 +68,7 @@ async def test_a_replacement_that_is_interrupted_at_any_point_goes_on_when_it_is
 
 @pytest.mark.parametrize("knows_the_others", [True, False], ids=["with initial members", "joining"])
 async def test_a_wiped_voter_is_refused_by_its_incarnation_and_taken_back_as_a_learner(knows_the_others: bool) -> None:
-    async with three() as cluster:
+    async with three(auto_readmit=False) as cluster:
         leader = await cluster.leader()
         for number in range(40):
             await leader.propose(b"%d" % number)
@@ -99,7 +99,7 @@ async def test_a_readmission_waits_for_the_node_itself_and_does_not_take_its_las
     """Answered at once, while the leader knew only the handshake of the run before, it let an
     operator wipe the next node: two wiped nodes made a new cluster.
     """
-    async with three() as cluster:
+    async with three(auto_readmit=False) as cluster:
         leader = await all_recorded(cluster)
         name = cluster.followers()[0].config.node_id
         await cluster.nodes.pop(name).stop()
@@ -117,7 +117,7 @@ async def test_a_readmission_waits_for_the_node_itself_and_does_not_take_its_las
 
 
 async def test_a_wiped_voter_may_also_be_removed_and_added_under_its_name() -> None:
-    async with three() as cluster:
+    async with three(auto_readmit=False) as cluster:
         leader = await cluster.leader()
         name = cluster.followers()[0].config.node_id
         wiped = await wipe(cluster, name, knows_the_others=False)

@@ -232,14 +232,14 @@ def test_up_starts_the_healthy_nodes_and_says_which_one_is_not_and_what_to_do(tm
     first("kv", "put", "kept", "yes")
     assert first.stop()[0] == 0
     damaged = LocalCluster.open(str(first.directory)).node("n2")
-    (Path(damaged.data_dir) / "hard_state").write_bytes(b"rubbish")
+    for path in (Path(damaged.data_dir) / "hard_state", *Path(damaged.data_dir).glob("wal/*.wal")):
+        path.write_bytes(b"rubbish" * 100)
 
     again = Up(tmp_path / "data")
     said = again.wait_ready()
 
     assert "! n2 was not started: n2 exited with code 2: replog: " in said
-    assert f"mv {damaged.data_dir} {damaged.data_dir}.damaged" in said
-    assert "`replog member readmit n2`" in said
+    assert f"`replog reset {damaged.data_dir} --yes`" in said
     assert f"replog serve --config {damaged.config_path}" in said
     assert again("kv", "get", "kept") == "yes"
     assert again.stop()[0] == 0

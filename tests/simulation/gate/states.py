@@ -35,7 +35,7 @@ class Scene:
         self.cluster = VirtualCluster(
             KeyValueStore if self.is_store else Counter,
             cluster_options={**_TIMING, "state_digest_entries": 16},
-            node_options={**TEST_MIN, **_SMALL_LOG, **node_options},
+            node_options={**TEST_MIN, **_SMALL_LOG, "auto_readmit": False, **node_options},
             services=EtcdApi if self.is_store else None,
         )
         self.released = asyncio.Event()
