@@ -250,7 +250,8 @@ async def _put_in_transaction(client: GrpcClient, node: str, pairs: list[tuple[b
 
 
 async def _restart(nodes: LocalCluster | EtcdCluster, pid: Callable[[str], int], client: GrpcClient, keys: int) -> str:
-    names, seconds = ("n1", "n2", "n3"), {}
+    names = ("n1", "n2", "n3")
+    seconds: dict[str, float] = {}
 
     async def measure(name: str, work: Awaitable[None]) -> None:
         await work

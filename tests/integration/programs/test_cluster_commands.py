@@ -311,4 +311,12 @@ def test_bench_measures_how_cost_grows_and_prints_tables() -> None:
 def test_bench_kills_leaders_and_measures_the_gap() -> None:
     said = bench("--scale", "failover", "--times", "1")
 
-    assert re.search(r"\n\| 1 \| \d+\.\d\d \| \d+\.\d\d \| \d+\.\d\d \| 1 - 2 \|", said)
+    for row in ("replog | native client", "replog | embedded in a follower", "replog | etcd client", "etcd client"):
+        assert re.search(re.escape(f"| {row} | 1 | ") + r"[\d,]+ ms", said)
+
+
+@pytest.mark.long
+def test_bench_restarts_both_systems_with_all_keys() -> None:
+    said = bench("--scale", "restart", "--entries", "1000")
+
+    assert len(re.findall(r"\n\| (replog|etcd [\d.]+) \| 1,000 \| \d+\.\d s \|", said)) == 2
