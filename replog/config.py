@@ -312,6 +312,12 @@ class NodeConfig:
     """Maximum number of unacknowledged snapshot chunks per receiver."""
     snapshot_bytes_per_second: int = 0
     """Rate limit for sending snapshots, in bytes per second; 0 means unlimited."""
+    scrub_interval_seconds: int = 600
+    """Pause between background scrubs, which verify the log and snapshots; 0 disables them."""
+    scrub_bytes_per_second: int = 8 * MIB
+    """Rate limit for the reads of a background scrub, in bytes per second; 0 means unlimited."""
+    corrupt_bytes_max: int = 256 * MIB
+    """Limit on the corrupt log bytes and snapshots that are kept for inspection after a repair."""
     backup_to: str | PurePath = ""
     """Where the leader continuously uploads backups: a folder, or `s3://BUCKET/PREFIX`.
 
@@ -377,6 +383,9 @@ class NodeConfig:
             "disk_reserve_bytes",
             "promote_lag_entries",
             "snapshot_bytes_per_second",
+            "scrub_interval_seconds",
+            "scrub_bytes_per_second",
+            "corrupt_bytes_max",
         ):
             check_whole(name, getattr(self, name), 0, 2**53)
         for name in (

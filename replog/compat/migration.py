@@ -38,7 +38,7 @@ from replog.errors import (
 )
 from replog.filesystem import FILE_MODE, File, FileSystem, OsFile, file_number, join, write_all
 from replog.storage import hard_state as hard_state_file
-from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.entry_frames import EntryFrameCodec, memberships_in
 from replog.storage.hard_state import StoredHardState
 from replog.storage.opening import (
     SNAPSHOT_DIRECTORY,
@@ -47,7 +47,6 @@ from replog.storage.opening import (
     check_identity,
     check_terms,
     extend_terms,
-    memberships_in,
 )
 from replog.storage.snapshots.files import BUFFER_BYTES, storage_error, verify
 from replog.storage.snapshots.format import encode_header, parse_part_name, parse_snapshot_name, snapshot_name

@@ -40,6 +40,7 @@ from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.host import Host
 from replog.node.loop_affinity import LoopAffinity
 from replog.node.reproposals import Reproposer
+from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.replica.application import Application, Failures, guarded
 from replog.replica.effects import Result, Waiter
@@ -82,6 +83,7 @@ class Group:
         self.inbox: Inbox | None = None
         self.queries: Queries | None = None
         self.persister: Persister | None = None
+        self.scrubber: Scrubber | None = None
         self.ended = asyncio.Event()
         """The owner has stopped or failed."""
         self.election_seconds_max = cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
@@ -178,6 +180,8 @@ class Group:
             self.owner.run(), name=f"replog-owner-{self.config.node_id}"
         )
         self._task.add_done_callback(lambda _: self.mark_ended())
+        self.scrubber = Scrubber(self.owner, self._threads)
+        self.scrubber.start()
 
     async def until_replayed(self) -> None:
         """Wait until all that was known to be committed at startup is applied, or the node ends.
@@ -234,6 +238,8 @@ class Group:
                 steps.callback(self.persister.stop)
             if self.owner is not None:
                 steps.push_async_callback(self.owner.snapshots.settle)
+            if self.scrubber is not None:
+                steps.push_async_callback(self.scrubber.stop)
 
     async def _write_final_mark(self, storage: Storage) -> None:
         """After a clean shutdown the next run can serve stale reads without a quorum."""

@@ -122,6 +122,8 @@ class NodeStatus:
     """Why the disk is too full for ordinary writes; otherwise empty."""
     repairs: tuple[Repair, ...] = ()
     """The latest repairs since the node started. Each is a reason to check the machine."""
+    corruption: str = ""
+    """Names the corrupt entries that no member has supplied so far; otherwise empty."""
     repair_counts: Mapping[str, int] = field(default_factory=dict)
     """The number of repairs since the node started, by kind."""
     application_failures: tuple[HookFailures, ...] = ()
@@ -201,6 +203,7 @@ def describe(
         disk_free_bytes=replica.space.measured.free_bytes if replica.space.measured is not None else None,
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
         repairs=(*repairs, *replica.repairs.recent),
+        corruption=replica.corruption.problem,
         repair_counts=dict(Counter(repair.kind for repair in repairs) + replica.repairs.counts),
         application_failures=tuple(
             HookFailures(hook=hook, count=count, last=last)
@@ -237,6 +240,8 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
         return replica.epoch_guard.reason()
     if replica.members.removed:
         return "removed from the membership; stop this node, or add it again"
+    if replica.corruption.problem:
+        return replica.corruption.problem
     refusal = replica.refusal()
     if refusal is not None:
         return str(refusal)

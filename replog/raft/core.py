@@ -15,6 +15,7 @@ from replog.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     CoreMessage,
+    EntryRange,
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
@@ -28,12 +29,19 @@ from replog.raft.messages import (
 )
 from replog.raft.progress import REPLICATE, SNAPSHOT, Progress
 from replog.raft.ready import EntriesToWrite, ReadReady, Ready
-from replog.raft.rules import election, failover, follower, leader, read_index, replication, thrifty, transfer
+from replog.raft.rules import election, failover, follower, leader, read_index, repair, replication, thrifty, transfer
 from replog.raft.rules.membership import MembershipChange
 from replog.raft.rules.read_index import is_newest, lease_is_valid
 from replog.raft.rules.reconfiguration import change
 from replog.raft.rules.replication import is_active, quorum_is_active
-from replog.raft.rules.roles import CAMPAIGN_ASKED, STEPPED_DOWN, follow_membership, non_leading_role, step_down
+from replog.raft.rules.roles import (
+    CAMPAIGN_ASKED,
+    HIGHER_TERM,
+    STEPPED_DOWN,
+    follow_membership,
+    non_leading_role,
+    step_down,
+)
 from replog.raft.rules.terms import take_term
 from replog.raft.state import ANYTHING, NOTHING, State
 from replog.raft.status import CoreStatus, PeerStatus
@@ -335,6 +343,60 @@ class RaftCore:
         tick.
         """
         follower.want_commits(self._s, wanted=wanted)
+
+    # -- repair of a corrupt log ------------------------------------------------------------------
+
+    def limit_votes(self, *, lost: EntryId, required: EntryId) -> None:
+        """Protect the entries up to `lost`, which this node may have acknowledged and now lacks.
+
+        A candidate whose log ends earlier gets only a conditional vote, and none at all if it ends
+        before `required`. That includes this node.
+        """
+        repair.limit_votes(self._s, lost, required)
+
+    def extend_log(self, entries: EntryRange, frames: object) -> None:
+        """Append entries that are known to follow the last one in some leader's log."""
+        repair.extend_log(self._s, entries, frames)
+
+    def adopt_snapshot(self, meta: SnapshotMeta) -> None:
+        """Commit up to a snapshot received from any peer, or install it if the log lacks that."""
+        repair.adopt_snapshot(self._s, meta)
+
+    def bar_from_leading(self, *, is_barred: bool) -> None:
+        """Set whether this node must not lead or campaign. It still votes."""
+        repair.bar_from_leading(self._s, is_barred=is_barred)
+
+    def learn_term(self, term: Term) -> None:
+        """Adopt a member's term if it is higher, from a message that the core does not handle."""
+        if term > self._s.term:
+            step_down(self._s, term, None, HIGHER_TERM)
+
+    @property
+    def may_have_lost_entries(self) -> bool:
+        """Whether the log may lack entries that this node has acknowledged."""
+        return self._s.may_have_lost_entries
+
+    @property
+    def lost_index(self) -> Index:
+        """The highest index that this node may have acknowledged and now lacks, or 0."""
+        return max(self._s.promised[1], self._s.lost[1]) if self._s.may_have_lost_entries else 0
+
+    @property
+    def process_run(self) -> int:
+        """A random number that distinguishes this process from the node's earlier ones."""
+        return self._s.process_run
+
+    @property
+    def last_entry(self) -> EntryId:
+        """The term and index at which the log ends."""
+        return EntryId(self._s.log.last_term, self._s.log.last_index)
+
+    def run_ends(self, first: Index) -> list[EntryId]:
+        """The last entry of each term in the log, from the index `first` on."""
+        log = self._s.log
+        lasts = [*(start - 1 for start in log.run_starts), log.last_index]
+        terms = [log.boundary_term, *log.run_terms]
+        return [EntryId(term, last) for term, last in zip(terms, lasts, strict=True) if term and last >= first]
 
     # -- feedback from the driver -----------------------------------------------------------------
 

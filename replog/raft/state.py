@@ -70,6 +70,7 @@ class State:
         "history",
         "incarnation",
         "install",
+        "is_barred",
         "last_range",
         "leader",
         "leaderless_ticks",
@@ -77,6 +78,8 @@ class State:
         "lease_ticks_left",
         "leases_on_demand",
         "log",
+        "lost",
+        "lost_required",
         "membership",
         "node_id",
         "now_ticks",
@@ -138,6 +141,12 @@ class State:
             self.promised = (hard_state.term, maybe_promised)
         elif is_initial_member and not log.last_index:
             self.promised = ANYTHING
+        self.lost: tuple[Term, Index] = NOTHING
+        """Like `promised`, for a log that corruption has split. The replica sets and clears it."""
+        self.lost_required: tuple[Term, Index] = NOTHING
+        """A candidate whose log ends before this gets no vote, not even a conditional one."""
+        self.is_barred = False
+        """The node cannot read entries that a leader needs, so it does not campaign."""
 
         # Role.
         self.role = Role.FOLLOWER
@@ -273,6 +282,11 @@ class State:
         change the membership.
         """
         return self.log.term_at(self.log.committed_index) == self.term
+
+    @property
+    def may_have_lost_entries(self) -> bool:
+        """Whether the log may lack entries that the node has acknowledged."""
+        return self.promised != NOTHING or (self.log.last_term, self.log.last_index) < self.lost
 
     def member_of(self, node: NodeId | None) -> Member | None:
         return self.membership.members.get(node) if node else None

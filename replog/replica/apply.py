@@ -18,6 +18,7 @@ from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
 from replog.replica.guards.state_digest import StateDigests
+from replog.replica.log.entries import EntriesUnreadable
 from replog.replica.pending.proposals import PendingProposals
 from replog.replica.sessions.format import VERSIONS, decode_changes
 from replog.types import CommandError, EntryFrames, EntryKind, Index, Membership, Origin, SnapshotMeta, Term, Time
@@ -62,6 +63,8 @@ class Applier:
         self.membership = membership
         """The newest membership among the applied entries."""
         self.bytes_since_snapshot = 0
+        self.is_stalled = False
+        """The next entry could not be read in the last turn, and waits for its repair."""
         self.pending = PendingProposals()
         self.new_digests: list[tuple[Index, bytes]] = []
         """Unreported digests of completed intervals, as (last index, digest)."""
@@ -109,6 +112,7 @@ class Applier:
         """Apply one turn's share of the committed entries. Yields the replies that are complete."""
         application = self._application
         application.begin_turn()
+        self.is_stalled = False
         room_bytes, room_entries = _TURN_BYTES_MAX, _TURN_ENTRIES_MAX
         while self._backlog and room_bytes > 0 and room_entries > 0 and not application.is_turn_over:
             first, last = self._backlog.popleft()
@@ -127,6 +131,8 @@ class Applier:
                     break
             if self.applied_index < last:
                 self._backlog.appendleft((self.applied_index + 1, last))
+                if self.is_stalled:
+                    return
 
     def _fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
         """The entries from `first` on. A batch that the last turn began is not read again."""
@@ -134,7 +140,10 @@ class Applier:
             yield self._begun
             first = self.applied_index + 1
         if first <= last:
-            yield from self._entries.fetch(first, last, bytes_max)
+            try:
+                yield from self._entries.fetch(first, last, bytes_max)
+            except EntriesUnreadable:
+                self.is_stalled = True
 
     def _apply_frames(self, frames: EntryFrames) -> Iterator[Reply | ReplyGroup]:
         """Apply what is left of `frames`, or a part if the turn's time is over before."""

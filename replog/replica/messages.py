@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.raft.messages import CoreMessage, PeerMessage
-from replog.types import Index, SnapshotMeta, Term
+from replog.types import EntryId, Index, Membership, SnapshotMeta, Term
 
 
 class SnapshotChunk(PeerMessage, frozen=True, kw_only=True):
@@ -70,14 +70,52 @@ class OutcomeReply(PeerMessage, frozen=True, kw_only=True):
     forgotten: tuple[Index, ...]
 
 
+class RepairRequest(PeerMessage, frozen=True, kw_only=True):
+    """Asks any member for entries that are corrupt here. Sent only at cluster version 4."""
+
+    context: int
+    """Echoed in the reply, to tell it from replies to an earlier process."""
+    first_index: Index
+    last_index: Index
+    lineage: tuple[EntryId, ...]
+    """Identifies the log that they belong to (`replog.storage.corruption.lineage`)."""
+
+
+class RepairReply(PeerMessage, frozen=True, kw_only=True):
+    """Some of the requested entries, and the state of the sender's own log."""
+
+    context: int
+    first_index: Index
+    frames: bytes
+    """Empty if the sender has no good copy of the entry `first_index`."""
+    lineage: tuple[EntryId, ...]
+    """Of the log that `frames` come from."""
+    snapshot_index: Index
+    last: EntryId
+    is_leader: bool
+    is_damaged: bool
+    """The sender may have acknowledged and lost entries from `first_index` on."""
+    membership: Membership
+
+
 ReplicaMessage = (
-    LowSpace | OutcomeQuery | OutcomeReply | SnapshotChunk | SnapshotChunkReply | SnapshotRequest | StateDigest
+    RepairReply
+    | RepairRequest
+    | LowSpace
+    | OutcomeQuery
+    | OutcomeReply
+    | SnapshotChunk
+    | SnapshotChunkReply
+    | SnapshotRequest
+    | StateDigest
 )
 """Messages that the replica handles without the core."""
 REPLICA_MESSAGES: Final = (
     LowSpace,
     OutcomeQuery,
     OutcomeReply,
+    RepairReply,
+    RepairRequest,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,

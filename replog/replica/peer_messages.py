@@ -12,8 +12,18 @@ from replog.replica.effects import Effect, Observe
 from replog.replica.events import MessageRejected
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.state_repair import StateRepair
-from replog.replica.messages import LowSpace, OutcomeQuery, OutcomeReply, ReplicaMessage, SnapshotChunk, StateDigest
+from replog.replica.messages import (
+    LowSpace,
+    OutcomeQuery,
+    OutcomeReply,
+    RepairReply,
+    RepairRequest,
+    ReplicaMessage,
+    SnapshotChunk,
+    StateDigest,
+)
 from replog.replica.outcomes import Outcomes
+from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
 from replog.types import Index
@@ -29,12 +39,14 @@ class PeerMessages:
         quarantine: Quarantine,
         space: SpaceGuard,
         outcomes: Outcomes,
+        corruption: CorruptionRepair,
     ) -> None:
         self._core = core
         self._snapshots = snapshots
         self._restorer = restorer
         self._state_repair = state_repair
         self._quarantine = quarantine
+        self._corruption = corruption
         self._space = space
         self._outcomes = outcomes
         self.rejected = 0
@@ -49,7 +61,7 @@ class PeerMessages:
             yield Observe((MessageRejected(source=message.source, reason=str(error)),), applied_index)
 
     def receive(self, message: ReplicaMessage, applied_index: Index) -> Iterator[Effect]:
-        """Handle a snapshot or digest message."""
+        """Handle a snapshot, digest or repair message."""
         if isinstance(message, StateDigest):
             yield from self._state_repair.receive(message, applied_index)
             yield from self._quarantine.stop_reads()
@@ -65,11 +77,16 @@ class PeerMessages:
             yield from self._outcomes.receive(message)
             yield from self._quarantine.stop_reads()
             return
+        if isinstance(message, RepairRequest | RepairReply):
+            self._corruption.receive(message)
+            return
         arrived: list[SnapshotChunk] = []
         # A diverged state accepts any snapshot that is newer than the local ones, even if it is
         # older than the commit index.
         is_right = self._state_repair.wrong_since is None
         behind = self._core.committed_index if is_right else self._snapshots.index
+        if wanted := self._corruption.snapshot_wanted:
+            behind = min(behind, wanted - 1)
         yield from self._snapshots.receive(message, committed_index=behind, arrived=arrived)
         for last in arrived:
             if not last.requested and last.meta.index > self._core.committed_index:
@@ -77,3 +94,5 @@ class PeerMessages:
                 yield from self.give(install, applied_index)
             elif self._state_repair.wrong_since is not None:
                 yield from self._restorer.repair(last.meta)
+            else:
+                self._corruption.snapshot_arrived(last.meta)

@@ -63,6 +63,7 @@ from replog.replica.pending.reads import PendingReads
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.relocation import Relocation
+from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.repair_journal import RepairJournal
 from replog.replica.requests import take_requests
 from replog.replica.snapshots.policy import Snapshots
@@ -194,8 +195,28 @@ class Replica:
         self._wants_commits = False
         self._applies_later = False
         """The last turn only handled a single append, and deferred applying to the next tick."""
+        self.corruption = CorruptionRepair(
+            config.node.node_id,
+            config.cluster,
+            self.core,
+            storage,
+            frame_codec,
+            self._entries,
+            self._applier,
+            self.snapshots,
+            self._restorer,
+            self.quarantine,
+            self.repairs,
+        )
         self._peer_messages = PeerMessages(
-            self.core, self.snapshots, self._restorer, self.state_repair, self.quarantine, self.space, self._outcomes
+            self.core,
+            self.snapshots,
+            self._restorer,
+            self.state_repair,
+            self.quarantine,
+            self.space,
+            self._outcomes,
+            self.corruption,
         )
 
     def _knows_version_4(self, node: NodeId) -> bool:
@@ -226,7 +247,8 @@ class Replica:
         """Whether another turn is due immediately, even without new inputs."""
         if self._applies_later or self.epoch_guard.epoch:
             return False
-        return (bool(self._applier) and self.quarantine.restore_error is None) or self.core.has_ready()
+        can_apply = bool(self._applier) and self.quarantine.restore_error is None and not self._applier.is_stalled
+        return can_apply or self.corruption.is_due or self.core.has_ready()
 
     @property
     def unapplied_entries(self) -> int:
@@ -272,7 +294,10 @@ class Replica:
         if floor.index is None:
             floor.confirm(applied_index, self.fresh_tick)
         if floor.index is None:
-            return self._behind("has not caught up with a leader since its start, so its state may be incomplete")
+            return self._behind(
+                self.corruption.problem
+                or "has not caught up with a leader since its start, so its state may be incomplete"
+            )
         if applied_index < floor.index:
             return self._behind(f"is replaying its log (at index {applied_index} of {floor.index})")
         return None
@@ -313,6 +338,8 @@ class Replica:
             core.want_commits(wanted=inputs.wants_commits)
         if self.space.is_tight:
             inputs.messages = self.space.fitting(inputs.messages)
+        if self.corruption.is_rebuilding:
+            self.corruption.screen(inputs)
         if len(inputs.messages) == 1 and type(inputs.messages[0]) is AppendEntries:
             yield from self._append_next(inputs)
             is_awaited = self._wants_commits or self._pending_reads
@@ -322,6 +349,10 @@ class Replica:
         yield from self._take_in(inputs)
         while core.has_ready():
             yield from self._carry_out(core.ready())
+        if self.corruption.is_due:
+            yield from self.corruption.run(inputs.now_ticks)
+            while core.has_ready():
+                yield from self._carry_out(core.ready())
         if applier and self.quarantine.restore_error is None:
             yield from self._apply_some()
             while core.has_ready():
@@ -433,6 +464,7 @@ class Replica:
         yield from self.state_repair.tick(now_ticks, self.snapshots.index)
         if self.quarantine.is_restore_due(now_ticks) and self.snapshots.meta is not None:
             yield from self._restorer.restore(self.snapshots.meta)
+        self.corruption.tick()
         self.process_runs.tick(now_ticks)
         self.core.fresh_tick(self.applied_index)  # prunes completed rounds
         if not self._wants_commits:

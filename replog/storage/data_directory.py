@@ -9,6 +9,8 @@
     suspects                                `replog.storage.suspects`
     addresses                               `replog.storage.moved_addresses`; only during a move
     wal/<20 digits>.wal                     `replog.wal`; sequence number = Raft index
+    wal/salvage-*                           `replog.storage.corruption.salvage`; during a repair
+    corrupt/                                `replog.storage.corruption.evidence`
     snapshots/<20 digits>-<term>.snap       `replog.storage.snapshots`
 
 `persist` normally costs one write and one fdatasync. Only elections, conflicts, rollovers and
@@ -30,6 +32,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
@@ -51,6 +54,8 @@ from replog.errors import (
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
 from replog.storage import applied_mark, moved_addresses
 from replog.storage.batches import append_several
+from replog.storage.corruption import salvage
+from replog.storage.corruption.mender import Mender
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed
 from replog.storage.interface import Recovered, Write
@@ -117,6 +122,13 @@ class DiskStorage:
             memberships.append(newest.membership)
         epoch = max([stored.epoch, *(membership.epoch for membership in memberships)])
         self._kept = HardStateFile(fs, directory, stored, epoch)
+        salvages = salvage.load(fs, self._log.directory, codec)
+        self.mender = Mender(
+            fs, directory, lambda: self._log, self._snapshots, self._kept, codec, salvages, opened.evidence
+        )
+        mark = applied_mark.load(fs, directory, stored)
+        if salvages and mark is not None and not mark.is_final:
+            mark = None  # the log may have been split right after it, and more been served
         self.recovered = Recovered(
             hard_state=stored.hard_state,
             incarnation=stored.incarnation,
@@ -131,14 +143,15 @@ class DiskStorage:
             run=stored.run,
             met=stored.met,
             cluster_version=stored.cluster_version,
-            applied=applied_mark.load(fs, directory, stored),
+            applied=mark,
+            salvaged_upto=max([0, *(each.plan.possible.index for each in salvages)]),
             moved_addresses=opened.moved_addresses,
         )
         self._draw_incarnation = draw_incarnation
         if stored.corruption:
             text = f"{stored.corruption}; rewrote it from its intact copy. Check the disk."
             repairs += (Repair(RepairKind.HARD_STATE_REPAIRED.value, text),)
-        self._repairs = (*repairs, *log_repairs(self._log.recovery, self.recovered.maybe_promised))
+        self._repairs = (*repairs, *opened.repairs, *log_repairs(self._log.recovery, self.recovered.maybe_promised))
         node = node or NodeConfig(node_id=stored.node_id, data_dir=directory)
         self.space = DirectorySpace(fs, directory, node, self._snapshots, lambda: self._log)
         self.suspects = SuspectsFile(fs, directory)
@@ -157,6 +170,7 @@ class DiskStorage:
         draw_incarnation: Callable[[], int] = new_incarnation,
         draw_run_key: Callable[[], int] = _draw_run_key,
         prepare_segments: bool = True,
+        repair: bool = False,
         check_snapshot: Callable[[BinaryIO], None] | None = None,
     ) -> DiskStorage:
         """Open or create the data directory, verify its contents, and truncate any torn write.
@@ -164,7 +178,8 @@ class DiskStorage:
         `draw_incarnation` generates the id (1 to 2^63 - 1) of a new directory, and `draw_run_key`
         the 32-bit key of this run. `prepare_segments` creates segments in a background thread.
         `check_snapshot` receives the latest snapshot's body before anything is written, and may
-        reject it by raising.
+        reject it by raising. With `repair`, a corrupt log that peers can repair is split instead of
+        refused (`replog.storage.corruption.salvage`).
 
         Raises `DirectoryLocked`, `DirectoryExposed`, `IdentityMismatch`, `HardStateDamaged`,
         `CommittedEntriesLost`, `WalError`, `DiskFull` or `StorageFailed`.
@@ -180,7 +195,7 @@ class DiskStorage:
         try:
             options = wal_options(cluster, fitted(fs, directory, node), prepare_next=prepare_segments)
             arguments = (fs, directory, cluster, node, options, draw_incarnation)
-            open_parts = partial(open_directory, *arguments, draw_run_key, check_snapshot)
+            open_parts = partial(open_directory, *arguments, draw_run_key, check_snapshot, repair=repair)
             repairs: tuple[Repair, ...] = ()
             try:
                 opened = open_parts()
@@ -212,8 +227,8 @@ class DiskStorage:
         filesystem: FileSystem = OS_FILE_SYSTEM,
         check_snapshot: Callable[[BinaryIO], None] | None = None,
     ) -> DiskStorage:
-        """`open` in the node's `data_dir`."""
-        return cls.open(node.directory, cluster, node, filesystem, check_snapshot=check_snapshot)
+        """`open` in the node's `data_dir`, as a node does."""
+        return cls.open(node.directory, cluster, node, filesystem, repair=True, check_snapshot=check_snapshot)
 
     # -- the log --
 
@@ -255,7 +270,12 @@ class DiskStorage:
                 self._persist_note(write)
             if write.frames:
                 self._append(write)
+            elif write.mend is not None:
+                self.mender.carry_out(write.mend)
             elif write.applied is not None:
+                if write.applied.is_final:  # it also tells the next start that this is the exact end
+                    with suppress(DiskFull):
+                        self._kept.record_durable(self.last_index)
                 applied_mark.store(self._fs, self.directory, self._kept.state, write.applied)
             elif write.is_move_complete:
                 moved_addresses.remove(self._fs, self.directory)
@@ -320,6 +340,7 @@ class DiskStorage:
             kept.write(replace(kept.state, installing=None, durable_index=end), self.last_index)
         if write.discard_from is not None:
             assert self.first_index <= write.discard_from <= self.last_index + 1
+            self.mender.check_truncation(write.discard_from)
             self._log.truncate_behind(write.discard_from - 1)
 
     def _append(self, write: Write) -> None:

@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final
 
-from replog.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind
+from replog.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind, decode_membership
 from replog.config import MIB, ClusterConfig
 from replog.errors import MalformedMessage
 from replog.storage.columns import (
@@ -35,7 +35,19 @@ from replog.storage.columns import (
     term_runs,
 )
 from replog.storage.head_checksums import CHECK_TYPECODES, HeadChecksums
-from replog.types import INDEX_MAX, NO_NUMBERS, TERM_MAX, EntryFrames, EntryKind, Index, Numbers, Origin, Term, Time
+from replog.types import (
+    INDEX_MAX,
+    NO_NUMBERS,
+    TERM_MAX,
+    EntryFrames,
+    EntryKind,
+    Index,
+    Membership,
+    Numbers,
+    Origin,
+    Term,
+    Time,
+)
 from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.options import ChecksumType, LengthEncoding
 from replog.wal.segment_set import Frames
@@ -369,6 +381,18 @@ class EntryFrameCodec:
         if shortest < ENTRY_HEAD_BYTES:
             raise MalformedMessage(f"entry data of {shortest} bytes; at least {ENTRY_HEAD_BYTES} are needed")
         return heads, 0, ENTRY_HEAD_BYTES, payloads, ends
+
+
+def memberships_in(frames: EntryFrames) -> list[tuple[Index, Membership]]:
+    """The membership entries in `frames`, with their indexes. Raises `MalformedMessage`."""
+    kind = int(EntryKind.MEMBERSHIP)
+    if kind not in frames.kinds:
+        return []
+    return [
+        (frames.first_index + at, decode_membership(frames.payloads[at]))
+        for at, found in enumerate(frames.kinds)
+        if found == kind
+    ]
 
 
 def _without_checksums(head: bytes, payloads: list[bytes], check_bytes: int, first_index: Index) -> bytearray:

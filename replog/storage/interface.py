@@ -13,6 +13,7 @@ from typing import BinaryIO, NamedTuple, Protocol
 from msgspec import Struct
 
 from replog.cluster_version import VERSION_2
+from replog.storage.corruption.steps import Mend
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.repairs import Repair
 from replog.types import (
@@ -68,6 +69,8 @@ class Recovered:
     Until the log regains it, the node's vote for a candidate that may lack those entries, including
     itself, counts only in a unanimous election.
     """
+    salvaged_upto: Index = 0
+    """If corruption has split the log: how far it may have reached before. Otherwise 0."""
     run: Run = NO_RUN
     """This run of the process."""
     met: tuple[PeerRun, ...] = ()
@@ -102,6 +105,8 @@ class Write(Struct, frozen=True, kw_only=True):
     """Record the log's current end in the hard state, so that a later loss is detected."""
     is_restored: bool = False
     """Peers know of votes or entries that this directory lacks, so it needs a new incarnation."""
+    mend: Mend | None = None
+    """A repair, in a write of its own. Only a storage that has a `mender` gets one."""
     is_move_complete: bool = False
     """The membership has `Recovered.moved_addresses`, so they are removed. A write of its own."""
     applied: AppliedMark | None = None

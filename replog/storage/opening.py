@@ -23,7 +23,7 @@ from typing import BinaryIO
 
 from replog import wal
 from replog.cluster_version import VERSION_2
-from replog.codec import UnknownEntryKind, decode_cluster_version, decode_membership
+from replog.codec import UnknownEntryKind, decode_cluster_version
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     CommittedEntriesLost,
@@ -39,10 +39,13 @@ from replog.errors import (
     WalEntriesLost,
 )
 from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, join
+from replog.storage import applied_mark, moved_addresses, staging
 from replog.storage import hard_state as hard_state_file
-from replog.storage import moved_addresses, staging
-from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
+from replog.storage.corruption.evidence import Evidence
+from replog.storage.corruption.startup import StartupRepair
+from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, memberships_in
 from replog.storage.hard_state import StoredHardState
+from replog.storage.repairs import Repair
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.truncation_bound import possible_end
@@ -85,6 +88,8 @@ class Opened:
     terms: tuple[tuple[Index, Term], ...]
     memberships: tuple[tuple[Index, Membership], ...]
     moved_addresses: dict[NodeId, str]
+    evidence: Evidence
+    repairs: list[Repair]
 
 
 def wal_options(cluster: ClusterConfig, node: NodeConfig, *, prepare_next: bool = True) -> wal.WalOptions:
@@ -110,6 +115,8 @@ def open_directory(
     draw_incarnation: Callable[[], int],
     draw_run_key: Callable[[], int],
     check_snapshot: Callable[[BinaryIO], None] | None = None,
+    *,
+    repair: bool = False,
 ) -> Opened:
     """Open or create the directory, whose lock the caller holds. See `DiskStorage.open`."""
     from replog.compat import migration  # it imports this module
@@ -137,35 +144,51 @@ def open_directory(
     if newest is not None and check_snapshot is not None:
         with snapshots.open_body(newest) as body:
             check_snapshot(body)
-    if not wal.exists(path, fs=fs):
-        raise CommittedEntriesLost(
-            f"{path}: no log found, but {hard_state_file.FILE_NAME} exists; term {stored.hard_state.term}"
+    evidence = Evidence(fs, directory, snapshots.directory, node.corrupt_bytes_max)
+    startup = StartupRepair(fs, directory, path, cluster, options, evidence)
+
+    def open_log(stored: StoredHardState, applied: Index | None) -> Opened:
+        """See `replog.storage.corruption.startup.OpenLog`."""
+        if not wal.exists(path, fs=fs):
+            raise CommittedEntriesLost(
+                f"{path}: no log found, but {hard_state_file.FILE_NAME} exists; term {stored.hard_state.term}"
+            )
+        stored = _record_truncation_bound(fs, directory, stored, options, is_strict=applied is not None)
+        durable_index = max(stored.durable_index, applied or 0)
+        is_in_snapshot = newest is not None and durable_index <= newest.index
+        try:
+            durable_sequence = None if is_in_snapshot else durable_index + 1
+            log = wal.open(path, options, sync=wal.NoSync(), durable_sequence=durable_sequence, fs=fs)
+        except WalEntriesLost as error:
+            witness = hard_state_file.FILE_NAME if durable_index == stored.durable_index else applied_mark.FILE_NAME
+            raise CommittedEntriesLost(f"{error}, says {join(directory, witness)}") from error
+        try:
+            codec = EntryFrameCodec.of(cluster)
+            stored = _finish_install(fs, directory, stored, log, newest, codec)
+            check_ends(path, log.first_sequence, log.last_sequence, newest, snapshots)
+            terms, memberships = read_log(log, codec)
+            if _is_partial_recovery(stored, terms, memberships, log.last_sequence):
+                log.truncate_behind(terms[-1][0] - 1)
+                terms, memberships = terms[:-1], memberships[:-1]
+            check_terms(directory, stored, newest, terms)
+            migration.remove_originals(fs, directory)
+            membership = memberships[-1][1] if memberships else newest.membership if newest is not None else None
+            stored = _begin_run(fs, directory, stored, membership, cluster, draw_incarnation, draw_run_key)
+        except BaseException:
+            log.close()
+            raise
+        return Opened(
+            stored=stored,
+            snapshots=snapshots,
+            log=log,
+            terms=terms,
+            memberships=memberships,
+            moved_addresses=moved,
+            evidence=evidence,
+            repairs=startup.reports,
         )
-    stored = _record_truncation_bound(fs, directory, stored, options)
-    is_in_snapshot = newest is not None and stored.durable_index <= newest.index
-    try:
-        durable_sequence = None if is_in_snapshot else stored.durable_index + 1
-        log = wal.open(path, options, sync=wal.NoSync(), durable_sequence=durable_sequence, fs=fs)
-    except WalEntriesLost as error:
-        raise CommittedEntriesLost(f"{error}, says {join(directory, hard_state_file.FILE_NAME)}") from error
-    try:
-        codec = EntryFrameCodec.of(cluster)
-        stored = _finish_install(fs, directory, stored, log, newest, codec)
-        check_ends(path, log.first_sequence, log.last_sequence, newest, snapshots)
-        terms, memberships = read_log(log, codec)
-        if _is_partial_recovery(stored, terms, memberships, log.last_sequence):
-            log.truncate_behind(terms[-1][0] - 1)
-            terms, memberships = terms[:-1], memberships[:-1]
-        check_terms(directory, stored, newest, terms)
-        migration.remove_originals(fs, directory)
-        membership = memberships[-1][1] if memberships else newest.membership if newest is not None else None
-        stored = _begin_run(fs, directory, stored, membership, cluster, draw_incarnation, draw_run_key)
-    except BaseException:
-        log.close()
-        raise
-    return Opened(
-        stored=stored, snapshots=snapshots, log=log, terms=terms, memberships=memberships, moved_addresses=moved
-    )
+
+    return startup.open(stored, newest, open_log, may_split=repair)
 
 
 def _create(
@@ -214,13 +237,15 @@ def check_identity(directory: str, stored: StoredHardState, cluster_id: str, nod
 
 
 def _record_truncation_bound(
-    fs: FileSystem, directory: str, stored: StoredHardState, options: wal.WalOptions
+    fs: FileSystem, directory: str, stored: StoredHardState, options: wal.WalOptions, *, is_strict: bool
 ) -> StoredHardState:
     """Record which entries may have been acknowledged, before recovery truncates them."""
     try:
         promised = possible_end(fs, join(directory, WAL_DIRECTORY), options)
     except OSError as error:
         raise storage_error(error, f"{directory}: reading the log") from error
+    if promised and is_strict:
+        raise CommittedEntriesLost(f"{join(directory, WAL_DIRECTORY)}: the last segment has a zeroed sector")
     if promised > stored.maybe_promised:
         stored = replace(stored, maybe_promised=promised)
         hard_state_file.store(fs, directory, stored)
@@ -383,18 +408,6 @@ def extend_terms(terms: list[tuple[Index, Term]], frames: EntryFrames) -> None:
     if terms and term < terms[-1][1]:
         raise MalformedMessage(f"entry {index} has term {term}, but the previous entry has term {terms[-1][1]}")
     terms += frames.terms[1:] if terms and terms[-1][1] == term else frames.terms
-
-
-def memberships_in(frames: EntryFrames) -> list[tuple[Index, Membership]]:
-    """Raises `MalformedMessage`."""
-    kind = int(EntryKind.MEMBERSHIP)
-    if kind not in frames.kinds:
-        return []
-    return [
-        (frames.first_index + at, decode_membership(frames.payloads[at]))
-        for at, found in enumerate(frames.kinds)
-        if found == kind
-    ]
 
 
 def cluster_version_in(frames: EntryFrames, where: str) -> int:

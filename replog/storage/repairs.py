@@ -20,7 +20,7 @@ from replog.errors import (
 )
 from replog.storage.snapshots.files import is_medium_error
 from replog.text.escaping import quote
-from replog.types import Index
+from replog.types import INDEX_MAX, Index
 from replog.wal import Recovery
 from replog.wal.recovery.decisions import Action, Found
 
@@ -51,6 +51,13 @@ class Repair:
     kind: str
     """A value of `RepairKind`."""
     text: str
+
+
+def name_entries(first: Index, last: Index) -> str:
+    """A range of entries, for a message. `last` is `INDEX_MAX` if the end is unknown."""
+    if last == INDEX_MAX:
+        return f"entry {first} and any later ones"
+    return f"entry {first}" if first == last else f"entries {first} to {last}"
 
 
 def log_repairs(recovery: Recovery, maybe_promised: Index) -> list[Repair]:

@@ -83,7 +83,9 @@ def data_files(fs: FileSystem, directory: str) -> list[str]:
         join(parent, name)
         for parent in _directories(fs, directory)
         for name in fs.list(parent)
-        if (name.startswith(_STATE_FILES) if parent == directory else name[0].isdecimal())
+        if (
+            name.startswith(_STATE_FILES) if parent == directory else name[0].isdecimal() or name.startswith("salvage-")
+        )
         and not name.endswith(_SUFFIX)
     ]
 

@@ -35,6 +35,8 @@ from replog.replica.messages import (
     Message,
     OutcomeQuery,
     OutcomeReply,
+    RepairReply,
+    RepairRequest,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
@@ -51,7 +53,7 @@ from replog.transport.fields import (
     checked_term,
 )
 from replog.transport.progress_bounds import bad
-from replog.types import Index, SnapshotMeta, Term
+from replog.types import EntryId, Index, SnapshotMeta, Term
 
 STATE_DIGEST_BYTES: Final = 8
 
@@ -264,6 +266,47 @@ class Gateway(CompactGateway):
             raise bad(kind, field, f"{len(indexes)} indexes", f"at most {FAILED_MAX}")
         return tuple(self._reach.check_index(kind, field, index) for index in indexes)
 
+    def _repair_request(self, message: pb.Message, term: Term) -> RepairRequest:
+        kind, request = "repair_request", message.repair_request
+        if not request.first_index:
+            raise bad(kind, "first_index", 0, "at least 1")
+        return RepairRequest(
+            source=self.source,
+            target=self.target,
+            term=term,
+            context=request.context,
+            first_index=self._reach.check_index(kind, "first_index", request.first_index),
+            last_index=checked_index(kind, "last_index", request.last_index),
+            lineage=tuple(self._entry_id(kind, "lineage", each, term) for each in request.lineage),
+        )
+
+    def _repair_reply(self, message: pb.Message, term: Term) -> RepairReply:
+        kind, reply, limits = "repair_reply", message.repair_reply, self._limits
+        for field, data, bytes_max in (
+            ("frames", reply.frames, limits.frames_bytes_max),
+            ("membership", reply.membership, limits.membership_bytes_max),
+        ):
+            if len(data) > bytes_max:
+                raise bad(kind, field, f"{len(data)} bytes", f"at most {bytes_max}")
+        return RepairReply(
+            source=self.source,
+            target=self.target,
+            term=term,
+            context=reply.context,
+            first_index=self._reach.check_index(kind, "first_index", reply.first_index),
+            frames=reply.frames,
+            lineage=tuple(self._entry_id(kind, "lineage", each, term) for each in reply.lineage),
+            snapshot_index=self._reach.check_index(kind, "snapshot_index", reply.snapshot_index),
+            last=self._entry_id(kind, "last", reply.last, term),
+            is_leader=reply.is_leader,
+            is_damaged=reply.is_damaged,
+            membership=checked_membership(kind, reply.membership),
+        )
+
+    def _entry_id(self, kind: str, field: str, entry: pb.EntryId, term: Term) -> EntryId:
+        check_position(kind, field, entry.index, entry.term, term)
+        return EntryId(entry.term, self._reach.check_index(kind, field, entry.index))
+
     def _campaign(self, kind: str, campaign: pb.Campaign, term: Term) -> tuple[Index, Term]:
         check_term(kind, term)
         last_index = self._reach.check_index(kind, "last_index", campaign.last_index)
@@ -310,6 +353,8 @@ _DECODERS: Final[dict[str | None, Callable[[Gateway, pb.Message, Term], Message]
     "snapshot_chunk_reply": Gateway._snapshot_chunk_reply,
     "snapshot_request": Gateway._snapshot_request,
     "state_digest": Gateway._state_digest,
+    "repair_request": Gateway._repair_request,
+    "repair_reply": Gateway._repair_reply,
     "low_space": Gateway._low_space,
     "outcome_query": Gateway._outcome_query,
     "outcome_reply": Gateway._outcome_reply,

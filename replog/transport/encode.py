@@ -30,6 +30,8 @@ from replog.replica.messages import (
     Message,
     OutcomeQuery,
     OutcomeReply,
+    RepairReply,
+    RepairRequest,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
@@ -48,6 +50,8 @@ def size_of(message: Message) -> int:
         return _MESSAGE_OVERHEAD_BYTES + (message.entries.size_bytes if message.entries is not None else 0)
     if type(message) is SnapshotChunk:
         return _MESSAGE_OVERHEAD_BYTES + len(message.data)
+    if type(message) is RepairReply:
+        return _MESSAGE_OVERHEAD_BYTES + len(message.frames)
     return _MESSAGE_OVERHEAD_BYTES
 
 
@@ -154,6 +158,23 @@ def encode_message(message: Message, into: pb.Message) -> None:
         case StateDigest():
             into.state_digest.index = message.index
             into.state_digest.digest = message.digest
+        case RepairRequest():
+            request = into.repair_request
+            request.context = message.context
+            request.first_index = message.first_index
+            request.last_index = message.last_index
+            request.lineage.extend(pb.EntryId(term=term, index=index) for term, index in message.lineage)
+        case RepairReply():
+            offer = into.repair_reply
+            offer.context = message.context
+            offer.first_index = message.first_index
+            offer.frames = message.frames
+            offer.lineage.extend(pb.EntryId(term=term, index=index) for term, index in message.lineage)
+            offer.snapshot_index = message.snapshot_index
+            offer.last.term, offer.last.index = message.last
+            offer.is_leader = message.is_leader
+            offer.is_damaged = message.is_damaged
+            offer.membership = encode_membership(message.membership)
         case _:
             assert_never(message)
 

@@ -134,6 +134,11 @@ class SparseIndex:
         at = bisect_right(self._positions, position)
         return self._offsets[at] if at < len(self._positions) else end_offset
 
+    def at_or_after(self, offset: int) -> tuple[int, int] | None:
+        """The first point at or after a file offset, as (position, offset)."""
+        at = bisect_left(self._offsets, offset)
+        return (self._positions[at], self._offsets[at]) if at < len(self._positions) else None
+
     def cut(self, position: int) -> None:
         """Forget the entries from `position` on."""
         keep = bisect_left(self._positions, position)

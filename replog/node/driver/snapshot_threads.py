@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import Executor
 
-from replog.errors import ReplogError, StateMachineFailed
+from replog.errors import ReplogError, SnapshotDamaged, StateMachineFailed
 from replog.node.driver.inbox import Inbox
 from replog.replica.effects import TakeSnapshot
 from replog.replica.replica import Replica
+from replog.storage.corruption.scrub import CorruptSnapshot
 from replog.text.loggers import named_logger
 from replog.types import SnapshotMeta
 
@@ -43,6 +44,8 @@ class SnapshotThreads:
                 error,
             )
             self._replica.restore_failed(error)
+            if isinstance(error, SnapshotDamaged):
+                self._replica.snapshots.streams.on_suspect()
 
     async def _take_snapshot(self, effect: TakeSnapshot) -> None:
         meta, failure = effect.meta, None
@@ -66,5 +69,10 @@ class SnapshotThreads:
             await asyncio.wait(self._snapshots)
 
     def _read_state(self, meta: SnapshotMeta) -> None:
+        mender = self._replica.corruption.mender
+        # It was verified as it arrived, but not as it is on the disk.
+        for step in mender.check_snapshot(meta) if mender is not None else ():
+            if isinstance(step, CorruptSnapshot):
+                raise SnapshotDamaged(step.reason)
         with self._replica.storage.open_snapshot(meta) as body:
             self._replica.application.restore(meta.index, body, cluster_version=meta.cluster_version)

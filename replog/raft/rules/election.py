@@ -24,6 +24,9 @@ candidate lacks, so every committed entry that is still on any disk is preserved
 "every" for "a majority"). Learners are asked too, because a lost entry may have promoted one. A
 conditional vote is persisted like any other, so a term still has at most one leader.
 
+A node with a corrupt log sets `State.lost` in the same way, and `State.lost_required` to withhold
+even the conditional vote (`replog.replica.repair.rebuild`).
+
 This cannot save an entry whose every copy is lost. It also fails in one rare case: a node was added
 directly as a voter, the number of voters is even, and the half that had the change lost it. So add
 nodes as learners first.
@@ -52,7 +55,7 @@ from replog.raft.rules.roles import (
     become,
     step_down,
 )
-from replog.raft.state import ANYTHING, NOTHING, State
+from replog.raft.state import ANYTHING, State
 from replog.types import NodeId, Role
 
 LAST_RESORT_TIMEOUTS = 10
@@ -69,10 +72,10 @@ def is_promotable(state: State) -> bool:
     The exceptions are a sole voter, which cannot get them back, and founding members with empty
     logs, which must elect the first leader.
     """
-    if not state.is_elector:
+    if not state.is_elector or state.is_barred or (state.log.last_term, state.log.last_index) < state.lost_required:
         return False
     waited = state.leaderless_ticks >= LAST_RESORT_TIMEOUTS * state.election_timeout
-    return state.promised in (NOTHING, ANYTHING) or state.is_only_voter or waited
+    return not state.may_have_lost_entries or state.promised == ANYTHING or state.is_only_voter or waited
 
 
 def tick(state: State) -> None:
@@ -158,7 +161,7 @@ def request_votes(state: State, nodes: list[NodeId], *, transfer: bool = False) 
 
 def vote_for_oneself(state: State) -> None:
     state.votes[state.node_id] = True
-    if state.promised != NOTHING:
+    if state.may_have_lost_entries:
         state.conditional_votes.add(state.node_id)
 
 
@@ -216,8 +219,9 @@ def evaluate_vote(state: State, message: VoteRequest | PreVoteRequest, *, may_vo
     A log must be up to date for either (paper 5.4.1). The vote is conditional if that log may lack
     what this node has acknowledged and lost.
     """
-    fits = may_vote and state.log.is_up_to_date(message.last_index, message.last_term)
-    lacks = (message.last_term, message.last_index) < state.promised
+    last = (message.last_term, message.last_index)
+    fits = may_vote and state.log.is_up_to_date(message.last_index, message.last_term) and last >= state.lost_required
+    lacks = last < max(state.promised, state.lost)
     return fits and not lacks, fits and lacks
 
 

@@ -27,7 +27,7 @@ from replog.raft.ready import EntriesToWrite
 from replog.raft.rules import election, lease, read_index
 from replog.raft.rules.roles import LEADER_KNOWN, TRANSFER, follow_membership, step_down
 from replog.raft.state import NOTHING, State
-from replog.types import Index, NodeId, Role, clip_terms
+from replog.types import Index, NodeId, Role, SnapshotMeta, clip_terms
 
 CLOCK_BITS: Final = 24
 """`HeartbeatReply.clock` is `State.process_run` followed by this many bits of ticks.
@@ -82,7 +82,7 @@ def on_append_entries(state: State, message: AppendEntries) -> None:
             if conflict <= log.last_index:
                 state.events.append(ConflictTruncated(first_index=conflict, last_index=log.last_index))
                 state.truncate(conflict)
-            append(state, message, entries, conflict)
+            append(state, message.frames, entries, conflict)
 
     if state.commit_to(min(message.committed_index, last), more_to_come=message.committed_index > log.last_index):
         follow_membership(state)
@@ -163,7 +163,7 @@ def check_range(message: AppendEntries, entries: EntryRange) -> None:
         )
 
 
-def append(state: State, message: AppendEntries, entries: EntryRange, first: Index) -> None:
+def append(state: State, frames: object, entries: EntryRange, first: Index) -> None:
     """Append the entries from `first` on; they follow our log."""
     log = state.log
     last = entries.last_index
@@ -171,7 +171,7 @@ def append(state: State, message: AppendEntries, entries: EntryRange, first: Ind
     size_bytes = entries.size_bytes if whole else entries.size_bytes * (last - first + 1) // entries.count
     log.append_runs(first, last, entries.terms, size_bytes)
     terms = entries.terms if whole else clip_terms(entries.terms, first, last)
-    state.entries.append(EntriesToWrite(first_index=first, last_index=last, terms=terms, frames=message.frames))
+    state.entries.append(EntriesToWrite(first_index=first, last_index=last, terms=terms, frames=frames))
     for index, membership in entries.memberships:
         if index >= first:
             state.adopt_membership(index, membership)
@@ -234,6 +234,13 @@ def on_install_snapshot(state: State, message: InstallSnapshot) -> None:
         follow_membership(state)
         state.acknowledge(message.source, meta.index)
         return
+    replace_log(state, meta)
+    state.acknowledge(message.source, meta.index)
+
+
+def replace_log(state: State, meta: SnapshotMeta) -> None:
+    """Replace the log and the state by a snapshot whose last entry the log lacks."""
+    log = state.log
     before = state.history.at(log.committed_index)
     log.reset(meta.index, meta.term)
     state.withdraw_acknowledgements(meta.index)
@@ -253,7 +260,6 @@ def on_install_snapshot(state: State, message: InstallSnapshot) -> None:
     state.events.append(MembershipChanged(index=meta.index, membership=meta.membership))
     state.report_membership_committed(meta.index, before, meta.membership)
     follow_membership(state)
-    state.acknowledge(message.source, meta.index)
 
 
 def on_timeout_now(state: State, message: TimeoutNow) -> None:

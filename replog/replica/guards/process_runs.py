@@ -43,7 +43,7 @@ class ProcessRuns:
     def __init__(self, core: RaftCore, found: Recovered, *, tick_ms: int) -> None:
         self._core = core
         self._run = found.run
-        self._maybe_promised = found.maybe_promised
+        self._maybe_promised = max(found.maybe_promised, found.salvaged_upto)
         self._met = {one.node: one for one in found.met}
         self._unsaved: dict[NodeId, PeerRun] = {}
         """Peers' runs that are not yet persisted."""

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+
+from msgspec.structs import replace
 
 from replog.codec import encode_membership
 from replog.config import NodeConfig
+from replog.errors import Unavailable, WalError
 from replog.raft.messages import AppendEntries, CoreMessage, EntryRange
 from replog.raft.ready import EntriesToWrite, Ready
 from replog.replica.clock import Clock
 from replog.replica.log.entry_cache import EntryCache
 from replog.replica.messages import Message
 from replog.storage.batches import join
+from replog.storage.entry_frames import memberships_in
 from replog.storage.interface import FrameCodec, Storage, Write
 from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term
 
@@ -20,6 +24,10 @@ _JOINED_BYTES_MAX = 32 * 1024
 """Batches up to this total size are joined into one message."""
 _UNNEEDED_BYTES_MAX = 2 * 1024 * 1024
 """The cache's size limit for entries that no follower or reader needs."""
+
+
+class EntriesUnreadable(Unavailable):
+    """Entries are corrupt on this node's disk, and are being repaired."""
 
 
 class Entries:
@@ -31,6 +39,8 @@ class Entries:
         self._frame_codec = frame_codec
         self._clock = clock
         self._cache = EntryCache(config.cache_bytes)
+        self.is_corrupt: Callable[[Index], bool] = lambda _index: False
+        """Called when an entry cannot be read. True: that is corruption, and will be repaired."""
 
     def encode(
         self, first_index: Index, term: Term, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS
@@ -85,7 +95,10 @@ class Entries:
             if isinstance(message, AppendEntries) and message.frames is None and message.entries is not None:
                 if message.entries is not fetched:
                     fetched = message.entries
-                    pieces = self._pieces(fetched)
+                    try:
+                        pieces = self._pieces(fetched)
+                    except EntriesUnreadable:
+                        pieces = []  # like a lost message, it is sent again
                 prev_index, prev_term = message.prev_index, message.prev_term
                 for frames, entries in pieces:
                     filled.append(
@@ -121,7 +134,7 @@ class Entries:
         return [
             (part, _range_of(part))
             for frames in fetched
-            for part in ((frames,) if frames.size_bytes <= bytes_max else _cut(frames, bytes_max))
+            for part in ((frames,) if frames.size_bytes <= bytes_max else split(frames, bytes_max))
         ]
 
     def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
@@ -135,9 +148,18 @@ class Entries:
                 return
             start = self._cache.first_index
             upto = last if start is None or start > last else start - 1
-            frames = self._storage.read_frames(first, upto, bytes_max)
+            frames = self.read(first, upto, bytes_max)
             yield frames
             first = frames.last_index + 1
+
+    def read(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
+        """As `Storage.read_frames`, but raises `EntriesUnreadable` for what can be repaired."""
+        try:
+            return self._storage.read_frames(first, last, bytes_max)
+        except WalError as error:
+            if not self.is_corrupt(first):
+                raise
+            raise EntriesUnreadable(f"entry {first} is corrupt and being repaired; try again") from error
 
     def in_memory(self, index: Index) -> EntryFrames | None:
         """The cached batch that contains `index`, if any."""
@@ -164,7 +186,7 @@ class Entries:
             self._cache.evict(self._storage.last_index)
 
 
-def _cut(frames: EntryFrames, bytes_max: int) -> Iterator[EntryFrames]:
+def split(frames: EntryFrames, bytes_max: int) -> Iterator[EntryFrames]:
     """Split `frames` into parts of at most `bytes_max`, or of one larger entry.
 
     The core only estimates sizes within a batch, so its range can be far too large if entry sizes
@@ -177,6 +199,11 @@ def _cut(frames: EntryFrames, bytes_max: int) -> Iterator[EntryFrames]:
         last = max(first, frames.first_index + fitting - 1)
         yield frames.slice(first, last)
         first = last + 1
+
+
+def range_with_memberships(frames: EntryFrames) -> EntryRange:
+    """What the core must know to append `frames`."""
+    return replace(_range_of(frames), memberships=tuple(memberships_in(frames)))
 
 
 def _range_of(frames: EntryFrames) -> EntryRange:

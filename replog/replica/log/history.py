@@ -46,7 +46,7 @@ class History:
     def read(self, since: Index) -> Page:
         """The page after `since`, which must precede the applied index. Call it only within a turn.
 
-        Raises `HistoryCompacted` or `WalError`.
+        Raises `HistoryCompacted`, `Unavailable` or `WalError`.
         """
         oldest = max(self._storage.first_index - 1, self._applier.sessions.without_effect.complete_from)
         if since < oldest:
@@ -57,7 +57,7 @@ class History:
         page = _Page(self._applier, since)
         last = min(self._applier.applied_index, self._storage.last_index)
         if since < last:
-            page.add(self._storage.read_frames(since + 1, last, PAGE_BYTES_MAX))
+            page.add(self._entries.read(since + 1, last, PAGE_BYTES_MAX))
         return Page(page.commands, page.upto)
 
 

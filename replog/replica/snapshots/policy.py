@@ -48,6 +48,7 @@ class Snapshots:
     ) -> None:
         self.meta = storage.recovered.snapshot
         """The newest durable snapshot."""
+        self._lost: SnapshotMeta | None = None
         self.taken = 0
         self.last_error: Exception | None = None
         self.streams = SnapshotStreams(config, storage, tick_seconds=tick_seconds)
@@ -81,6 +82,15 @@ class Snapshots:
     def index(self) -> Index:
         """Index of the newest durable snapshot; 0 when there is none."""
         return self.meta.index if self.meta is not None else 0
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the file of `meta` has turned out to be corrupt."""
+        return self._lost is not None and self._lost is self.meta
+
+    def lose(self) -> None:
+        """The file of `meta` is corrupt, so a snapshot at the same index is useful again."""
+        self._lost = self.meta
 
     def observe_time(self, now_ticks: int) -> None:
         self._now_ticks = self.streams.now_ticks = now_ticks
@@ -124,6 +134,11 @@ class Snapshots:
             self._scheduled_index = self._applier.applied_index
             yield from self.take()
 
+    def take_soon(self) -> Iterator[Effect]:
+        """As `take`, but not during the backoff after a failure."""
+        if self._now_ticks >= self._not_before_ticks:
+            yield from self.take()
+
     def take(self) -> Iterator[Effect]:
         """Begin a snapshot of the state, unless one is being written or there is nothing new."""
         if self.is_writing:
@@ -136,7 +151,7 @@ class Snapshots:
             return
         # A joining node has no membership until it applies the first one, and a snapshot must
         # record one.
-        if index <= self.index or not self._applier.membership.voters:
+        if not self._is_useful(index) or not self._applier.membership.voters:
             yield from self._answer_waiters(None)
             return
         self.is_writing = True
@@ -165,7 +180,7 @@ class Snapshots:
         else:
             self._not_before_ticks = self._now_ticks + (RETRY_TICKS << min(self._failures, _RETRY_DOUBLINGS_MAX))
             self._failures += 1
-        if error is None and meta.index > self.index:
+        if error is None and self._is_useful(meta.index):
             self.meta = meta
             self.taken += 1
             by_entries = self._applier.applied_index - self._config.trailing_entries
@@ -178,7 +193,7 @@ class Snapshots:
     def compact_fully(self) -> bool:
         """Compact without keeping trailing entries. Returns whether that removed any."""
         first_index = self._storage.first_index
-        if self.meta is not None and first_index <= self.meta.index:
+        if self.meta is not None and first_index <= self.meta.index and not self.is_lost:
             self._compact(self.meta, self.meta.index)
         return self._storage.first_index != first_index
 
@@ -188,6 +203,9 @@ class Snapshots:
         matches = {peer.node: peer.match_index for peer in core.status().peers}
         upto = min(meta.index, upto, self.streams.keep_behind(matches), core.retain_index - 1)
         core.compacted(self._storage.compact(upto), meta)
+
+    def _is_useful(self, index: Index) -> bool:
+        return index > self.index or (index == self.index and self.is_lost)
 
     def _answer_waiters(self, error: Exception | None) -> Iterator[Effect]:
         waiters, self._waiters = self._waiters, []
@@ -207,6 +225,7 @@ class Snapshots:
                 messages = self.streams.begin(install, meta) if meta is not None else None
             except StorageError as error:
                 self.last_error, messages = error, None
+                self.streams.on_suspect()
             if messages is None:
                 self._core.snapshot_failed(install.target)
             else:

@@ -14,8 +14,7 @@ The cores see only the outcome: `snapshot_sent` or `snapshot_failed` on the send
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import BinaryIO, Final
 
@@ -64,6 +63,7 @@ class _Sending:
     done_sent: bool
     asked_tick: int | None
     """The tick of the receiver's latest request, or None if this node sends as the leader."""
+    is_unreadable: bool = False
 
 
 class SnapshotStreams:
@@ -81,6 +81,8 @@ class SnapshotStreams:
         self._allowance_tick = 0
         self.chunks_sent = 0
         self.chunks_received = 0
+        self.on_suspect: Callable[[], None] = lambda: None
+        """Called when a transfer has failed in a way that a corrupt file here would explain."""
 
     def keep_behind(self, match_index: Mapping[NodeId, Index]) -> Index:
         """The highest index that may be compacted.
@@ -135,9 +137,9 @@ class SnapshotStreams:
             if sending.install.term != term or not is_wanted:
                 self._end(target)
                 continue
-            if sending.next_offset == sending.acknowledged and not sending.done_sent:
+            if sending.next_offset == sending.acknowledged and not (sending.done_sent or sending.is_unreadable):
                 sending.answered_tick = self.now_ticks  # the delay is the throttle's, not the receiver's
-            elif self.now_ticks - sending.answered_tick >= _GIVE_UP_TICKS:
+            elif sending.is_unreadable or self.now_ticks - sending.answered_tick >= _GIVE_UP_TICKS:
                 self._end(target)
                 outcome.failed.append(target)
                 continue
@@ -155,6 +157,16 @@ class SnapshotStreams:
             sending.next_offset = sending.acknowledged
             sending.done_sent = False
             sending.resent_tick = self.now_ticks
+
+    def _read(self, sending: _Sending) -> bytes | None:
+        """The next chunk's data; None if the file is shorter than it was, or unreadable."""
+        size_bytes = min(self._config.snapshot_chunk_bytes, sending.meta.size_bytes - sending.next_offset)
+        try:
+            sending.body.seek(sending.next_offset)
+            data = sending.body.read(size_bytes)
+        except OSError:
+            return None
+        return data if len(data) == size_bytes else None
 
     def close(self) -> None:
         for target in sorted(self._sending):
@@ -176,8 +188,11 @@ class SnapshotStreams:
             and sending.next_offset - sending.acknowledged < window
             and self._allowed(config.snapshot_chunk_bytes)
         ):
-            sending.body.seek(sending.next_offset)
-            data = sending.body.read(config.snapshot_chunk_bytes)
+            data = self._read(sending)
+            if data is None:
+                sending.is_unreadable = True
+                self.on_suspect()
+                break
             end = sending.next_offset + len(data)
             messages.append(
                 SnapshotChunk(
@@ -275,6 +290,8 @@ class SnapshotStreams:
         if sending is None or (sending.meta.index, sending.meta.term) != (reply.snapshot_index, reply.snapshot_term):
             return outcome
         if reply.refused:
+            if sending.done_sent:  # only the receiver computes the body's checksum
+                self.on_suspect()
             self._end(reply.source)
             outcome.failed.append(reply.source)
             return outcome
@@ -307,6 +324,8 @@ class SnapshotStreams:
             sending.asked_tick = self.now_ticks
         elif meta is not None and meta.index >= request.snapshot_index:
             install = InstallSnapshot(source=self._config.node_id, target=request.source, term=request.term, meta=meta)
-            with suppress(StorageError):  # the peer will try another node
+            try:
                 outcome.messages += self.begin(install, meta, asked_tick=self.now_ticks)
+            except StorageError:  # the peer will ask again, or try another node
+                self.on_suspect()
         return outcome

@@ -59,6 +59,8 @@ class SnapshotStore:
         self.directory: Final = directory
         self.passed_over: list[SnapshotDamaged | StorageFailed] = []
         """The errors of skipped snapshots, which were corrupt or unreadable."""
+        self.skipped_index: Index = 0
+        """The highest index of those snapshots."""
         self._fs = fs
         self._retained = retained
         self._arrivals = arrivals
@@ -94,6 +96,7 @@ class SnapshotStore:
         for key in sorted((key for name in names if (key := parse_snapshot_name(name)) is not None), reverse=True):
             header = self._inspect(key, read_header if found_newest else verify)
             if header is None:
+                self.skipped_index = max(self.skipped_index, key[0])
                 continue
             self._headers[key] = header
             if not found_newest:
@@ -238,7 +241,22 @@ class SnapshotStore:
                     self._headers.pop(key, None)
                     self._verified.discard(key)
 
+    def set_aside(self, meta: SnapshotMeta) -> None:
+        """Stop using a corrupt snapshot, and rename its file. Raises `OSError`."""
+        key = (meta.index, meta.term)
+        with self._lock:
+            self._headers.pop(key, None)
+            self._verified.discard(key)
+        with suppress(FileNotFoundError):
+            self._fs.rename(self._path(key), self._path(key) + DAMAGED_SUFFIX)
+        self._fs.sync_dir(self.directory)
+
     # -- receiving, import and export --
+
+    def has_received(self, meta: SnapshotMeta) -> bool:
+        """Whether `meta` is ready for `install`."""
+        arrival = self._arrivals.current
+        return arrival is not None and arrival.is_complete and arrival.meta == meta
 
     def receive(
         self, meta: SnapshotMeta, offset: int, data: bytes, *, checksum: int, body_checksum: int, done: bool

@@ -269,4 +269,5 @@ def open_virtual_storage(disk: VirtualDisk, config: ReplicaConfig) -> Storage:
         draw_incarnation=lambda: disk.random.randint(1, 2**63 - 1),
         draw_run_key=lambda: 0,
         prepare_segments=False,
+        repair=True,
     )

@@ -118,6 +118,8 @@ class NodeRecord:
 
     It may then come back with an older snapshot, if the log covers the rest.
     """
+    split_logs: list[LogMirror] = field(default_factory=list)
+    """Its logs before corruption split them. A leader may still count their acknowledgements."""
     alive: bool = False
     is_leader: bool = False
     term: Term = 0

@@ -8,7 +8,6 @@ why this needs pre-vote). L3: expiry happens on every node, even without writes.
 from __future__ import annotations
 
 from replog.cluster_version import NEWEST_VERSION
-from replog.raft.state import NOTHING
 from replog.replica.replica import Replica
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clients import Request
@@ -44,7 +43,7 @@ def has_quorum(simulator: Simulator) -> bool:
     (`replog.raft.rules.election`), so it is counted only then.
     """
     cores = {name: node.replica.core for name, node in simulator.nodes.items() if node.replica is not None}
-    whole = {name for name, core in cores.items() if core._s.promised == NOTHING}
+    whole = {name for name, core in cores.items() if not core.may_have_lost_entries}
     for core in cores.values():
         membership = core.membership
         counted = cores.keys() if all(name in cores for name in membership.nodes) else whole

@@ -208,6 +208,8 @@ class SimulatedNode:
             index = frames[-1].last_index + 1
         mirror = world.ledger.recovered(record, found, frames)
         world.properties.restart(record, found, mirror)
+        if found.salvaged_upto:
+            record.split_logs.append(record.log)
         record.machine_version = VERSION_2
         machine = WatchedMachine(world.workload, self.node, world.properties)
         self._storage = _ObservedStorage(self, storage)
@@ -456,6 +458,11 @@ class SimulatedNode:
 
     def take_snapshot(self, waiter: Any) -> None:
         self._ask(lambda owner, future: owner.inbox.inputs.snapshot_requests.append(future), waiter)
+
+    def scrub(self) -> None:
+        """Begin a scrub, as an operator does."""
+        if self.up and (scrubber := self._group.scrubber) is not None:
+            self._in_process(lambda: self._loop.create_task(scrubber.scrub_now()))
 
     def _ask(
         self,

@@ -7,12 +7,16 @@ from collections.abc import Callable
 from replog.testing.disks.virtual import open_virtual_storage
 from replog.testing.histories.history import Operation
 from replog.testing.properties.ledger import PropertyBroken
-from replog.testing.simulator.liveness import demand_progress
+from replog.testing.simulator.corruption import Corruption
+from replog.testing.simulator.liveness import demand_operations, demand_progress, settle
 from replog.testing.simulator.node import OpenStorage
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.simulator.storm import Storm
 from replog.testing.simulator.world.clock import SECOND
 from replog.testing.simulator.world.kv_workload import Workload
+
+_LAST_RESORT_SECONDS = 4.0
+"""Long enough for the nodes that lack entries to campaign, which they must not win."""
 
 
 def run(
@@ -57,15 +61,32 @@ def _play(simulator: Simulator) -> None:
         simulator.start_node(f"n{number}")
     simulator.clients.operations_max = plan.operations_max
     simulator.clients.begin()
-    Storm(simulator, int(plan.storm_seconds * SECOND)).begin()
+    storm = Storm(simulator, int(plan.storm_seconds * SECOND))
+    storm.begin()
     simulator.seconds(plan.storm_seconds)
     if not plan.heals:
         return
     simulator.clients.running = False
     simulator.heal()
     simulator.clients.operations_max = None
-    demand_progress(simulator)
+    if simulator.weather.corruption:
+        _demand_recovery(simulator, storm.corruption)
+    else:
+        demand_progress(simulator)
     simulator.properties.at_end(simulator.clients.close())
+
+
+def _demand_recovery(simulator: Simulator, corruption: Corruption) -> None:
+    """Corruption does not excuse a missing quorum, as it does in `demand_progress`."""
+    simulator.seconds(0.5)
+    if corruption.excuses_an_outage():
+        simulator.coverage.add("ended without a quorum of sound disks")
+        simulator.seconds(_LAST_RESORT_SECONDS)
+        return
+    settle(simulator)
+    corruption.demand_repair()
+    demand_operations(simulator)
+    settle(simulator)
 
 
 def _where(error: AssertionError) -> str:

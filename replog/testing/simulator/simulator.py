@@ -214,6 +214,7 @@ class Simulator:
             "segment_bytes_max": random.choice((4096, 16384)),
             "quickest_majority_after": random.choice((0, 1, 2, 6)),
             "sync_mode": random.choice(("adaptive", "thread")),
+            "scrub_interval_seconds": random.choice((0, 1)) if self.weather.corruption else 0,
         }
 
     def start_node(self, name: NodeId) -> bool:
@@ -245,6 +246,9 @@ class Simulator:
             self.trace(f"{name} refuses to start: {error}")
             node.retired = True
             return False
+        assert node.replica is not None
+        if node.replica.corruption.is_rebuilding:
+            self.coverage.add("logs split")
         self.trace(
             f"{name} starts: term {node.record.term}, log to {node.record.log.last_index}, snapshot"
             f" {node.record.snapshot_index}"

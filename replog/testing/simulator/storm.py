@@ -1,7 +1,8 @@
 """Fault injection. Each enabled kind of fault occurs at random times.
 
-Corruption and wiped disks affect only a minority, because no protocol survives the loss of a
-majority's disks. Membership changes are requested from the leader, as an operator would.
+Wiped disks and `rot` affect only a minority, because no protocol survives the loss of a majority's
+disks; `replog.testing.simulator.corruption` goes further. Membership changes are requested from the
+leader, as an operator would.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Any
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode
 from replog.testing.simulator.clients import AdminRequest
+from replog.testing.simulator.corruption import Corruption
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
 from replog.testing.simulator.world.clock import MILLISECOND, SECOND
@@ -29,6 +31,7 @@ class Storm:
         self._random = simulator.stream("faults")
         limit = simulator.plan.faults_until_us
         self._end_us = min(end_us, limit) if limit is not None else end_us
+        self.corruption = Corruption(simulator)
         self._next_name = simulator.weather.nodes + 1
 
     def begin(self) -> None:
@@ -55,6 +58,8 @@ class Storm:
             seed = self._random.random()
             if rate:
                 self._again(rate, strike, seed)
+        if weather.corruption:
+            self._again(weather.corruption, self.corruption.strike)
         if weather.upgrades:
             self._again(weather.upgrades, self._upgrade)
         if weather.resets:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from replog.config import NodeConfig
 from replog.statemachine import BytesSnapshot
-from replog.storage.opening import memberships_in
+from replog.storage.entry_frames import memberships_in
 from replog.storage.restore import LastEntry, restore_directory
 from replog.types import EntryFrames, SnapshotMeta
 

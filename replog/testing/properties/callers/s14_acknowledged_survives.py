@@ -26,7 +26,7 @@ class AcknowledgedSurvives(Property):
             self.broken(
                 f"{record.node} restarts with a log from {mirror.base + 1}, but a snapshot only up to {snapshot}"
             )
-        if max(mirror.last_index, snapshot) < before.durable_last:
+        if max(mirror.last_index, snapshot, found.salvaged_upto) < before.durable_last:
             self.broken(
                 f"{record.node} restarts with a log up to {mirror.last_index}, but had synced up to"
                 f" {before.durable_last}"

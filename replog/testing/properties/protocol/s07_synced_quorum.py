@@ -49,7 +49,9 @@ class SyncedQuorum(Property):
         record = self.ledger.records.get(node)
         if record is None:
             return False
-        log = record.log
-        if index <= log.base:
-            return record.snapshot_index >= index or log.durable_last >= index
-        return log.durable_last >= index and log.chain_at(index) == wanted
+        return any(
+            record.snapshot_index >= index or log.durable_last >= index
+            if index <= log.base
+            else log.durable_last >= index and log.chain_at(index) == wanted
+            for log in (record.log, *record.split_logs)
+        )

@@ -46,7 +46,7 @@ class MatchIndex(Property):
         peer = self.ledger.records.get(reply.source)
         if peer is None or (peer.writing_state or peer.durable_state).term > record.term:
             return  # a later leader may have truncated what it acknowledged to this one
-        if match > max(peer.log.durable_last, peer.snapshot_index):
+        if match > max(peer.snapshot_index, *(log.durable_last for log in (peer.log, *peer.split_logs))):
             self.broken(
                 f"{record.node} has match index {match} of {reply.source}, which has synced only up to"
                 f" {peer.log.durable_last}"

@@ -59,6 +59,10 @@ class Weather:
     sync_failures: float = 0.0
     full_disks: float = 0.0
     rot: float = 0.0
+    corruption: float = 0.0
+    """Files are corrupted on any number of nodes, as long as a good copy of everything is left."""
+    fatal_corruption: bool = False
+    """Corruption may also destroy the last copy. Only safety is checked then."""
     # the cluster's own work
     transfers: float = 0.0
     changes: float = 0.0
@@ -95,7 +99,7 @@ _PROCESS: Final = ("crashes", "blackouts", "pauses", "drift")
 _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "rot")
 _OWN: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_OWN)
-_SHOWN: Final = (*_FAULTS, "upgrades", "resets")
+_SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets")
 _CALM: Final = asdict(Weather())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "swarm": _FAULTS,
@@ -134,6 +138,27 @@ DIRECTED: Final[dict[str, Weather]] = {
         operations_per_second=500.0, full_disks=3.0, crashes=0.5, partitions=0.7, snapshots=1.0, restart_us_max=100_000
     ),
     "rotting-disks": Weather(operations_per_second=500.0, rot=2.0, crashes=0.5, restart_us_max=100_000),
+    "corruption": Weather(
+        operations_per_second=150.0,
+        corruption=6.0,
+        crashes=2.0,
+        blackouts=0.7,
+        partitions=0.5,
+        snapshots=1.0,
+        drop=0.02,
+        duplicate=0.02,
+        replay=0.05,
+        restart_us_max=200_000,
+    ),
+    "fatal-corruption": Weather(
+        operations_per_second=150.0,
+        corruption=10.0,
+        fatal_corruption=True,
+        crashes=2.0,
+        blackouts=0.7,
+        partitions=0.7,
+        restart_us_max=200_000,
+    ),
     "changing-members": Weather(
         operations_per_second=300.0,
         changes=4.0,

@@ -1,0 +1,130 @@
+"""Scrubbing: rereads the data directory, to find corruption while good copies still exist."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import Executor
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from replog.errors import NodeStopped, StorageFailed
+from replog.node.driver.owner import Owner
+from replog.storage.corruption.scrub import STEP_BYTES, Finding, Step
+from replog.storage.repairs import Repair
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog")
+
+_REPAIR_TIMEOUTS: Final = 3
+"""How long a requested scrub waits for its repairs, in maximum election timeouts."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScrubReport:
+    """The outcome of `Node.scrub`."""
+
+    verified_bytes: int
+    """The bytes of log and snapshots that were read."""
+    repairs: tuple[Repair, ...] = ()
+    """The corruption that was found, and what was done about it."""
+    is_healthy: bool = True
+    """False if some corruption is not repaired yet. The node keeps trying."""
+
+    def describe(self) -> str:
+        """One line per finding, after a summary."""
+        state = "not repaired yet" if not self.is_healthy else "repaired" if self.repairs else "no corruption"
+        return "\n".join([f"verified {self.verified_bytes} bytes: {state}", *(each.text for each in self.repairs)])
+
+
+class Scrubber:
+    """Reads in a thread, and hands its findings to the replica."""
+
+    def __init__(self, owner: Owner, threads: Executor) -> None:
+        self.passes = 0
+        """Complete passes since the start."""
+        self._owner = owner
+        self._threads = threads
+        self._repair = owner.replica.corruption
+        self._config = owner.replica.config.node
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        owner.replica.snapshots.streams.on_suspect = self._check_snapshots
+
+    def start(self) -> None:
+        if self._repair.mender is not None and self._config.scrub_interval_seconds:
+            self._tasks["periodic"] = asyncio.get_running_loop().create_task(self._repeat(), name="replog-scrub")
+
+    async def stop(self) -> None:
+        for task in self._tasks.values():
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks.values())
+
+    async def scrub_now(self) -> ScrubReport:
+        """See `replog.node.node.Node.scrub`."""
+        replica, loop = self._owner.replica, asyncio.get_running_loop()
+        cluster, journal = replica.config.cluster, replica.repairs
+        before = Counter(journal.counts)
+        try:
+            verified_bytes = await self._pass()
+        except OSError as error:
+            raise StorageFailed(f"{self._config.directory}: scrubbing: {error}") from error
+        ends = loop.time() + _REPAIR_TIMEOUTS * cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
+        while self._repair.is_active and loop.time() < ends and not self._owner.has_ended:  # noqa: ASYNC110
+            await asyncio.sleep(cluster.tick_ms / 1000)
+        count = (journal.counts - before).total()
+        repairs = tuple(journal.recent)[-count:] if count else ()
+        return ScrubReport(verified_bytes=verified_bytes, repairs=repairs, is_healthy=not self._repair.is_active)
+
+    def _check_snapshots(self) -> None:
+        """A transfer has failed in a way that a corrupt file would explain."""
+        running = self._tasks.get("snapshots")
+        if running is None or running.done():
+            self._tasks["snapshots"] = asyncio.get_running_loop().create_task(self._quietly(snapshots_only=True))
+
+    async def _repeat(self) -> None:
+        while not self._owner.has_ended:
+            await asyncio.sleep(self._config.scrub_interval_seconds)
+            await self._quietly(bytes_per_second=self._config.scrub_bytes_per_second)
+
+    async def _quietly(self, *, bytes_per_second: int = 0, snapshots_only: bool = False) -> None:
+        try:
+            with suppress(NodeStopped):
+                await self._pass(bytes_per_second, snapshots_only=snapshots_only)
+        except OSError as error:
+            logger.warning("%s: the scrub did not finish, and will be repeated: %s", self._config.node_id, error)
+
+    async def _pass(self, bytes_per_second: int = 0, *, snapshots_only: bool = False) -> int:
+        """Verify everything once. Returns the number of bytes read."""
+        if self._repair.mender is None:
+            return 0
+        steps, total_bytes, is_over = self._repair.mender.scrub(snapshots_only=snapshots_only), 0, False
+        while not is_over:
+            if self._owner.has_ended:
+                raise NodeStopped("the node has stopped")
+            size_bytes, findings, is_over = await asyncio.get_running_loop().run_in_executor(
+                self._threads, _some, steps
+            )
+            total_bytes += size_bytes
+            for finding in findings:
+                self._repair.found(finding)
+                self._owner.inbox.wake()
+            if bytes_per_second:
+                await asyncio.sleep(size_bytes / bytes_per_second)
+        self.passes += not snapshots_only
+        return total_bytes
+
+
+def _some(steps: Iterator[Step]) -> tuple[int, list[Finding], bool]:
+    """Read about `STEP_BYTES`. Returns how much it was, the findings, and whether that was all."""
+    size_bytes, findings = 0, []
+    for step in steps:
+        if isinstance(step, int):
+            size_bytes += step
+        else:
+            findings.append(step)
+        if size_bytes >= STEP_BYTES:
+            return size_bytes, findings, False
+    return size_bytes, findings, True

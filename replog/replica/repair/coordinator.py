@@ -1,0 +1,227 @@
+"""Takes findings of corruption and peers' repair messages, and acts on them in a turn."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from replog.config import ClusterConfig
+from replog.raft.core import RaftCore
+from replog.raft.messages import AppendEntries
+from replog.replica.apply import Applier
+from replog.replica.effects import Effect, Persist, Send
+from replog.replica.guards.quarantine import Quarantine
+from replog.replica.inputs import Inputs
+from replog.replica.log.entries import Entries
+from replog.replica.messages import RepairReply, RepairRequest
+from replog.replica.repair.donor import Donor
+from replog.replica.repair.holes import Holes
+from replog.replica.repair.inquiry import Inquiry
+from replog.replica.repair.rebuild import Rebuild
+from replog.replica.repair.snapshot_fetch import SnapshotFetch
+from replog.replica.repair_journal import RepairJournal
+from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.restorer import Restorer
+from replog.storage.corruption.mender import Mender
+from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
+from replog.storage.corruption.steps import RewriteHardState, SetAside
+from replog.storage.interface import FrameCodec, Storage, Write
+from replog.storage.repairs import RepairKind
+from replog.text.loggers import named_logger
+from replog.types import Index, NodeId, SnapshotMeta
+
+logger = named_logger("replog")
+
+
+class CorruptionRepair:
+    """Everything here runs after the turn's writes, when the core's log is the one on the disk.
+
+    Without a `Mender`, as with a custom `Storage`, it only answers peers.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        cluster: ClusterConfig,
+        core: RaftCore,
+        storage: Storage,
+        codec: FrameCodec,
+        entries: Entries,
+        applier: Applier,
+        snapshots: Snapshots,
+        restorer: Restorer,
+        quarantine: Quarantine,
+        journal: RepairJournal,
+    ) -> None:
+        self.mender: Mender | None = getattr(storage, "mender", None)
+        self._salvages = self.mender.salvages if self.mender is not None else []
+        self.is_rebuilding = bool(self._salvages)
+        """The log was split at the start, and still lacks entries that it had."""
+        self.is_due = self.is_rebuilding
+        """`run` has work to do."""
+        self.problem = ""
+        """Names the entries that cannot be repaired; empty if there are none."""
+        self._node_id = node_id
+        self._core = core
+        self._snapshots = snapshots
+        self._quarantine = quarantine
+        self._journal = journal
+        self._now_ticks = 0
+        self._requests: dict[NodeId, RepairRequest] = {}
+        self._replies: list[RepairReply] = []
+        self._findings: list[CorruptSnapshot | CorruptHardState] = []
+        self._donor = Donor(core, entries, self._salvages)
+        self._replace_from: Index = 0
+        """The index of a corrupt snapshot that has not been replaced yet, or 0."""
+        self._parts: tuple[SnapshotFetch, Holes, Rebuild] | None = None
+        if self.mender is None:
+            return
+
+        def new_inquiry() -> Inquiry:
+            return Inquiry(node_id, core, codec, cluster, self._now_ticks)
+
+        report: Callable[[RepairKind, str], None] = journal.report
+        fetch = SnapshotFetch(node_id, core, self.mender, snapshots, restorer)
+        holes = Holes(core, storage, self.mender, applier, snapshots, self._donor, new_inquiry, fetch, report)
+        self._parts = (fetch, holes, Rebuild(node_id, core, self._salvages, self._donor, new_inquiry(), fetch, report))
+        self._applier = applier
+        entries.is_corrupt = self._is_corrupt
+        if self.mender.skipped_snapshot_index > snapshots.index:
+            self._replace_from = self.mender.skipped_snapshot_index
+
+    # -- state --
+
+    @property
+    def is_active(self) -> bool:
+        """Whether some corruption is not repaired yet."""
+        if self._parts is None:
+            return False
+        return bool(self._salvages or self._parts[1].suspects or self._findings or self._replace_from)
+
+    @property
+    def snapshot_wanted(self) -> Index:
+        """The lowest index of a snapshot that a repair is waiting for; 0 if none is."""
+        return self._parts[0].index if self._parts is not None else 0
+
+    # -- inputs --
+
+    def found(self, finding: Finding) -> None:
+        """Note corruption. Call it at any time on the replica's thread."""
+        assert self._parts is not None
+        if isinstance(finding, SuspectEntries):
+            self._parts[1].suspects.add(finding.first)
+        else:
+            self._findings.append(finding)
+        self.is_due = True
+
+    def _is_corrupt(self, index: Index) -> bool:
+        """Whether corruption explains why reading the entry `index` has failed."""
+        assert self._parts is not None
+        assert self.mender is not None
+        suspects = self._parts[1].suspects
+        if index not in suspects and self.mender.find_hole(index) is not None:
+            self.found(SuspectEntries(index))
+        return index in suspects
+
+    def receive(self, message: RepairRequest | RepairReply) -> None:
+        core = self._core
+        if message.source in core.membership.members or not core.membership.members:
+            core.learn_term(message.term)  # snapshots are sent only within a term
+        if isinstance(message, RepairRequest):
+            self._requests[message.source] = message
+        elif self.is_active and message.context == core.process_run:
+            self._replies.append(message)
+        self.is_due = True
+
+    def snapshot_arrived(self, meta: SnapshotMeta) -> None:
+        if self._parts is not None and self._parts[0].index:
+            self._parts[0].arrived, self.is_due = meta, True
+
+    def screen(self, inputs: Inputs) -> None:
+        """While rebuilding: note who calls, and drop the appends that the repair makes needless."""
+        assert self._parts is not None
+        rebuild = self._parts[2]
+        rebuild.inquiry.callers.update(message.source for message in inputs.messages)
+        if rebuild.holds_back_appends(inputs.now_ticks):
+            inputs.messages = [message for message in inputs.messages if type(message) is not AppendEntries]
+
+    def tick(self) -> None:
+        self.is_due = self.is_due or bool(self.snapshot_wanted) or self.is_active
+
+    # -- a turn --
+
+    def run(self, now_ticks: int) -> Iterator[Effect]:
+        """Answer peers and advance the repairs. The core must have no `Ready`, and may get one."""
+        self.is_due, self._now_ticks = False, now_ticks
+        requests, self._requests = self._requests, {}
+        if requests:
+            yield Send([self._answer(request) for request in requests.values()])
+        if self._parts is None:
+            return
+        fetch, holes, rebuild = self._parts
+        fetch.expire(now_ticks)
+        if fetch.arrived is not None:
+            yield from fetch.adopt()
+            self.is_due = True
+            return
+        replies, self._replies = self._replies, []
+        yield from self._repair_files(fetch)
+        if holes.suspects:
+            yield from holes.step(replies, now_ticks)
+            self.is_due |= holes.has_progressed
+        if self.is_rebuilding:
+            yield from rebuild.step(replies, now_ticks)
+            self.is_rebuilding = bool(self._salvages)
+            self.is_due |= rebuild.has_progressed
+        problem = holes.problem or rebuild.problem(now_ticks)
+        if problem and problem != self.problem:
+            logger.error("%s: %s", self._node_id, problem)
+        self.problem = problem
+
+    def _answer(self, request: RepairRequest) -> RepairReply:
+        core = self._core
+        frames, lineage = self._donor.find(request.first_index, request.last_index, request.lineage)
+        return RepairReply(
+            source=self._node_id,
+            target=request.source,
+            term=core.term,
+            context=request.context,
+            first_index=request.first_index,
+            frames=frames.buffer if frames is not None else b"",
+            lineage=lineage,
+            snapshot_index=self._snapshots.index,
+            last=core.last_entry,
+            is_leader=core.is_leader,
+            is_damaged=core.lost_index >= request.first_index,
+            membership=core.membership,
+        )
+
+    def _repair_files(self, fetch: SnapshotFetch) -> Iterator[Effect]:
+        """Replace corrupt snapshots, and a corrupt hard state."""
+        snapshots, mender, report = self._snapshots, self.mender, self._journal.report
+        assert mender is not None
+        while self._findings and not snapshots.is_writing:  # its compaction relies on the snapshots that are there
+            match self._findings.pop():
+                case CorruptHardState(reason):
+                    yield Persist(Write(mend=RewriteHardState()))
+                    report(RepairKind.HARD_STATE_REPAIRED, f"{reason}. Wrote it again from memory. Check the disk.")
+                case CorruptSnapshot(meta, reason) if mender.has_snapshot(meta):
+                    yield Persist(Write(mend=SetAside(meta)))
+                    report(RepairKind.SNAPSHOT_DAMAGED, f"{reason}. It is no longer used. Check the disk.")
+                    if meta.index == snapshots.index:
+                        snapshots.lose()
+                        self._replace_from = meta.index
+                    else:
+                        mender.prune_evidence()
+                case _:
+                    pass
+        if not self._replace_from:
+            return
+        if snapshots.index >= self._replace_from and not snapshots.is_lost:
+            text = f"replaced the corrupt snapshot at index {self._replace_from} with one at {snapshots.index}."
+            report(RepairKind.SNAPSHOT_REPLACED, text)
+            self._replace_from = 0
+            mender.prune_evidence()
+        elif self._quarantine.restore_error is not None:
+            yield from fetch.want(self._replace_from, sorted(self._core.peers), self._now_ticks)
+        elif self._applier.applied_index >= self._replace_from:
+            yield from snapshots.take_soon()

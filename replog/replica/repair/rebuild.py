@@ -1,0 +1,163 @@
+"""Rebuilds a log that was split at the start (`replog.storage.corruption.salvage`).
+
+The node appends the entries of its former log again, from the salvage and from peers. That needs
+no leader: the result is a prefix of what it had before. What cannot be had that way comes from a
+leader as ordinary appends, or as a snapshot.
+
+Until then the node must not help to elect a candidate that lacks what it may have acknowledged.
+Its vote for a candidate whose log ends earlier than its former one is::
+
+    refused         by default
+    conditional     if the undamaged members include one of every quorum, since one of them then
+                    has each committed entry; or if only a tail that may be a torn write is in
+                    question, and no voter has it
+
+A conditional vote counts only in a unanimous election (`replog.raft.rules.election`). So if a
+committed entry has no good copy, no leader is elected, and nothing is truncated.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from replog.raft.core import RaftCore
+from replog.raft.quorum import VoteResult, vote_result
+from replog.replica.effects import Effect, Persist
+from replog.replica.log.entries import range_with_memberships
+from replog.replica.messages import RepairReply
+from replog.replica.repair.donor import Donor
+from replog.replica.repair.inquiry import Inquiry
+from replog.replica.repair.snapshot_fetch import SnapshotFetch
+from replog.storage.corruption.salvage import Salvage
+from replog.storage.corruption.steps import RemoveSalvage
+from replog.storage.interface import Write
+from replog.storage.repairs import RepairKind, name_entries
+from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
+
+_NOTHING: Final = EntryId(0, 0)
+
+
+class Rebuild:
+    """Active while there is a salvage."""
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        core: RaftCore,
+        salvages: Sequence[Salvage],
+        donor: Donor,
+        inquiry: Inquiry,
+        fetch: SnapshotFetch,
+        report: Callable[[RepairKind, str], None],
+    ) -> None:
+        self.inquiry = inquiry
+        self.has_progressed = False
+        """The last `step` appended entries, so the next is due immediately."""
+        self._node_id = node_id
+        self._core = core
+        self._salvages = salvages
+        self._donor = donor
+        self._fetch = fetch
+        self._report = report
+        self._leader_ends: dict[int, EntryId] = {}
+        """By term: the end of its leader's log, at some time since this process started."""
+        self._sources: Counter[NodeId] = Counter()
+        """The number of restored entries, by where they came from."""
+        self._is_tail_given_up = False
+        self._is_corrupt = any(each.plan.certain.index > each.plan.last_kept for each in salvages)
+        if salvages:
+            self._limit_votes()
+
+    def step(self, replies: Sequence[RepairReply], now_ticks: int) -> Iterator[Effect]:
+        """Append what is available, and ask for more. The core must have no `Ready`."""
+        core, inquiry = self._core, self.inquiry
+        self.has_progressed = False
+        for reply in replies:
+            if reply.is_leader:
+                self._leader_ends.setdefault(reply.term, reply.last)
+        yield from self._remove_superseded()
+        if self._salvages:
+            # Only the newest: a leader may still count on what that one had acknowledged.
+            salvage, first = self._salvages[-1], core.last_index + 1
+            offers = [(reply.source, inquiry.accept(reply, first, salvage.lineage)) for reply in replies]
+            offers.append((self._node_id, self._donor.find(first, INDEX_MAX, salvage.lineage.entries(first))[0]))
+            for source, frames in offers:
+                if frames is not None and not self.has_progressed and self._continues(salvage):
+                    self._append(source, frames, now_ticks)
+            if not self.has_progressed:
+                yield from inquiry.ask(first, self._last_missing(salvage), salvage.lineage, now_ticks)
+                if core.leader is None and self._is_exhausted(now_ticks):
+                    yield from self._fetch.want(first, inquiry.with_snapshot(first), now_ticks)
+        self._limit_votes()
+
+    def _continues(self, salvage: Salvage) -> bool:
+        """Whether the log is a prefix of the former one. A leader may have changed it since."""
+        return salvage.lineage.has(self._core.last_entry) and not self._core.is_leader
+
+    def _append(self, source: NodeId, frames: EntryFrames, now_ticks: int) -> None:
+        self._core.extend_log(range_with_memberships(frames), frames)
+        self._sources[source] += frames.count
+        self.inquiry.progressed(now_ticks)
+        self.has_progressed, self._is_tail_given_up = True, False
+
+    def _last_missing(self, salvage: Salvage) -> Index:
+        following = salvage.next_intact(self._core.last_index + 1)
+        return following - 1 if following is not None else salvage.plan.possible.index
+
+    def _is_exhausted(self, now_ticks: int) -> bool:
+        inquiry = self.inquiry
+        return inquiry.is_overdue(now_ticks) or inquiry.is_refused_by(inquiry.peers, self._core.last_index + 1)
+
+    def _bounded(self, end: EntryId) -> EntryId:
+        """All that this node acknowledged in a term is in the log of that term's leader."""
+        return min(end, self._leader_ends.get(end.term, EntryId(TERM_MAX, INDEX_MAX)))
+
+    def _remove_superseded(self) -> Iterator[Effect]:
+        for salvage in tuple(self._salvages):
+            if self._core.last_entry >= self._bounded(salvage.plan.possible):
+                yield Persist(Write(mend=RemoveSalvage(salvage.number)))
+        if not self._salvages and (self._is_corrupt or self._sources):
+            sources = [
+                f"{count} {'entry' if count == 1 else 'entries'} from {'this disk' if node == self._node_id else node}"
+                for node, count in sorted(self._sources.items())
+            ]
+            how = ", ".join(sources) or "the leader's entries or a snapshot"
+            self._report(RepairKind.LOG_REPAIRED, f"repaired the log up to index {self._core.last_index} with {how}.")
+
+    # -- voting --
+
+    def _limit_votes(self) -> None:
+        core = self._core
+        possible = max([_NOTHING, *(self._bounded(each.plan.possible) for each in self._salvages)])
+        certain = max([_NOTHING, *(self._bounded(each.plan.certain) for each in self._salvages)])
+        if core.membership.voters and self.inquiry.is_refused_by(core.membership.all_voters, core.last_index + 1):
+            self._is_tail_given_up = True
+        required = certain if self._is_tail_given_up else possible
+        core.limit_votes(lost=possible, required=_NOTHING if self._is_covered_by_others() else required)
+
+    def _is_covered_by_others(self) -> bool:
+        """Whether every quorum has an undamaged member, in every membership that may be current."""
+        replies = self.inquiry.refusals.values()
+        undamaged = {reply.source for reply in replies if not reply.is_damaged}
+        memberships = [each for each in (self._core.membership, *(each.membership for each in replies)) if each.voters]
+        return bool(memberships) and all(
+            vote_result(dict.fromkeys(undamaged, False), each.voters, each.voters_outgoing) is VoteResult.LOST
+            for each in memberships
+        )
+
+    # -- for the node --
+
+    def holds_back_appends(self, now_ticks: int) -> bool:
+        """Whether to ignore the leader's appends, which would resend all that the salvage has."""
+        return not self.inquiry.is_overdue(now_ticks) and self._core.leader not in self.inquiry.refusals
+
+    def problem(self, now_ticks: int) -> str:
+        """Names the entries that no member has supplied; empty while the repair advances."""
+        core = self._core
+        if not self._salvages or core.leader is not None or not self.inquiry.is_overdue(now_ticks):
+            return ""
+        first = core.last_index + 1
+        missing = name_entries(first, max(first, self._last_missing(self._salvages[-1])))
+        return f"cannot repair {missing} of the log: {self.inquiry.outcome()}"

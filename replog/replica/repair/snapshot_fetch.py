@@ -1,0 +1,79 @@
+"""Fetches a snapshot from any peer, for a node that cannot reach some index by its own log.
+
+A snapshot holds only committed entries, so it is safe to adopt without a leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from replog.raft.core import RaftCore
+from replog.replica.effects import Effect, Persist, Send
+from replog.replica.messages import SnapshotRequest
+from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.restorer import Restorer
+from replog.storage.corruption.mender import Mender
+from replog.storage.corruption.steps import PublishReceived
+from replog.storage.interface import Write
+from replog.types import EntryId, Index, NodeId, SnapshotMeta
+
+_ASK_TICKS: Final = 25
+"""The interval between requests. The sender stops after 100 ticks without one."""
+_ASKS_IN_VAIN_MAX: Final = 8
+"""After this many requests without a chunk, another peer is tried."""
+
+
+class SnapshotFetch:
+    """Call `want` on every tick for as long as a snapshot is needed."""
+
+    def __init__(
+        self, node_id: NodeId, core: RaftCore, mender: Mender, snapshots: Snapshots, restorer: Restorer
+    ) -> None:
+        self.index: Index = 0
+        """The lowest index of a useful snapshot, or 0 if none is wanted."""
+        self.arrived: SnapshotMeta | None = None
+        """A snapshot that `adopt` has yet to use."""
+        self._node_id = node_id
+        self._core = core
+        self._mender = mender
+        self._snapshots = snapshots
+        self._restorer = restorer
+        self._asked_tick = -_ASK_TICKS
+        self._asks_in_vain = 0
+        self._chunks_received = 0
+
+    def want(self, index: Index, peers: Sequence[NodeId], now_ticks: int) -> Iterator[Send]:
+        """Request a snapshot that includes `index` from one of `peers`."""
+        if not peers or now_ticks - self._asked_tick < _ASK_TICKS:
+            return
+        self.index, self._asked_tick = index, now_ticks
+        chunks_received = self._snapshots.streams.chunks_received
+        self._asks_in_vain += chunks_received == self._chunks_received
+        self._chunks_received = chunks_received
+        target = peers[self._asks_in_vain // _ASKS_IN_VAIN_MAX % len(peers)]
+        yield Send([SnapshotRequest(source=self._node_id, target=target, term=self._core.term, snapshot_index=index)])
+
+    def expire(self, now_ticks: int) -> None:
+        """Stop accepting snapshots that are no longer asked for."""
+        if now_ticks - self._asked_tick > 2 * _ASK_TICKS:
+            self.index = 0
+
+    def adopt(self) -> Iterator[Effect]:
+        """Take the next step in using `arrived`. The core's `Ready` must follow before another."""
+        core, meta, self.arrived = self._core, self.arrived, None
+        if (
+            meta is None
+            or not self._mender.has_received(meta)
+            or meta.index < self._snapshots.index
+            or meta.term > core.term
+        ):
+            return
+        if meta.index > core.committed_index:
+            if core.holds(EntryId(meta.term, meta.index)):
+                self.arrived = meta
+            core.adopt_snapshot(meta)
+        elif meta.index + 1 >= core.first_index:
+            yield Persist(Write(mend=PublishReceived(meta)))
+            yield from self._restorer.installed(meta)
+            core.compacted(core.first_index, meta)

@@ -1,0 +1,7 @@
+"""The storage's part in repairing corruption. `replog.replica.repair` talks to the peers.
+
+- `blocks` finds the intact entries in a corrupt segment, and `lineage` says which log they are of.
+- At the start, `survey` decides how much of the log can be used, and `salvage` keeps the rest.
+- While the node runs, `scrub` looks for corruption, and `mender` patches it in place.
+- `evidence` keeps the corrupt bytes.
+"""

@@ -1,0 +1,61 @@
+"""Keeps corrupt bytes for inspection, within `corrupt_bytes_max`.
+
+::
+
+    corrupt/<index>-<segment>-<offset>.bin     bytes of the log, from the first bad entry on
+    snapshots/<index>-<term>.snap.damaged      a whole snapshot
+
+They are only evidence, so they are not synced, and a failure to write them is ignored.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from typing import Final
+
+from replog.filesystem import FileSystem, join, write_all
+from replog.storage.snapshots.format import DAMAGED_SUFFIX
+from replog.types import Index
+
+DIRECTORY: Final = "corrupt"
+EXCERPT_BYTES_MAX: Final = 1 << 20
+
+
+class Evidence:
+    """The corrupt bytes of one data directory."""
+
+    def __init__(self, fs: FileSystem, directory: str, snapshot_directory: str, bytes_max: int) -> None:
+        self._fs = fs
+        self._directory = join(directory, DIRECTORY)
+        self._snapshot_directory = snapshot_directory
+        self._bytes_max = bytes_max
+
+    def keep(self, index: Index, segment: Index, offset: int, data: bytes) -> None:
+        """Keep `data`, which was at `offset` of a segment in place of the entry `index`."""
+        data = data[: min(EXCERPT_BYTES_MAX, self._bytes_max)]
+        path = join(self._directory, f"{index:020d}-{segment}-{offset}.bin")
+        with suppress(OSError):
+            if data and not self._fs.exists(path):
+                self._fs.make_dirs(self._directory)
+                self._remove_beyond(self._files(self._directory, ".bin"), self._bytes_max - len(data))
+                with closing(self._fs.create(path)) as file:
+                    write_all(file, data, 0)
+
+    def prune(self) -> None:
+        """Enforce the limit. Call it after a repair: until then a snapshot may be the only copy."""
+        with suppress(OSError):
+            files = self._files(self._snapshot_directory, DAMAGED_SUFFIX) + self._files(self._directory, ".bin")
+            self._remove_beyond(files, self._bytes_max)
+
+    def _files(self, directory: str, suffix: str) -> list[tuple[str, str]]:
+        names = self._fs.list(directory) if self._fs.exists(directory) else []
+        return [(name, join(directory, name)) for name in names if name.endswith(suffix)]
+
+    def _remove_beyond(self, files: list[tuple[str, str]], room_bytes: int) -> None:
+        """Keep the files with the highest indexes that fit."""
+        for _, path in sorted(files, reverse=True):
+            size_bytes = self._fs.size(path)
+            if size_bytes > room_bytes:
+                self._fs.remove(path)
+            else:
+                room_bytes -= size_bytes

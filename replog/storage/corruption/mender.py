@@ -1,0 +1,204 @@
+"""`Mender`: finds and repairs corruption in an open data directory.
+
+The replica reads through it directly. It makes changes with a `Mend` in a `Write`, so that they
+are ordered with its other writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from replog.errors import WalDamaged
+from replog.filesystem import FileSystem
+from replog.storage import hard_state
+from replog.storage.corruption import scrub
+from replog.storage.corruption.blocks import find_blocks, read_range
+from replog.storage.corruption.evidence import Evidence
+from replog.storage.corruption.salvage import Salvage
+from replog.storage.corruption.scrub import Step
+from replog.storage.corruption.steps import (
+    DropThrough,
+    Mend,
+    Patch,
+    PublishReceived,
+    RemoveSalvage,
+    RewriteHardState,
+    SetAside,
+)
+from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.hard_state import HardStateFile
+from replog.storage.snapshots.files import storage_error
+from replog.storage.snapshots.store import SnapshotStore
+from replog.types import EntryFrames, Index, SnapshotMeta
+from replog.wal import Log
+from replog.wal.format.header import HEADER_BYTES
+from replog.wal.mending import LogMender, Window
+
+
+class Hole(NamedTuple):
+    """Consecutive unreadable entries, and the offsets between which they belong.
+
+    If `last` is before `first`, only the file's header or size is wrong.
+    """
+
+    first: Index
+    last: Index
+    start: int
+    stop: int
+    window: Window
+
+
+class Mender:
+    """Only `scrub` and `check_snapshot` may run concurrently with the storage's other calls."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        directory: str,
+        log: Callable[[], Log],
+        snapshots: SnapshotStore,
+        kept: HardStateFile,
+        codec: EntryFrameCodec,
+        salvages: list[Salvage],
+        evidence: Evidence,
+    ) -> None:
+        self.salvages = salvages
+        """Oldest first."""
+        self._fs = fs
+        self._directory = directory
+        self._open_log = log
+        self._snapshots = snapshots
+        self._kept = kept
+        self._codec = codec
+        self._evidence = evidence
+
+    @property
+    def _log(self) -> LogMender:
+        """The storage reopens its log after a full disk."""
+        return LogMender(self._fs, self._open_log())
+
+    # -- reading --
+
+    def scrub(self, *, snapshots_only: bool = False) -> Iterator[Step]:
+        """Verify the directory, step by step. Raises `OSError`."""
+        for meta in reversed(self._snapshots.all()):
+            yield from self.check_snapshot(meta)
+        if not snapshots_only:
+            yield from scrub.scrub_log(self._fs, self._log)
+            yield from scrub.scrub_hard_state(self._fs, self._directory)
+
+    def check_snapshot(self, meta: SnapshotMeta) -> Iterator[Step]:
+        """Verify one snapshot, step by step. Raises `OSError`."""
+        return scrub.scrub_snapshot(self._fs, self._snapshots, meta)
+
+    @property
+    def skipped_snapshot_index(self) -> Index:
+        """The highest index of a snapshot that could not be used at the start, or 0."""
+        return self._snapshots.skipped_index
+
+    def has_snapshot(self, meta: SnapshotMeta) -> bool:
+        return meta in self._snapshots.all()
+
+    def has_received(self, meta: SnapshotMeta) -> bool:
+        """Whether `meta` has arrived completely, and can be installed."""
+        return self._snapshots.has_received(meta)
+
+    def find_hole(self, index: Index) -> Hole | None:
+        """The first corruption in the part of the log around `index`. Raises `StorageFailed`."""
+        window = self._log.window(max(index, self._log.first_sequence), scrub.STEP_BYTES)
+        if window is None:
+            return None
+        try:
+            is_there = self._fs.exists(window.path)
+            data = read_range(self._fs, window.path, window.start, window.stop) if is_there else b""
+            is_framed = is_there and self._log.is_framed(window)
+        except OSError as error:
+            raise storage_error(error, f"{window.path}: verifying") from error
+        expected, offset = window.first, window.start
+        for block in find_blocks(data, 0, window.first, window.codec, self._codec):
+            if block.first > expected:
+                last = min(block.first, window.next_sequence) - 1
+                return Hole(expected, last, offset, window.start + block.start, window)
+            expected, offset = block.last + 1, window.start + block.stop
+        if expected < window.next_sequence:
+            return Hole(expected, window.next_sequence - 1, offset, window.stop, window)
+        return None if is_framed else Hole(window.first, window.first - 1, 0, 0, window)
+
+    def check_truncation(self, index: Index) -> None:
+        """Raise `WalDamaged` if a corrupt length hides where the entry `index` begins."""
+        window = self._log.window(index, 0)
+        if window is None or window.first == index:
+            return
+        try:
+            data = read_range(self._fs, window.path, window.start, window.stop)
+        except OSError as error:
+            raise storage_error(error, f"{window.path}: truncating") from error
+        offset = window.codec.skip(data, window.first, index)[1]
+        before = data[:offset]
+        blocks = find_blocks(before, 0, window.first, window.codec, self._codec)
+        if blocks and (blocks[-1].last, blocks[-1].stop) == (index - 1, offset):
+            return
+        blocks = find_blocks(data, offset, index, window.codec, self._codec)
+        if not blocks or (blocks[0].first, blocks[0].start) != (index, offset):
+            raise WalDamaged(window.path, window.start, index, "cannot truncate there; restart the node to repair it")
+
+    # -- writing --
+
+    def carry_out(self, step: Mend) -> None:
+        """Durable on return. Raises `DiskFull`, `StorageFailed` or `WalError`."""
+        try:
+            match step:
+                case Patch(index, frames):
+                    self._patch(index, frames)
+                case DropThrough(index, upto):
+                    self._drop_through(index, upto)
+                case RemoveSalvage(number):
+                    salvage = next(each for each in self.salvages if each.number == number)
+                    self._record_durable()
+                    salvage.remove()
+                    self.salvages.remove(salvage)
+                case SetAside(meta):
+                    self._snapshots.set_aside(meta)
+                    return
+                case PublishReceived(meta):
+                    self._kept.record_cluster_version(meta.cluster_version, self._log.next_sequence - 1)
+                    self._snapshots.install(meta)
+                case RewriteHardState():
+                    hard_state.store(self._fs, self._directory, self._kept.state)
+        except OSError as error:
+            raise storage_error(error, f"{self._directory}: repairing") from error
+        self.prune_evidence()
+
+    def prune_evidence(self) -> None:
+        """Enforce `corrupt_bytes_max`, unless a repair is still open."""
+        if not self.salvages:
+            self._evidence.prune()
+
+    def _record_durable(self) -> None:
+        self._kept.record_durable(self._log.next_sequence - 1)
+
+    def _patch(self, index: Index, frames: EntryFrames | None) -> None:
+        hole = self.find_hole(index)
+        if hole is None:
+            return
+        self._record_durable()  # or a crash would make the hole look like a torn write
+        self._keep(hole)
+        self._log.reframe(hole.window)
+        if frames is not None and frames.first_index == hole.first:
+            datas = self._codec.codec.split(frames.buffer, 0, frames.ends)[: hole.last + 1 - hole.first]
+            self._log.overwrite(hole.window, hole.start, hole.window.codec.encode_frames(datas)[0])
+
+    def _drop_through(self, index: Index, upto: Index) -> None:
+        hole = self.find_hole(index)
+        if hole is None or hole.last > upto:
+            return
+        self._record_durable()
+        self._keep(hole)
+        self._log.drop_before(hole.window, hole.last + 1, hole.stop, upto + 1)
+
+    def _keep(self, hole: Hole) -> None:
+        with suppress(OSError):
+            data = read_range(self._fs, hole.window.path, hole.start, hole.stop or HEADER_BYTES)
+            self._evidence.keep(hole.first, hole.window.header.first_sequence, hole.start, data)

@@ -1,0 +1,206 @@
+"""Decides how much of a corrupt log a node can start with, and how far that log had reached.
+
+The second decides whom the node may vote for until it is repaired. The end of the log is judged by
+the first row that applies:
+
+====================================================  ==========================================
+finding                                               the log had reached
+====================================================  ==========================================
+the last run stopped cleanly                          the index in the hard state
+a tail that looks torn, and nothing shows that it     certainly the entry before it, and possibly
+was ever durable                                      the last intact entry after it
+other corrupt bytes after the last intact entry       as many entries as those bytes can hold
+the log ends before an entry that was durable         any index
+an intact last entry                                  that entry
+====================================================  ==========================================
+
+An entry is shown to have been durable by the hard state, the applied mark or a snapshot. If the
+last entry is unreadable, its term is taken to be the node's current one, which is an upper bound.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from typing import NamedTuple
+
+from replog.filesystem import FileSystem, join
+from replog.storage.corruption.blocks import (
+    FRAME_BYTES_MIN,
+    Block,
+    SegmentContents,
+    frames_upto_end,
+    read_range,
+    scan_file,
+)
+from replog.storage.corruption.evidence import EXCERPT_BYTES_MAX, Evidence
+from replog.storage.corruption.lineage import Lineage
+from replog.storage.corruption.salvage import Plan
+from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.hard_state import StoredHardState
+from replog.storage.interface import AppliedMark
+from replog.storage.snapshots.files import is_medium_error
+from replog.types import INDEX_MAX, EntryId, Index, Membership, SnapshotMeta
+from replog.wal.format.header import HEADER_BYTES
+from replog.wal.recovery.decisions import ROWS, Action, Found, Location
+from replog.wal.recovery.inspect import classify_end
+from replog.wal.segment import parse_segment_name
+
+
+class Gap(NamedTuple):
+    """Bytes of a segment that are not entries, where the entry `first` should be."""
+
+    first: Index
+    start: int
+    stop: int
+
+
+class Survey:
+    """Everything that can still be read of a log. It changes nothing."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        directory: str,
+        codec: EntryFrameCodec,
+        stored: StoredHardState,
+        snapshot: SnapshotMeta | None,
+        mark: AppliedMark | None,
+    ) -> None:
+        """Read the log in `directory`. Raises `OSError`."""
+        self._fs = fs
+        self._stored = stored
+        self._snapshot = snapshot
+        self._files = [
+            scan_file(fs, join(directory, name), first, codec)
+            for name in fs.list(directory)
+            if (first := parse_segment_name(name)) is not None
+        ]
+        self._blocks = [block for file in self._files for block in file.blocks]
+        self._known = Lineage(end for block in self._blocks for end in block.ends)
+        # A mark from before a quorum recovery may be of entries that were then given up.
+        self._mark = mark if mark is not None and self._known.allows(mark.entry) else None
+        self._origin = EntryId(snapshot.term, snapshot.index) if snapshot is not None else EntryId(0, 0)
+        self.plan = self._split(*self._ends())
+
+    @property
+    def is_only_torn(self) -> bool:
+        """Whether nothing but an unreadable, possibly unsynced tail follows the usable prefix."""
+        plan = self.plan
+        return max([plan.certain.index, *(block.last for block in self._blocks)]) <= plan.last_kept
+
+    def memberships(self, upto: Index = INDEX_MAX) -> list[Membership]:
+        """The readable memberships up to an index, in log order, beginning with the snapshot's."""
+        found = [each for block in self._blocks for at, each in block.memberships if self._origin.index < at <= upto]
+        return [self._snapshot.membership, *found] if self._snapshot is not None else found
+
+    def missing(self) -> list[tuple[Index, Index]]:
+        """The ranges of durable entries that neither the log nor the snapshot has."""
+        ranges, expected = [], self._origin.index + 1
+        for block in sorted(self._blocks):
+            if expected < block.first and expected <= self.plan.certain.index:
+                ranges.append((expected, min(block.first - 1, self.plan.certain.index)))
+            expected = max(expected, block.last + 1)
+        if expected <= self.plan.certain.index:
+            ranges.append((expected, self.plan.certain.index))
+        return ranges
+
+    def keep(self, evidence: Evidence) -> None:
+        """Keep the corrupt bytes."""
+        for file in self._files:
+            gaps = [*([] if file.has_header else [Gap(file.first, 0, HEADER_BYTES)]), *_gaps(file)]
+            for first, start, stop in gaps:
+                data = read_range(self._fs, file.path, start, min(stop, start + EXCERPT_BYTES_MAX))
+                evidence.keep(first, file.first, start, data)
+
+    # -- the end of the former log --
+
+    def _ends(self) -> tuple[EntryId, EntryId]:
+        """`Plan.certain` and `Plan.possible`."""
+        stored, mark = self._stored, self._mark
+        last_file = self._files[-1] if self._files else None
+        seen = max([0, *(block.last for block in self._blocks), *(file.first - 1 for file in self._files)])
+        durable = max(stored.durable_index, self._origin.index, mark.entry.index if mark is not None else 0)
+        if mark is not None and mark.is_final:
+            end = self._at(max(seen, durable))
+            return end, end
+        gaps = list(_gaps(last_file)) if last_file is not None else []
+        end_index = seen if self._files and seen >= durable else INDEX_MAX
+        for gap in gaps:
+            assert last_file is not None
+            is_tail = gap.first > seen
+            found = self._classify(last_file, gap)
+            looks_torn = found is not None and ROWS[found, Location.LAST].action is Action.CUT
+            if looks_torn and gap.first > durable:
+                # As in `replog.storage.truncation_bound`: a mere prefix was never synced.
+                is_prefix = is_tail and found is not Found.MISSING_SECTOR
+                return self._at(gap.first - 1), self._at(gap.first - 1 if is_prefix else max(seen, gap.first))
+            if is_tail and not looks_torn and gap.stop < last_file.size_bytes:
+                rest = read_range(self._fs, last_file.path, gap.start, gap.stop + last_file.codec.check_bytes)
+                count = frames_upto_end(rest, last_file.codec) or max(1, len(rest) // FRAME_BYTES_MIN)
+                end_index = seen + count if seen + count >= durable else INDEX_MAX
+            elif is_tail:
+                end_index = INDEX_MAX
+        return self._at(end_index), self._at(end_index)
+
+    def _classify(self, file: SegmentContents, gap: Gap) -> Found | None:
+        """What the log's own recovery would take `gap` for; None if it is unreadable."""
+        try:
+            with closing(self._fs.open(file.path)) as opened:
+                rest = opened.pread(file.size_bytes - gap.start, gap.start)
+                ends: list[int] = []
+                stop = file.codec.scan(rest, 0, len(rest), ends).stop
+                if ends:
+                    return Found.BAD_ENTRY  # a valid frame of another entry
+                return classify_end(opened, file.codec, stop, gap.start, file.size_bytes, sole_writer=True)[0]
+        except OSError as error:
+            if not is_medium_error(error):
+                raise
+            return None
+
+    def _at(self, index: Index) -> EntryId:
+        """The id of the entry at `index`, or an upper bound."""
+        known = [self._origin, *([self._mark.entry] if self._mark is not None else [])]
+        known += [
+            EntryId(next(end.term for end in block.ends if end.index >= index), index)
+            for block in self._blocks
+            if block.first <= index <= block.last
+        ]
+        return next((each for each in reversed(known) if each.index == index), None) or EntryId(
+            self._stored.hard_state.term, index
+        )
+
+    # -- the usable prefix --
+
+    def _split(self, certain: EntryId, possible: EntryId) -> Plan:
+        origin = self._origin
+        applied = self._mark.entry if self._mark is not None else EntryId(0, 0)
+        prefix: list[Block] = []
+        segment, offset = INDEX_MAX, 0
+        for file in self._files:
+            if not file.has_header or (prefix and file.first != prefix[-1].last + 1):
+                segment = file.first
+                break
+            gap = next(_gaps(file), None)
+            kept = [block for block in file.blocks if gap is None or block.stop <= gap.start]
+            prefix += kept
+            is_padded = file is not self._files[-1] and kept and kept[-1].stop < file.size_bytes
+            if gap is not None or not kept or is_padded:
+                segment, offset = file.first, kept[-1].stop if kept else 0
+                break
+        if prefix and prefix[0].first <= origin.index + 1 and prefix[-1].last >= origin.index:
+            return Plan(prefix[-1].ends[-1], certain, possible, applied, segment, offset, restart=0)
+        # The log of an interrupted installation may conflict with its snapshot.
+        is_installing = self._stored.installing == (origin.index, origin.term)
+        base = EntryId(0, 0) if is_installing and not self._known.has(origin) else origin
+        return Plan(base, certain, possible, applied, segment=0, offset=0, restart=origin.index + 1)
+
+
+def _gaps(file: SegmentContents) -> Iterator[Gap]:
+    expected, offset = file.first, HEADER_BYTES
+    for block in file.blocks:
+        if (block.first, block.start) != (expected, offset):
+            yield Gap(expected, offset, block.start)
+        expected, offset = block.last + 1, block.stop
+    if offset < file.written_bytes:
+        yield Gap(expected, offset, file.written_bytes)
