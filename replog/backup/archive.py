@@ -26,11 +26,11 @@ from typing import Final
 
 import msgspec
 
+from replog.backup.interface import Store, Upload
 from replog.backup.manifest import Manifest
-from replog.backup.store import Store, Upload
 from replog.cluster_version import check_supported
 from replog.config import KIB, MIB
-from replog.errors import BackupCorrupt, BackupError, FormatUnknown, MalformedMessage
+from replog.errors import BackupCorrupt, FormatUnknown, MalformedMessage, SnapshotDamaged
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.types import EntryFrames
 
@@ -87,9 +87,9 @@ class ArchiveWriter:
         self._record(kind, compress(block, 1))
 
     def commit(self) -> None:
-        """Publish the file. Raises `BackupError` if the snapshot was not what the manifest says."""
+        """Publish the file. Raises `SnapshotDamaged` if the snapshot does not match the manifest."""
         if self._snapshot_left or self._snapshot_checksum != self._manifest.snapshot_checksum:
-            raise BackupError(
+            raise SnapshotDamaged(
                 f"the snapshot at index {self._manifest.base_index} on {self._manifest.source.node_id} is corrupt; "
                 "use another node, or replace the snapshot with `replog snapshot take`"
             )

@@ -11,11 +11,12 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from replog.backup.archive import MAGIC, SUFFIX, ArchiveReader
+from replog.backup.interface import Store
 from replog.backup.layout import LOG, SNAPSHOTS, Part, chain, list_log, list_snapshots
 from replog.backup.location import parse_location
 from replog.backup.manifest import EPOCH, Manifest, Source, datetime_of, format_time, unix_ms_of
 from replog.backup.point import RestorePoint
-from replog.backup.store import Store, open_store
+from replog.backup.store import open_store
 from replog.backup.verify import Verification, verify_files
 from replog.errors import BackupCorrupt, BackupNotFound, ConfigError, FormatUnknown
 from replog.types import Entry, EntryKind, Index
@@ -56,10 +57,12 @@ class Backup:
         base, last = manifest.base_index, manifest.last_index
         snapshots = [Part(base, base, manifest.snapshot_unix_ms, name, size_bytes)]
         log = [Part(base, last, manifest.last_unix_ms, name, size_bytes)] if last > base else []
-        return cls._of(store.describe(name), manifest.source, snapshots, log, is_continuous=False)
+        return cls._of(store, name, manifest.source, snapshots, log, is_continuous=False)
 
     @classmethod
-    def _of(cls, path: str, source: Source, snapshots: list[Part], log: list[Part], *, is_continuous: bool) -> Backup:
+    def _of(
+        cls, store: Store, name: str, source: Source, snapshots: list[Part], log: list[Part], *, is_continuous: bool
+    ) -> Backup:
         ranges: list[RestoreRange] = []
         for snapshot in snapshots:
             if not ranges or snapshot.last_index > ranges[-1].last_index:
@@ -67,8 +70,8 @@ class Backup:
                 times = datetime_of(snapshot.unix_ms), datetime_of(end.unix_ms)
                 ranges.append(RestoreRange(snapshot.last_index, end.last_index, *times))
         return cls(
-            name=os.path.basename(path.rstrip("/")),
-            path=path,
+            name=os.path.basename(store.describe(name).rstrip("/")),
+            path=store.locate(name),
             is_continuous=is_continuous,
             source=source,
             ranges=tuple(ranges),
@@ -150,7 +153,7 @@ class Catalog:
                 continue
         else:
             source = snapshots[0].open(store).manifest.source
-        return Backup._of(store.describe(folder), source, snapshots, log, is_continuous=True)
+        return Backup._of(store, folder, source, snapshots, log, is_continuous=True)
 
     def select(self, *, index: Index | None = None, time: datetime | None = None, backup: str = "") -> RestorePoint:
         """The point at `index`, the last one at or before `time`, or by default the latest.

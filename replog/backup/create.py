@@ -11,12 +11,13 @@ from typing import Final, NamedTuple, Protocol
 
 from replog.backup.archive import SUFFIX, ArchiveWriter
 from replog.backup.catalog import Backup
+from replog.backup.interface import Store, Upload
 from replog.backup.layout import new_name
 from replog.backup.location import parse_location
 from replog.backup.manifest import Manifest
-from replog.backup.store import Store, Upload, open_store
+from replog.backup.store import open_store
 from replog.backup.worker import Worker
-from replog.errors import ConfigError, HistoryCompacted
+from replog.errors import ConfigError, HistoryCompacted, SnapshotDamaged
 
 _PAUSE_FACTOR: Final = 9
 """While the cluster is under load, the pause after a block as a multiple of its CPU time."""
@@ -68,7 +69,7 @@ async def create_backup(open_export: OpenExport, destination: str | PurePath, pr
 
     try:
         return await attempt(fresh=False)
-    except HistoryCompacted:  # a backup never holds back compaction, which could fill the disk
+    except (HistoryCompacted, SnapshotDamaged):  # a new snapshot needs neither that log nor the old one
         return await attempt(fresh=True)
 
 

@@ -20,8 +20,8 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from replog.backup.archive import SUFFIX, ArchiveReader
+from replog.backup.interface import Store, join
 from replog.backup.manifest import Manifest
-from replog.backup.store import Store, join
 from replog.errors import BackupCorrupt
 from replog.types import INDEX_MAX, Index
 

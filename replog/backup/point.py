@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, BinaryIO, cast
 
+from replog.backup.interface import Store
 from replog.backup.layout import Part
 from replog.backup.manifest import EntryMark, Source, datetime_of, unix_ms_of
-from replog.backup.store import Store
 from replog.errors import BackupCorrupt
 from replog.types import EntryFrames, Index, SnapshotMeta, Term
 

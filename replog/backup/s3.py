@@ -13,12 +13,13 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from itertools import takewhile
 from typing import Any, Final
+from urllib.parse import urlencode
 
 import obstore
 from obstore.exceptions import BaseError
 
+from replog.backup.interface import LAST_NAME, Upload, join
 from replog.backup.location import Location
-from replog.backup.store import LAST_NAME, Upload, join
 from replog.config import MIB
 from replog.errors import BackupStoreFailed
 
@@ -56,7 +57,7 @@ def _cause(error: Exception) -> str:
 
 
 class S3Store:
-    """See `replog.backup.store.Store`."""
+    """See `replog.backup.interface.Store`."""
 
     def __init__(self, location: Location) -> None:
         self._location = location
@@ -91,6 +92,10 @@ class S3Store:
 
     def describe(self, name: str = "") -> str:
         return f"s3://{self._location.bucket}/{self._key(name)}"
+
+    def locate(self, name: str) -> str:
+        query = urlencode(self._location.options, safe=":/[]")
+        return self.describe(name) + (query and f"?{query}")
 
     def children(self) -> tuple[dict[str, int], list[str]]:
         with self._translated("", "list"):

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from replog.backup.interface import Store
 from replog.backup.layout import Part
 from replog.backup.manifest import EntryMark, Manifest
 from replog.backup.point import check_continues
-from replog.backup.store import Store
 from replog.errors import BackupCorrupt, FormatUnknown
 from replog.types import Index
 

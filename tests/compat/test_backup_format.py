@@ -13,8 +13,8 @@ import pytest
 from replog import ClusterConfig, Node, NodeConfig
 from replog.backup import Catalog
 from replog.backup.archive import ArchiveReader, ArchiveWriter
+from replog.backup.folder import FolderStore
 from replog.backup.manifest import EntryMark
-from replog.backup.store import FolderStore
 from replog.errors import BackupCorrupt, BackupNotFound, FormatUnknown
 from replog.kv.store import KeyValueStore
 from replog.restore import plan_restore, restore_node

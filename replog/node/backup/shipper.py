@@ -18,13 +18,22 @@ import msgspec
 
 from replog.backup import layout
 from replog.backup.create import Export, write_archive
+from replog.backup.interface import Store
 from replog.backup.layout import Part
 from replog.backup.location import parse_location
 from replog.backup.status import BackupStatus
-from replog.backup.store import Store, open_store
+from replog.backup.store import open_store
 from replog.backup.worker import Worker
 from replog.config import MIB
-from replog.errors import BackupCorrupt, BackupStoreFailed, ConfigError, FormatUnknown, HistoryCompacted, ReplogError
+from replog.errors import (
+    BackupCorrupt,
+    BackupStoreFailed,
+    ConfigError,
+    FormatUnknown,
+    HistoryCompacted,
+    ReplogError,
+    SnapshotDamaged,
+)
 from replog.node.backup.exporter import Exporter
 from replog.node.group import Group
 from replog.text.loggers import named_logger
@@ -124,6 +133,10 @@ class _Tenure:
         self._folder = ""
         self._snapshot = ""
         """The name of the newest snapshot in the store; empty if the store must be inspected."""
+        self._new_folder = ""
+        """The name for a folder whose first snapshot is not uploaded yet. Retries reuse it."""
+        self._needs_fresh = False
+        """The node's latest snapshot turned out to be corrupt."""
         self._is_due = asyncio.Event()
 
     async def ship(self) -> None:
@@ -131,7 +144,7 @@ class _Tenure:
             began = self._group.clock()
             self._is_due.clear()
             if not await self._attempt("upload", self._catch_up):
-                self._snapshot = ""
+                self._snapshot, began = "", self._group.clock()
             with suppress(TimeoutError):
                 async with asyncio.timeout(began + self._config.backup_interval_seconds - self._group.clock()):
                     await self._is_due.wait()
@@ -199,9 +212,12 @@ class _Tenure:
                 continue
             if reader is not None and await self._exporter.has_written(reader.manifest):
                 self._folder, self._snapshot, self.index = folder, parts[0].name, parts[-1].last_index
+                self._new_folder = ""
                 return
-        self._folder, self.index = layout.new_name(cluster_id), 0
+        self._new_folder = self._new_folder or layout.new_name(cluster_id)
+        self._folder, self._snapshot, self.index = self._new_folder, "", 0
         await self._start_from_snapshot(follows_gap=False)
+        self._new_folder = ""
         logger.info("%s: continuous backup started in %s", self._config.node_id, self._store.describe(self._folder))
 
     def _newest_chain(self, folder: str) -> list[Part]:
@@ -222,14 +238,19 @@ class _Tenure:
         self._totals.status = replace(self._totals.status, gap=gap)
 
     async def _start_from_snapshot(self, *, follows_gap: bool) -> None:
-        async with self._exporter.export(fresh=False, with_log=False) as export:
+        async with self._exporter.export(fresh=self._needs_fresh, with_log=False) as export:
             manifest = msgspec.structs.replace(export.manifest, follows_gap=follows_gap)
             unpaced = (block._replace(is_loaded=False) async for block in export.blocks)  # writes are at risk
             self._snapshot, self.index = await self._upload(Export(manifest, unpaced)), manifest.last_index
 
     async def _upload(self, export: Export, folder: str | None = None) -> str:
         name = layout.part_name(self._folder if folder is None else folder, export.manifest)
-        self._totals.add("uploaded_bytes", await write_archive(self._store, name, export))
+        try:
+            self._totals.add("uploaded_bytes", await write_archive(self._store, name, export))
+        except SnapshotDamaged:
+            self._needs_fresh = True
+            raise
+        self._needs_fresh &= export.manifest.snapshot is None
         return name
 
     # -- snapshots and retention ------------------------------------------------------------------
@@ -249,7 +270,7 @@ class _Tenure:
         has_newer = self._group.started().replica.snapshots.index > snapshot.last_index
         if not is_overdue and not (has_newer and sum(part.size_bytes for part in log) >= snapshot.size_bytes):
             return
-        async with self._exporter.export(fresh=is_overdue, with_log=False) as export:
+        async with self._exporter.export(fresh=is_overdue or self._needs_fresh, with_log=False) as export:
             # A successor resumes at the newest snapshot, so the log before it must be complete.
             while self._folder == folder and self.index < export.manifest.last_index:
                 if "upload" in self.errors:

@@ -4,6 +4,7 @@ import asyncio
 import io
 import json
 
+from replog import ClusterConfig, Node, NodeConfig
 from replog.backup import Catalog
 from replog.client.cluster_report import report_of
 from replog.config import KIB
@@ -60,3 +61,16 @@ def notes_of(cluster):
 async def a_moment():
     """Longer than the error of the mapping from cluster time to wall-clock time."""
     await asyncio.sleep(0.05)
+
+
+def real_node(directory, **settings):
+    """A single node with a data directory."""
+    cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
+    return Node(cluster, NodeConfig(node_id="n1", data_dir=directory, preallocate=False, **settings), Register())
+
+
+def corrupt_snapshot(directory):
+    path = max(directory.glob("snapshots/*.snap"))
+    with path.open("r+b") as file:
+        file.seek(-1, io.SEEK_END)
+        file.write(b"?")

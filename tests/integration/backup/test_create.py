@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from replog.backup import Catalog, archive
+from replog.backup import Catalog
 from replog.client.admin import AdminClient
 from replog.client.backup import download
 from replog.config import MIB
@@ -19,7 +19,7 @@ from replog.node.backup import exporter
 from replog.node.services import backups
 from replog.security.identity import Role
 from tests.certificates import Authority
-from tests.integration.backup.support import COMPACTING, Writer, commands_at
+from tests.integration.backup.support import COMPACTING, Writer, commands_at, corrupt_snapshot, real_node
 from tests.integration.cluster_of_nodes import nodes, until
 
 
@@ -141,14 +141,17 @@ async def test_a_node_without_a_quorum_refuses(create, tmp_path):
     assert not os.listdir(tmp_path)
 
 
-async def test_a_snapshot_that_is_corrupt_on_the_node_is_not_published(create, tmp_path, monkeypatch):
-    add = archive.ArchiveWriter.add
-    monkeypatch.setattr(archive.ArchiveWriter, "add", lambda self, block: add(self, block[:-1] + b"?"))
-    async with nodes(1) as cluster:
-        with pytest.raises(archive.BackupError, match="on n1 is corrupt"):
-            await create(await cluster.leader(), tmp_path / "b.rbk")
+async def test_a_snapshot_that_is_corrupt_on_the_node_is_replaced_and_never_published(create, tmp_path):
+    async with real_node(tmp_path / "n1") as node:
+        writer = Writer()
+        await writer.write(node, 5)
+        await node.take_snapshot()
+        corrupt_snapshot(tmp_path / "n1")
+        await writer.write(node, 5)
+        await create(node, tmp_path / "b.rbk")
 
-    assert not os.listdir(tmp_path)
+    assert commands_at(tmp_path / "b.rbk") == writer.commands
+    assert sorted(os.listdir(tmp_path)) == ["b.rbk", "n1"]
 
 
 async def test_it_needs_the_admin_role_and_is_audited(tmp_path, caplog):
