@@ -87,7 +87,7 @@ class ArchiveWriter:
         self._record(kind, compress(block, 1))
 
     def commit(self) -> None:
-        """Publish the file. Raises `SnapshotDamaged` if the snapshot does not match the manifest."""
+        """Publish the file. Raises `SnapshotDamaged` if the snapshot fails its checksum."""
         if self._snapshot_left or self._snapshot_checksum != self._manifest.snapshot_checksum:
             raise SnapshotDamaged(
                 f"the snapshot at index {self._manifest.base_index} on {self._manifest.source.node_id} is corrupt; "

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from dataclasses import replace
 from functools import cached_property
 from pathlib import PurePath
 from threading import get_ident
@@ -638,9 +639,10 @@ class Node(ObjectAccess):
         owner, host = self._group.started(), self._host
         if host is None:
             return describe(owner, {}, {})
-        return describe(
+        status = describe(
             owner, host.peer_errors(), host.silent_seconds(), host.certificate_seconds_left, host.revocation_error
         )
+        return status if self._shipper is None else replace(status, backup=self._shipper.status())
 
     def not_ready_reason(self) -> str:
         """Return why the node is not ready for requests, as `/readyz` does; empty if it is."""
