@@ -1,0 +1,187 @@
+"""Backups in a real S3 server, under load and leader kills, compared with what was acknowledged."""
+
+import asyncio
+import os
+import subprocess
+import sys
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from cluster.writers import Record, Writers, judge, read_everything
+from replog import ClusterConfig, Node, NodeConfig, ReplogClient
+from replog.backup import Catalog, layout
+from replog.backup.location import parse_location
+from replog.backup.store import open_store
+from replog.config import MIB
+from replog.errors import BackupNotFound, BackupStoreFailed
+from replog.kv.client import KeyValueClient
+from replog.kv.store import KeyValueStore
+from replog.restore import plan_restore, restore_node
+from replog.server.local_files import free_ports
+from tests.s3_server import ACCESS_KEY, SECRET_KEY, S3Server, use_credentials
+
+pytestmark = [pytest.mark.fault, pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("s3")]
+TIME_ERROR_SECONDS = 2.0
+"""How late the recorded time of a write may be on a loaded machine. It is never early."""
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        use_credentials(monkeypatch)
+        with S3Server(tmp_path_factory.mktemp("s3")) as server:
+            yield server
+
+
+async def replog(*arguments):
+    command = [sys.executable, "-m", "replog_program", *map(str, arguments)]
+    return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=120, check=False)
+
+
+async def restored(directory, source, *, backup_to="", **point):
+    """The items of a new cluster that was restored from `source`."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    cluster = ClusterConfig(cluster_id="local", initial_members={"new": address})
+    config = NodeConfig(node_id="new", data_dir=directory, bind_address=address, preallocate=False, backup_to=backup_to)
+    await asyncio.to_thread(lambda: restore_node(plan_restore(source, **point), cluster, config, force=True))
+    async with Node(cluster, config, KeyValueStore()) as node:
+        await node.read_barrier()
+        async with asyncio.timeout(60):
+            while backup_to and not node.status().backup.index:
+                await asyncio.sleep(0.05)
+        return await read_everything(ReplogClient([address]))
+
+
+def assert_is_a_prefix(record, held, at_least):
+    """`held` is the history up to a revision, with the first `at_least` acknowledged writes."""
+    last = max(item.revision for item in held.values())
+    expected = {
+        key: each for at, (key, each) in enumerate(record.acknowledged.items()) if at < at_least or each[0] <= last
+    }
+    verdict = judge(Record(acknowledged=expected, unknown=record.unknown), held)
+    assert verdict.holds, verdict
+
+
+async def wait_for_backup(cluster, condition):
+    async with asyncio.timeout(120):
+        while True:
+            for status in (await cluster.statuses()).values():
+                if status and status["role"] == "leader" and status["backup"]["index"] and condition(status["backup"]):
+                    return
+            await asyncio.sleep(0.05)
+
+
+async def test_every_point_matches_the_acknowledged_history(s3, make_cluster, tmp_path):
+    url, points = s3.url("kills/"), []
+    cluster = make_cluster(node={"backup_to": url, "backup_interval_seconds": 0.5})
+    cluster.start_all()
+    await cluster.wait_serving()
+    await wait_for_backup(cluster, bool)
+    async with Writers(cluster.client, clients=2, in_flight=4) as writers, cluster.client() as client:
+        record = writers.record
+        for outage in (False, True, False):
+            await writers.wait_acknowledged(300, 120)
+            count, index = len(record.acknowledged), await client.read_barrier(timeout=60)
+            points.append((count, index, datetime.now(UTC), time.monotonic()))
+            if outage:
+                s3.pause()
+                await writers.wait_acknowledged(300, 120)
+                await wait_for_backup(cluster, lambda backup: backup["age_seconds"] > 1)
+            leader = await cluster.wait_leader()
+            cluster.kill(leader)
+            await writers.wait_acknowledged(100, 120)
+            s3.resume()
+            cluster.start(leader)
+            await cluster.wait_serving()
+        before_create = len(record.acknowledged)
+        created = await replog("backup", "create", s3.url("single.rbk"), "--endpoints", ",".join(cluster.addresses))
+        assert created.returncode == 0, created.stderr
+        await writers.stop()
+        index = await client.read_barrier(timeout=60)
+    await wait_for_backup(cluster, lambda backup: backup["index"] >= index)
+    await cluster.disconnect()
+    cluster.close()
+
+    verified = await replog("backup", "verify", url)
+    assert (verified.returncode, verified.stderr) == (0, "")
+    (backup,) = Catalog(url).backups
+    assert len(backup.ranges) == 1, "no gaps"
+    new = tmp_path / "new"
+    assert_is_a_prefix(record, await restored(new, s3.url("single.rbk")), before_create)
+    for count, index, moment, monotonic in points:
+        assert_is_a_prefix(record, await restored(new, url, to_index=index), count)
+        held = await restored(new, url, to_time=moment)
+        assert_is_a_prefix(record, held, sum(at < monotonic - TIME_ERROR_SECONDS for at in record.acknowledged_at))
+        in_flight = 8
+        assert len(held) <= sum(at <= monotonic + 0.005 for at in record.acknowledged_at) + in_flight + len(
+            record.unknown
+        )
+    assert judge(record, await restored(new, url)).holds
+
+    early = await restored(new, url, to_index=points[0][1], backup_to=url)
+    old, successor = Catalog(url).backups
+    assert (old.name, old.ranges, old.size_bytes) == (backup.name, backup.ranges, backup.size_bytes)
+    assert (await restored(new, url)).keys() == early.keys(), "the latest point is now the successor's"
+    assert judge(record, await restored(new, url, backup=old.name)).holds
+    assert successor.source.cluster_id == old.source.cluster_id
+    for local in cluster.nodes.values():
+        with open(local.log_path) as log:
+            assert not any(ACCESS_KEY in line or SECRET_KEY in line or "Traceback" in line for line in log)
+
+
+async def test_a_backup_of_several_parts_appears_whole_or_not_at_all(s3, tmp_path):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address)
+    values = {b"k%d" % number: os.urandom(MIB) for number in range(20)}
+
+    def interrupt(_done, size_bytes):
+        if size_bytes > 18 * MIB:
+            raise InterruptedError
+
+    async with Node(ClusterConfig(initial_members={"n1": address}), config, KeyValueStore()) as node:
+        async with KeyValueClient(ReplogClient([address], timeout=60)) as client:
+            for key, value in values.items():
+                await client.put(key, value)
+        with pytest.raises(InterruptedError):
+            await node.create_backup(s3.url("große backups/"), progress=interrupt)
+        with pytest.raises(BackupNotFound):
+            Catalog(s3.url("große backups"))
+        first = await node.create_backup(s3.url("große backups/"))
+        second = await node.create_backup(s3.url("große backups"))
+
+    assert {each.name for each in Catalog(s3.url("große backups")).backups} == {first.name, second.name}
+    held = await restored(tmp_path / "new", first.path)
+    assert {key: item.value for key, item in held.items()} == values
+
+
+def test_pruning_deletes_the_expired_objects_and_no_others(s3):
+    store = open_store(parse_location("url", s3.url("prune")))
+    names = [f"a/snapshots/{index:020d}-{index}.rbk" for index in (10, 20, 30)]
+    names += [f"a/log/{last:020d}-{last - 4}-{last}.rbk" for last in (15, 20, 25, 30)]
+    for name in [*names, names[0].replace("a/", "ab/", 1)]:
+        upload = store.upload(name)
+        upload.write(b"x")
+        upload.commit()
+
+    layout.prune(store, "a", oldest_ms=29)
+
+    assert [part.last_index for part in layout.list_snapshots(store, "a")] == [20, 30]
+    assert [part.last_index for part in layout.list_log(store, "a")] == [25, 30]
+    assert [part.last_index for part in layout.list_log(store, "a", after=25)] == [30]
+    assert layout.list_snapshots(store, "ab")
+
+
+@pytest.mark.parametrize("keys", [(ACCESS_KEY, "wrong-secret"), ("WRONGKEY", SECRET_KEY)])
+def test_wrong_credentials_get_a_clear_error_that_does_not_show_them(s3, keys, monkeypatch):
+    use_credentials(monkeypatch, *keys)
+    for key in ("ready", "folder/"):
+        with pytest.raises(BackupStoreFailed, match="access denied; check AWS_ACCESS_KEY_ID") as caught:
+            Catalog(s3.url(key))
+        assert not any(each in str(caught.value) for each in keys)
+
+
+def test_a_missing_bucket_is_named(s3):
+    with pytest.raises((BackupStoreFailed, BackupNotFound), match=r"s3://missing/x.*(does not exist|no backup found)"):
+        Catalog(s3.url("x", bucket="missing"))
