@@ -263,7 +263,9 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
             notes.append(f"{row.node}: running, but not a member: add it (member add-learner) or stop it")
         if row.bootstrap_pending:
             notes.append(f"{row.node}: {row.bootstrap_pending}")
-        notes += [f"{row.node}: {repair['text']}" for repair in row.repairs]
+        # A disk may run low again and again, so only the last time is shown.
+        latest = {repair["kind"]: repair for repair in row.repairs if repair["kind"] in ("disk_low", "disk_full")}
+        notes += [f"{row.node}: {each['text']}" for each in row.repairs if latest.get(each["kind"], each) is each]
         # A failure of `apply` goes to the command's caller. The other methods have no caller.
         notes += [f"{row.node}: {each['last']}" for each in row.application_failures if each["hook"] != "apply"]
         left = timedelta(seconds=row.certificate_seconds_left or 0)

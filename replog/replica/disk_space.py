@@ -41,6 +41,7 @@ from replog.types import Index, NodeId
 
 _TIGHT_BYTES: Final = 512 * MIB
 """With less surplus than this, space is measured every tick, and appends are accounted for."""
+_RETRY_TIMEOUTS: Final = 30
 _REST_FACTOR: Final = 4
 """After a snapshot that reclaims space, the next waits this many times as long as it took."""
 
@@ -89,24 +90,26 @@ class SpaceGuard:
         self._reclaim_tick = 0
         """The earliest tick for the next snapshot that reclaims space."""
         self._reclaiming_since: int | None = None
+        self._reclaimed_index: Index = 0
+        """The index of the last such snapshot, even if it failed."""
         self._hand_over_tick = 0
 
     def reason(self) -> str:
         """A message with the cause and remedy if this node's disk is low; otherwise empty."""
         if not self.is_low or self.measured is None:
             return ""
-        free_bytes = self.measured.free_bytes
+        missing_bytes = self._unit_bytes - int(self._surplus_bytes)
         return (
-            f"disk is nearly full: {free_bytes:,} bytes are free, and compaction needs "
-            f"{free_bytes + self._unit_bytes - int(self._surplus_bytes):,}; add disk space, or delete data"
+            f"disk is nearly full: compaction needs {missing_bytes:,} bytes more than the "
+            f"{self.measured.free_bytes:,} that are free; add disk space, or delete data"
         )
 
     # -- the leader -------------------------------------------------------------------------------
 
     def refusal(self, payloads: Sequence[bytes], size_bytes: int) -> ReplogError | None:
         """Why these commands, which exceed `budget_bytes`, must not be appended; or None."""
-        half_bytes = self.measured.reserve_bytes // 4 if self.measured is not None else 0
-        if size_bytes <= self._room_bytes - half_bytes and all(map(self._application.frees_space, payloads)):
+        kept_bytes = self.measured.reserve_bytes // 4 if self.measured is not None else 0
+        if size_bytes <= self._room_bytes - kept_bytes and all(map(self._application.frees_space, payloads)):
             self._room_bytes -= size_bytes
             return None
         if self.is_low and self._successor() is not None:
@@ -181,8 +184,8 @@ class SpaceGuard:
         }
         self._set_budget()
         self._hand_over()
-        if self.is_low and not was_low:
-            self._report(self.reason())
+        if self.is_low and not was_low and self.measured is not None:
+            self._report(f"the disk ran low on space, with {self.measured.free_bytes:,} bytes free.")
         if is_due:
             self._heartbeat_tick = now_ticks + self._heartbeat_ticks
         leader, term = self._core.leader, self._core.term
@@ -206,7 +209,7 @@ class SpaceGuard:
             self._surplus_bytes = self._room_bytes = math.inf
         else:
             usable_bytes = space.free_bytes + space.held_bytes
-            needed_bytes = space.reserve_bytes + self._snapshot_bytes_max(space) + 3 * self._unit_bytes
+            needed_bytes = space.reserve_bytes + self._snapshot_bytes_max(space) + 2 * self._unit_bytes
             self._surplus_bytes = usable_bytes - needed_bytes
             self._room_bytes = usable_bytes + space.preallocated_bytes - space.reserve_bytes // 4
         self.is_tight = self._surplus_bytes < _TIGHT_BYTES
@@ -238,9 +241,11 @@ class SpaceGuard:
         if self.is_low and self._application.shed():
             return
         is_worthwhile = self.is_low or space.log_bytes > space.snapshot_bytes // 4 + 2 * space.segment_bytes
-        is_allowed = self._now_ticks >= self._reclaim_tick and (snapshots.last_error is None or self.is_low)
+        # Without new entries a snapshot that did not fit is as large as before.
+        pause_ticks = _RETRY_TIMEOUTS * self._patience_ticks if applied_index == self._reclaimed_index else 0
+        is_allowed = self._now_ticks >= self._reclaim_tick + pause_ticks and (self.is_low or not snapshots.last_error)
         if is_worthwhile and is_allowed and applied_index > snapshots.index:
             if space.free_bytes < snapshot_bytes and space.held_bytes > space.reserve_bytes // 2:
                 directory.hold(space.reserve_bytes // 2)
-            self._reclaiming_since = self._now_ticks
+            self._reclaiming_since, self._reclaimed_index = self._now_ticks, applied_index
             yield from snapshots.take()

@@ -196,14 +196,13 @@ def test_the_live_table_of_up_fits_80_columns():
 def test_commands_in_the_errors_of_the_library_can_be_pasted(directory):
     errors = f"{DirectoryCopied(directory, 'n1')} {with_remedy(HardStateDamaged('gone'), directory, 'n1')}"
 
-    commands = re.findall(r"`(replog (?:moved|recover) .*?)`", errors) + re.findall(
-        r"aside \((mv .*?)\), start", errors
-    )
+    commands = re.findall(r"`(replog (?:moved|recover|reset) .*?)`", errors)
 
     assert [words_of(escape(each)) for each in commands] == [
         ["replog", "moved", directory, "--yes"],
+        ["replog", "reset", directory, "--yes"],
+        ["replog", "reset", directory, "--yes"],
         ["replog", "recover", directory],
-        ["mv", directory, f"{directory}.damaged"],
     ]
 
 

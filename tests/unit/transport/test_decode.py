@@ -27,7 +27,10 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.replica.messages import (
+    LowSpace,
     Message,
+    OutcomeQuery,
+    OutcomeReply,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
@@ -99,6 +102,9 @@ MESSAGES: list[Message] = [
     SnapshotChunk(**HEAD, meta=META, offset=0, data=b"x" * 100, checksum=5, body_checksum=1, done=True, requested=True),
     SnapshotRequest(**HEAD, snapshot_index=10),
     StateDigest(**HEAD, index=4096, digest=b"12345678"),
+    LowSpace(**HEAD),
+    OutcomeQuery(**HEAD, indexes=(3, 7)),
+    OutcomeReply(**HEAD, succeeded=(3,), failed=(4, 5), forgotten=(1,)),
     VoteReply(**HEAD, granted=False, conditional=True),
     PreVoteReply(**HEAD, granted=False, conditional=True),
 ]

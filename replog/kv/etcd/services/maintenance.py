@@ -84,6 +84,8 @@ class Maintenance:
         problems = [] if status.leader is not None else [errors.NO_LEADER[1]]
         if refusal is not None:  # operators need the status even then
             problems.append(f"etcdserver: {refusal}")
+        if status.disk_low:
+            problems.append(f"etcdserver: {status.disk_low}")
         return pb.StatusResponse(
             header=api.header(),
             version=VERSION,
