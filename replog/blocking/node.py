@@ -117,6 +117,7 @@ class Node(NodeInThread, BlockingAccess):
     readmit_member = blocking(AsyncNode.readmit_member)
     create_backup = blocking(AsyncNode.create_backup)
     take_snapshot = blocking(AsyncNode.take_snapshot)
+    scrub = blocking(AsyncNode.scrub)
     status = blocking(AsyncNode.status)
     not_ready_reason = blocking(AsyncNode.not_ready_reason)
     leader_hint = blocking(AsyncNode.leader_hint)

@@ -51,6 +51,7 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     readmit_member = threaded(Node.readmit_member)
     create_backup = threaded(Node.create_backup)
     take_snapshot = threaded(Node.take_snapshot)
+    scrub = threaded(Node.scrub)
     status = threaded(Node.status)
     not_ready_reason = threaded(Node.not_ready_reason)
     leader_hint = threaded(Node.leader_hint)

@@ -165,6 +165,13 @@ class AdminClient:
         """Make the node write a snapshot now, and return a readable summary."""
         return await self._do(methods.SNAPSHOT_TAKE, pb.SnapshotTakeRequest())
 
+    async def scrub(self) -> str:
+        """Make the node verify and repair its files now, and return a readable summary.
+
+        Raises `Unavailable` with that summary if some corruption is not repaired yet.
+        """
+        return await self._do(methods.SCRUB, pb.ScrubRequest())
+
     async def create_backup(
         self, destination: str | PurePath, *, progress: Callable[[float, int], None] | None = None
     ) -> Backup:

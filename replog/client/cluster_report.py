@@ -55,6 +55,8 @@ class NodeRow:
     removed: bool = False
     shut_out_by_epoch: int = 0
     bootstrap_pending: str = ""
+    corruption: str = ""
+    """Names the corrupt entries that the node cannot repair."""
     repairs: tuple[Mapping[str, str], ...] = ()
     """Storage repairs since the node started, each with `kind` and `text`."""
     application_failures: tuple[Mapping[str, Any], ...] = ()
@@ -184,6 +186,7 @@ def _row(node: str, best: Status, found: _Sorted) -> NodeRow:
     return NodeRow(
         **{**common, "incarnation_shown": status["incarnation"]},
         answers=True,
+        corruption=status.get("corruption", ""),
         **{
             name: status[name]
             for name in (
@@ -261,6 +264,8 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
             notes.append(f"{row.node}: removed from the membership and no longer serving: stop it, or add it again")
         elif row.member == "none":
             notes.append(f"{row.node}: running, but not a member: add it (member add-learner) or stop it")
+        if row.corruption:
+            notes.append(f"{row.node}: {row.corruption}")
         if row.bootstrap_pending:
             notes.append(f"{row.node}: {row.bootstrap_pending}")
         # A disk may run low again and again, so only the last time is shown.

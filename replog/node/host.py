@@ -367,4 +367,5 @@ class Host:
             divergences=replica.state_repair.divergences,
             commands_refused_for_disk=replica.space.refused,
             state_repairs=replica.state_repair.repaired,
+            scrubs=replica.corruption.scrubs,
         )

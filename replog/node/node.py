@@ -46,6 +46,7 @@ from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.objects import NodeObjects
 from replog.node.reading import first_query, has_newest_state, lease_read, query, read_for
+from replog.node.scrubber import ScrubReport
 from replog.node.services.interfaces import MoreServices, WaitsFor, WaitsForResults
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
@@ -605,6 +606,20 @@ class Node(ObjectAccess):
             list, timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
         )
         return taken[0]
+
+    async def scrub(self, *, timeout: float | None = None) -> ScrubReport:
+        """Verify this node's log, snapshots and hard state on the disk, and repair corruption.
+
+        Unlike the background scrub, it is not throttled. It waits up to three election timeouts for
+        the repairs. The report has `verified_bytes`, the `repairs`, and `is_healthy`, which is
+        false if one of them is still open. Raises `StorageFailed` if a file cannot be opened.
+        """
+        if timeout is not None:
+            return await within(timeout, self.scrub(), reads=True)
+        self._group.running()
+        if self._group.scrubber is None:
+            raise NodeStopped("the node has not been started")
+        return await self._group.scrubber.scrub_now()
 
     async def create_backup(
         self, destination: str | PurePath, *, progress: Callable[[float, int], None] | None = None

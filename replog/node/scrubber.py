@@ -33,18 +33,25 @@ class ScrubReport:
     is_healthy: bool = True
     """False if some corruption is not repaired yet. The node keeps trying."""
 
+    problem: str = ""
+    """Names the entries that no member has supplied so far."""
+
     def describe(self) -> str:
-        """One line per finding, after a summary."""
-        state = "not repaired yet" if not self.is_healthy else "repaired" if self.repairs else "no corruption"
-        return "\n".join([f"verified {self.verified_bytes} bytes: {state}", *(each.text for each in self.repairs)])
+        """A summary, followed by the findings."""
+        state = (
+            (self.problem or "not repaired yet")
+            if not self.is_healthy
+            else "repaired"
+            if self.repairs
+            else "no corruption"
+        )
+        return " ".join([f"verified {self.verified_bytes:,} bytes: {state}.", *(each.text for each in self.repairs)])
 
 
 class Scrubber:
     """Reads in a thread, and hands its findings to the replica."""
 
     def __init__(self, owner: Owner, threads: Executor) -> None:
-        self.passes = 0
-        """Complete passes since the start."""
         self._owner = owner
         self._threads = threads
         self._repair = owner.replica.corruption
@@ -76,7 +83,12 @@ class Scrubber:
             await asyncio.sleep(cluster.tick_ms / 1000)
         count = (journal.counts - before).total()
         repairs = tuple(journal.recent)[-count:] if count else ()
-        return ScrubReport(verified_bytes=verified_bytes, repairs=repairs, is_healthy=not self._repair.is_active)
+        return ScrubReport(
+            verified_bytes=verified_bytes,
+            repairs=repairs,
+            is_healthy=not self._repair.is_active,
+            problem=self._repair.problem,
+        )
 
     def _check_snapshots(self) -> None:
         """A transfer has failed in a way that a corrupt file would explain."""
@@ -113,7 +125,7 @@ class Scrubber:
                 self._owner.inbox.wake()
             if bytes_per_second:
                 await asyncio.sleep(size_bytes / bytes_per_second)
-        self.passes += not snapshots_only
+        self._repair.scrubs += not snapshots_only
         return total_bytes
 
 

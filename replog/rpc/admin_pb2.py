@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from replog.rpc import client_pb2 as replog_dot_rpc_dot_client__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16replog/rpc/admin.proto\x12\x0freplog.admin.v1\x1a\x17replog/rpc/client.proto\"\x0f\n\rStatusRequest\"G\n\x0bStatusReply\x12\x0c\n\x04json\x18\x01 \x01(\t\x12*\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x19.replog.client.v1.Failure\"\x0f\n\rHealthRequest\":\n\x0bHealthReply\x12\x0c\n\x04live\x18\x01 \x01(\x08\x12\r\n\x05ready\x18\x02 \x01(\x08\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\xe8\x01\n\x0cMemberChange\x12\x30\n\x04kind\x18\x01 \x01(\x0e\x32\".replog.admin.v1.MemberChange.Kind\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\x15\n\rstays_learner\x18\x04 \x01(\x08\"p\n\x04Kind\x12\x0f\n\x0bUNSPECIFIED\x10\x00\x12\x0f\n\x0b\x41\x44\x44_LEARNER\x10\x01\x12\r\n\tADD_VOTER\x10\x02\x12\x0b\n\x07PROMOTE\x10\x03\x12\n\n\x06\x44\x45MOTE\x10\x04\x12\n\n\x06REMOVE\x10\x05\x12\x12\n\x0eUPDATE_ADDRESS\x10\x06\"X\n\x17\x43hangeMembershipRequest\x12.\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x1d.replog.admin.v1.MemberChange\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"Z\n\x14ReplaceMemberRequest\x12\x10\n\x08outgoing\x18\x01 \x01(\t\x12\x10\n\x08incoming\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\r\n\x05\x66orce\x18\x04 \x01(\x08\"+\n\x19TransferLeadershipRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\"\x15\n\x13SnapshotTakeRequest\"#\n\x12\x42\x61\x63kupBeginRequest\x12\r\n\x05\x66resh\x18\x01 \x01(\x08\"m\n\x10\x42\x61\x63kupBeginReply\x12*\n\x07\x66\x61ilure\x18\x01 \x01(\x0b\x32\x19.replog.client.v1.Failure\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\x06\x12\x10\n\x08manifest\x18\x04 \x01(\x0c\"\x1f\n\x11\x42\x61\x63kupReadRequest\x12\n\n\x02id\x18\x01 \x01(\x06\"\x94\x01\n\x0f\x42\x61\x63kupReadReply\x12*\n\x07\x66\x61ilure\x18\x01 \x01(\x0b\x32\x19.replog.client.v1.Failure\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x11\n\tcontinues\x18\x03 \x01(\x08\x12\x0c\n\x04\x64one\x18\x04 \x01(\x01\x12\x11\n\tis_loaded\x18\x05 \x01(\x08\x12\x13\n\x0b\x63pu_seconds\x18\x06 \x01(\x01\"3\n\x10\x42\x61\x63kupEndRequest\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x13\n\x0bis_complete\x18\x02 \x01(\x08\"X\n\nAdminReply\x12*\n\x07\x66\x61ilure\x18\x01 \x01(\x0b\x32\x19.replog.client.v1.Failure\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\r\n\x05index\x18\x03 \x01(\x04\x32\xf1\x05\n\x05\x41\x64min\x12\x46\n\x06Status\x12\x1e.replog.admin.v1.StatusRequest\x1a\x1c.replog.admin.v1.StatusReply\x12\x46\n\x06Health\x12\x1e.replog.admin.v1.HealthRequest\x1a\x1c.replog.admin.v1.HealthReply\x12Y\n\x10\x43hangeMembership\x12(.replog.admin.v1.ChangeMembershipRequest\x1a\x1b.replog.admin.v1.AdminReply\x12S\n\rReplaceMember\x12%.replog.admin.v1.ReplaceMemberRequest\x1a\x1b.replog.admin.v1.AdminReply\x12]\n\x12TransferLeadership\x12*.replog.admin.v1.TransferLeadershipRequest\x1a\x1b.replog.admin.v1.AdminReply\x12Q\n\x0cSnapshotTake\x12$.replog.admin.v1.SnapshotTakeRequest\x1a\x1b.replog.admin.v1.AdminReply\x12U\n\x0b\x42\x61\x63kupBegin\x12#.replog.admin.v1.BackupBeginRequest\x1a!.replog.admin.v1.BackupBeginReply\x12R\n\nBackupRead\x12\".replog.admin.v1.BackupReadRequest\x1a .replog.admin.v1.BackupReadReply\x12K\n\tBackupEnd\x12!.replog.admin.v1.BackupEndRequest\x1a\x1b.replog.admin.v1.AdminReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16replog/rpc/admin.proto\x12\x0freplog.admin.v1\x1a\x17replog/rpc/client.proto\"\x0f\n\rStatusRequest\"G\n\x0bStatusReply\x12\x0c\n\x04json\x18\x01 \x01(\t\x12*\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x19.replog.client.v1.Failure\"\x0f\n\rHealthRequest\":\n\x0bHealthReply\x12\x0c\n\x04live\x18\x01 \x01(\x08\x12\r\n\x05ready\x18\x02 \x01(\x08\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\xe8\x01\n\x0cMemberChange\x12\x30\n\x04kind\x18\x01 \x01(\x0e\x32\".replog.admin.v1.MemberChange.Kind\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\x15\n\rstays_learner\x18\x04 \x01(\x08\"p\n\x04Kind\x12\x0f\n\x0bUNSPECIFIED\x10\x00\x12\x0f\n\x0b\x41\x44\x44_LEARNER\x10\x01\x12\r\n\tADD_VOTER\x10\x02\x12\x0b\n\x07PROMOTE\x10\x03\x12\n\n\x06\x44\x45MOTE\x10\x04\x12\n\n\x06REMOVE\x10\x05\x12\x12\n\x0eUPDATE_ADDRESS\x10\x06\"X\n\x17\x43hangeMembershipRequest\x12.\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x1d.replog.admin.v1.MemberChange\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"Z\n\x14ReplaceMemberRequest\x12\x10\n\x08outgoing\x18\x01 \x01(\t\x12\x10\n\x08incoming\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\r\n\x05\x66orce\x18\x04 \x01(\x08\"+\n\x19TransferLeadershipRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\"\x15\n\x13SnapshotTakeRequest\"\x0e\n\x0cScrubRequest\"#\n\x12\x42\x61\x63kupBeginRequest\x12\r\n\x05\x66resh\x18\x01 \x01(\x08\"m\n\x10\x42\x61\x63kupBeginReply\x12*\n\x07\x66\x61ilure\x18\x01 \x01(\x0b\x32\x19.replog.client.v1.Failure\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\x06\x12\x10\n\x08manifest\x18\x04 \x01(\x0c\"\x1f\n\x11\x42\x61\x63kupReadRequest\x12\n\n\x02id\x18\x01 \x01(\x06\"\x94\x01\n\x0f\x42\x61\x63kupReadReply\x12*\n\x07\x66\x61ilure\x18\x01 \x01(\x0b\x32\x19.replog.client.v1.Failure\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x11\n\tcontinues\x18\x03 \x01(\x08\x12\x0c\n\x04\x64one\x18\x04 \x01(\x01\x12\x11\n\tis_loaded\x18\x05 \x01(\x08\x12\x13\n\x0b\x63pu_seconds\x18\x06 \x01(\x01\"3\n\x10\x42\x61\x63kupEndRequest\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x13\n\x0bis_complete\x18\x02 \x01(\x08\"X\n\nAdminReply\x12*\n\x07\x66\x61ilure\x18\x01 \x01(\x0b\x32\x19.replog.client.v1.Failure\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\r\n\x05index\x18\x03 \x01(\x04\x32\xb6\x06\n\x05\x41\x64min\x12\x46\n\x06Status\x12\x1e.replog.admin.v1.StatusRequest\x1a\x1c.replog.admin.v1.StatusReply\x12\x46\n\x06Health\x12\x1e.replog.admin.v1.HealthRequest\x1a\x1c.replog.admin.v1.HealthReply\x12Y\n\x10\x43hangeMembership\x12(.replog.admin.v1.ChangeMembershipRequest\x1a\x1b.replog.admin.v1.AdminReply\x12S\n\rReplaceMember\x12%.replog.admin.v1.ReplaceMemberRequest\x1a\x1b.replog.admin.v1.AdminReply\x12]\n\x12TransferLeadership\x12*.replog.admin.v1.TransferLeadershipRequest\x1a\x1b.replog.admin.v1.AdminReply\x12Q\n\x0cSnapshotTake\x12$.replog.admin.v1.SnapshotTakeRequest\x1a\x1b.replog.admin.v1.AdminReply\x12\x43\n\x05Scrub\x12\x1d.replog.admin.v1.ScrubRequest\x1a\x1b.replog.admin.v1.AdminReply\x12U\n\x0b\x42\x61\x63kupBegin\x12#.replog.admin.v1.BackupBeginRequest\x1a!.replog.admin.v1.BackupBeginReply\x12R\n\nBackupRead\x12\".replog.admin.v1.BackupReadRequest\x1a .replog.admin.v1.BackupReadReply\x12K\n\tBackupEnd\x12!.replog.admin.v1.BackupEndRequest\x1a\x1b.replog.admin.v1.AdminReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -52,18 +52,20 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_end=695
   _globals['_SNAPSHOTTAKEREQUEST']._serialized_start=697
   _globals['_SNAPSHOTTAKEREQUEST']._serialized_end=718
-  _globals['_BACKUPBEGINREQUEST']._serialized_start=720
-  _globals['_BACKUPBEGINREQUEST']._serialized_end=755
-  _globals['_BACKUPBEGINREPLY']._serialized_start=757
-  _globals['_BACKUPBEGINREPLY']._serialized_end=866
-  _globals['_BACKUPREADREQUEST']._serialized_start=868
-  _globals['_BACKUPREADREQUEST']._serialized_end=899
-  _globals['_BACKUPREADREPLY']._serialized_start=902
-  _globals['_BACKUPREADREPLY']._serialized_end=1050
-  _globals['_BACKUPENDREQUEST']._serialized_start=1052
-  _globals['_BACKUPENDREQUEST']._serialized_end=1103
-  _globals['_ADMINREPLY']._serialized_start=1105
-  _globals['_ADMINREPLY']._serialized_end=1193
-  _globals['_ADMIN']._serialized_start=1196
-  _globals['_ADMIN']._serialized_end=1949
+  _globals['_SCRUBREQUEST']._serialized_start=720
+  _globals['_SCRUBREQUEST']._serialized_end=734
+  _globals['_BACKUPBEGINREQUEST']._serialized_start=736
+  _globals['_BACKUPBEGINREQUEST']._serialized_end=771
+  _globals['_BACKUPBEGINREPLY']._serialized_start=773
+  _globals['_BACKUPBEGINREPLY']._serialized_end=882
+  _globals['_BACKUPREADREQUEST']._serialized_start=884
+  _globals['_BACKUPREADREQUEST']._serialized_end=915
+  _globals['_BACKUPREADREPLY']._serialized_start=918
+  _globals['_BACKUPREADREPLY']._serialized_end=1066
+  _globals['_BACKUPENDREQUEST']._serialized_start=1068
+  _globals['_BACKUPENDREQUEST']._serialized_end=1119
+  _globals['_ADMINREPLY']._serialized_start=1121
+  _globals['_ADMINREPLY']._serialized_end=1209
+  _globals['_ADMIN']._serialized_start=1212
+  _globals['_ADMIN']._serialized_end=2034
 # @@protoc_insertion_point(module_scope)

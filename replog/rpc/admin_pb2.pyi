@@ -92,6 +92,10 @@ class SnapshotTakeRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class ScrubRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class BackupBeginRequest(_message.Message):
     __slots__ = ("fresh",)
     FRESH_FIELD_NUMBER: _ClassVar[int]

@@ -1,4 +1,4 @@
-"""`replog status`, `transfer-leader` and `snapshot take`, for a running cluster.
+"""`replog status`, `transfer-leader`, `scrub` and `snapshot take`, for a running cluster.
 
 Exit codes: 0 success; 1 failure (no leader, or a timeout); 2 invalid usage, or the cluster rejected
 the request and nothing was changed.
@@ -34,6 +34,7 @@ def register(root: typer.Typer) -> None:
     root.command()(status)
     root.add_typer(member)
     root.command(name="transfer-leader")(transfer_leader)
+    root.command()(scrub)
     offline.register(root, snapshot)
     root.command()(reset.reset)
     root.add_typer(snapshot)
@@ -76,6 +77,21 @@ def transfer_leader(
     )
 
 
+def scrub(
+    endpoints: Endpoints = None,
+    directory: Directory = DIRECTORY_DEFAULT,
+    certificates: ClientCertificates = None,
+    timeout: Timeout = 600.0,
+    as_json: bool = JSON_OPTION,
+) -> None:
+    """Verify the files of each endpoint now, and repair corruption from the other members.
+
+    Exits with 1 if a node does not respond, or has corruption that is not repaired yet.
+    """
+    where = find_cluster(endpoints, directory, certificates)
+    _print_each(ask(where, timeout, lambda calls: calls.at_each(AdminClient.scrub)), as_json)
+
+
 # -- snapshots -----------------------------------------------------------------------------------
 
 
@@ -93,6 +109,10 @@ def take(
         timeout,
         lambda calls: calls.at_each(AdminClient.take_snapshot),
     )
+    _print_each(answers, as_json)
+
+
+def _print_each(answers: dict[str, str | ReplogError], as_json: bool) -> None:
     for address, answer in answers.items():
         failed = isinstance(answer, ReplogError)
         if as_json:

@@ -49,6 +49,7 @@ class Counts:
     divergences: int
     state_repairs: int
     commands_refused_for_disk: int = 0
+    scrubs: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +177,13 @@ METRICS: tuple[Metric, ...] = (
         "counter",
         "Times this node replaced its diverged state with a snapshot",
         lambda _, c: c.state_repairs,
+    ),
+    Metric("replog_scrubs", "counter", "Complete scrubs of this node's log and snapshots", lambda _, c: c.scrubs),
+    Metric(
+        "replog_log_unrepairable",
+        "gauge",
+        "1 while no member supplies corrupt entries that this node needs",
+        lambda s, _: bool(s.corruption),
     ),
     Metric("replog_transport_connects", "counter", "Connections opened to peers", lambda _, c: c.connects),
     Metric(

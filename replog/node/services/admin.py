@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from replog.config import check_address, check_name
-from replog.errors import ConfigError, MalformedMessage, ReplogError
+from replog.errors import ConfigError, MalformedMessage, ReplogError, Unavailable
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall, seconds_of
 from replog.node.services.backups import BackupDownloads
@@ -61,6 +61,7 @@ class AdminService:
                 pb.TransferLeadershipRequest, self._transfer_leadership, pb.AdminReply
             ),
             methods.SNAPSHOT_TAKE: self._unary(pb.SnapshotTakeRequest, self._snapshot_take, pb.AdminReply),
+            methods.SCRUB: self._unary(pb.ScrubRequest, self._scrub, pb.AdminReply),
             methods.BACKUP_BEGIN: self._unary(pb.BackupBeginRequest, self._backups.begin, pb.BackupBeginReply),
             methods.BACKUP_READ: self._unary(pb.BackupReadRequest, self._backups.read, pb.BackupReadReply),
             methods.BACKUP_END: self._unary(pb.BackupEndRequest, self._backups.end, pb.AdminReply),
@@ -172,6 +173,12 @@ class AdminService:
         await self._node.transfer_leadership(request.target or None, timeout=timeout)
         leader = self._node.status().leader
         return pb.AdminReply(message=f"leadership was transferred{f'; the leader is {leader}' if leader else ''}")
+
+    async def _scrub(self, _request: pb.ScrubRequest, timeout: float | None) -> Message:
+        report = await self._node.scrub(timeout=timeout)
+        if not report.is_healthy:
+            raise Unavailable(report.describe())
+        return pb.AdminReply(message=report.describe())
 
     async def _snapshot_take(self, _request: pb.SnapshotTakeRequest, timeout: float | None) -> Message:
         meta = await self._node.take_snapshot(timeout=timeout)

@@ -11,6 +11,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
 from replog.node.event_log import Observations
+from replog.node.scrubber import ScrubReport
 from replog.raft.rules.membership import MembershipChange
 from replog.security.audit import AuditLog
 from replog.statemachine import QueryWaiters
@@ -136,6 +137,8 @@ class ServedForOperators(Served, Protocol):
     async def transfer_leadership(self, target: NodeId | None = None, *, timeout: float | None = None) -> None: ...
 
     async def take_snapshot(self, *, timeout: float | None = None) -> SnapshotMeta | None: ...
+
+    async def scrub(self, *, timeout: float | None = None) -> ScrubReport: ...
 
     def _export_backup(self, *, fresh: bool) -> AbstractAsyncContextManager[Export]: ...
 

@@ -57,6 +57,7 @@ NEEDS: Final[Mapping[str, Need]] = {
     admin_method(methods.REPLACE_MEMBER): Role.ADMIN,
     admin_method(methods.TRANSFER_LEADERSHIP): Role.ADMIN,
     admin_method(methods.SNAPSHOT_TAKE): Role.ADMIN,
+    admin_method(methods.SCRUB): Role.ADMIN,
     admin_method(methods.BACKUP_BEGIN): Role.ADMIN,
     admin_method(methods.BACKUP_READ): Role.ADMIN,
     admin_method(methods.BACKUP_END): Role.ADMIN,

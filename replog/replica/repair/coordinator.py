@@ -60,6 +60,8 @@ class CorruptionRepair:
         """`run` has work to do."""
         self.problem = ""
         """Names the entries that cannot be repaired; empty if there are none."""
+        self.scrubs = 0
+        """The number of complete scrubs since the start."""
         self._node_id = node_id
         self._core = core
         self._snapshots = snapshots
