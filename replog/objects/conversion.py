@@ -66,7 +66,7 @@ def _unchanged(raw: Raw) -> Raw:
 
 def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert]) -> Convert | None:
     """Returns None if there is nothing to convert. Without `old`, the conversion is an upgrade."""
-    if old is not None and (shape == old or old[0] == "Any"):
+    if old is not None and (old[0] == "Any" or (shape == old and not _is_recursive(shape))):
         return None
     choices: list[tuple[Shape, Convert]] = []
     for each in members(shape):
@@ -81,10 +81,17 @@ def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert
     def choose(raw: Raw) -> Raw:
         for each, convert in choices:
             if _is_instance(raw, each):
-                return convert(raw)
-        return convert_content(raw, choose) or raw  # or another alternative, or a value that the decoder will reject
+                raw = convert(raw)  # at most one alternative changes it
+        return convert_content(raw, choose) or raw
 
     return choose
+
+
+def _is_recursive(shape: Shape) -> bool:
+    """Whether `shape` refers to an enclosing record, which may have changed."""
+    word, _, *parts = shape
+    inside = [each[2] for each in parts] if word in RECORDS else [] if word == "Literal" else parts
+    return word == "Same" or any(map(_is_recursive, inside))
 
 
 def _is_instance(raw: Raw, shape: Shape) -> bool:

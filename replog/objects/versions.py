@@ -36,7 +36,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replog.objects.schema import ObjectSchema, Schema, accepts, bare, names_in
+from replog.objects.schema import ObjectSchema, Schema, accepts, bare, differences, names_in
 from replog.objects.shapes import Command, Shape
 
 Tag = str
@@ -168,6 +168,8 @@ class Versions(msgspec.Struct, omit_defaults=True):
         self._record_parameters()
         agreed = agreed_objects(schemas) if is_complete else {}
         settled = {name for name, each in agreed.items() if self._record(name, each, may_migrate=name in migrate)}
+        if is_complete:
+            self._record_oldest()
         offered = {tag: command for known in self.announced.values() for tag, command in known.items()}
         commands = [
             (tag, command)
@@ -211,6 +213,18 @@ class Versions(msgspec.Struct, omit_defaults=True):
         self.state_versions[name] = agreed.version
         return True
 
+    def _record_oldest(self) -> None:
+        """If the first schemas arrive during an upgrade, record the one that all can read."""
+        for node, schema in self.schemas.items():
+            for name, each in schema.objects.items():
+                stored = None if self._is_recorded(name) else self.stored([name])
+                if stored is None or stored.version != each.version:
+                    continue
+                has_commands = all(tag in self.announced[node] for tag, _ in self.commands() if object_of(tag) == name)
+                if has_commands and all(_succeeds(other, name, each) for other in self.schemas.values()):
+                    self.recorded[name] = Record(bare(each.state), {})
+                    self.state_versions[name] = each.version
+
     def _is_recorded(self, name: str) -> bool:
         """Whether the object is recorded under any name that a member has for it."""
         owners = [schema.objects[now] for schema in self.schemas.values() if (now := schema.object_name(name))]
@@ -250,6 +264,14 @@ class Versions(msgspec.Struct, omit_defaults=True):
     def objects(self) -> set[str]:
         """The names of all objects that a member has."""
         return {object_of(tag) for known in self.announced.values() for tag in known}
+
+
+def _succeeds(schema: Schema, name: str, old: ObjectSchema) -> bool:
+    """Whether `schema` can take over the object `name` from `old`."""
+    new = schema.objects.get(schema.object_name(name) or "")
+    if new is None or new.version != old.version:
+        return new is not None and new.version > old.version
+    return not any(each.is_fatal for each in differences(bare(old.state), new.state, name))
 
 
 def agreed_objects(schemas: Sequence[Schema]) -> dict[str, ObjectSchema]:
