@@ -15,6 +15,7 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership, decode_recovery
+from replog.errors import UnknownCall
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
 from replog.replica.guards.state_digest import StateDigests
@@ -226,7 +227,9 @@ class Applier:
         for index, result in enumerate(results, first):
             if isinstance(result, CommandError):
                 self.sessions.without_effect.add(index)
-                self.new_failures.append(index)
+                # Code that has removed an object skips calls that succeeded on the other nodes.
+                if result.kind != UnknownCall.__name__:
+                    self.new_failures.append(index)
 
     def _apply_internal(self, index: Index, term: Term, kind: int, payload: bytes) -> None:
         """Apply an entry that is not a command."""
