@@ -169,6 +169,10 @@ def type_of(shape: Shape) -> Any:
         found = _SIMPLE[word]
     elif word == "Union":
         found = Union[tuple(map(type_of, parts))]  # noqa: UP007 - they are known at run time only
+    elif (
+        word == "Literal" and parts and all(type(each) is int and each > 0 and each.bit_count() == 1 for each in parts)
+    ):
+        found = Annotated[int, msgspec.Meta(ge=0)]  # it may be a `Flag`, whose combinations are not listed
     elif word == "Literal":
         found = Literal[tuple(parts)]
     elif word == "Tuple":

@@ -1,5 +1,6 @@
 """Upgrades of an application: every node has the same state, or refuses to run and says why."""
 
+import enum
 import functools
 from dataclasses import dataclass
 from random import Random
@@ -389,3 +390,30 @@ async def test_an_added_object_starts_at_the_same_index_everywhere():
         await client.call(Queue[str]().put, "hello")
 
         assert (await fleet.state())["Ticks"]["ticks"] > 0
+
+
+@virtual
+async def test_an_old_call_may_contain_any_combination_of_flags():
+    class Right(enum.Flag):
+        READ = 1
+        WRITE = 2
+
+    class Rights(replog.Replicated):
+        def __init__(self) -> None:
+            self.granted: list[Right] = []
+
+        @replog.command
+        def grant(self, right: Right) -> None:
+            self.granted.append(right)
+
+    class NotedRights(Rights):
+        @replog.command
+        def grant(self, right: Right, note: str = "") -> None:
+            self.granted.append(right)
+
+    async with Fleet(Rights, count=1) as fleet:
+        for right in (Right.READ | Right.WRITE, Right(0)):
+            await fleet.nodes["n1"].call(Rights().grant, right)
+        await fleet.deploy(named_as("Rights", NotedRights))
+
+        assert await fleet.state() == {"Rights": {"granted": [Right.READ | Right.WRITE, Right(0)]}}
