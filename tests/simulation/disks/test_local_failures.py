@@ -9,9 +9,9 @@ import pytest
 import replog
 from replog import CommandFailed, LocalFailure, NodeStopped, OutcomeUnknown
 from replog.testing.mutants.planting import Edit, Mutant, planted
-from replog.testing.shell import run
+from replog.testing.shell import VirtualCluster, run
 from replog.types import CommandError
-from tests.simulation.disks.support import Pairs, cluster_of, local_failure, repairs, until, virtual, whole
+from tests.simulation.disks.support import FAST, Pairs, cluster_of, local_failure, repairs, until, virtual, whole
 
 
 class Batching(Pairs):
@@ -117,6 +117,31 @@ async def an_unreported_error_is_found_after_a_restart(is_durable=True):
 @pytest.mark.parametrize("is_durable", [True, False])
 def test_an_ordinary_error_on_one_node_is_repaired_after_its_restart(is_durable):
     run(an_unreported_error_is_found_after_a_restart(is_durable), seed=1)
+
+
+class Digesting(Durable):
+    def state_digest(self):
+        return repr(sorted(self.pairs)).encode()
+
+
+@virtual
+async def test_a_node_that_restarts_before_its_repair_still_knows_that_it_has_diverged():
+    stored, options = {}, {**FAST, "state_digest_entries": 16}
+    async with VirtualCluster(lambda: Digesting({}, stored), cluster_options=options) as cluster:
+        leader, victim, _ = await whole(cluster)
+        node = cluster.nodes[victim]
+        node.state_machine.pairs["stray"] = "1"
+        for name in cluster.names:
+            cluster.nodes[name].state_machine.snapshot = None  # so that no repair can finish yet
+        await cluster.nodes[leader].propose_many([b"k=1"] * 32)
+        await until(lambda: node.status().diverged_since, "the divergence is found")
+        await cluster.stop(victim)
+        for other in cluster.nodes.values():
+            del other.state_machine.snapshot
+        await cluster.start(victim)
+        assert "diverged" in cluster.nodes[victim].not_ready_reason()
+        await whole(cluster)
+        assert cluster.nodes[victim].state_machine.pairs == {"k": "1"}
 
 
 @virtual

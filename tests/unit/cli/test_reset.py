@@ -1,0 +1,69 @@
+"""`replog reset` empties a data directory without renaming or removing it."""
+
+from __future__ import annotations
+
+import errno
+import json
+from pathlib import Path
+
+import pytest
+
+from replog.config import TEST_MIN, ClusterConfig, NodeConfig
+from replog.storage.data_directory import DiskStorage
+
+
+def open_storage(directory):
+    return DiskStorage.open_for(ClusterConfig(), NodeConfig(node_id="n1", data_dir=directory, **TEST_MIN))
+
+
+def incarnation_of(directory):
+    storage = open_storage(directory)
+    storage.close()
+    return storage.recovered.incarnation
+
+
+@pytest.fixture
+def reset(replog):
+    def call(directory, *options):
+        done = replog("reset", directory, "--json", *options)
+        return json.loads(done.out) if done.code == 0 else done.err
+
+    return call
+
+
+def test_it_needs_confirmation_and_keeps_the_old_files_and_foreign_ones(tmp_path, reset):
+    before = incarnation_of(tmp_path)
+    (tmp_path / "lost+found").mkdir()
+    assert not reset(tmp_path)["executed"]
+    assert incarnation_of(tmp_path) == before
+    for number in (1, 2):
+        assert reset(tmp_path, "--yes")["kept_in"] == str(tmp_path / f"discarded-{number}")
+        assert not reset(tmp_path, "--yes")["executed"]
+        assert incarnation_of(tmp_path) != before
+    assert (tmp_path / "lost+found").is_dir()
+    assert incarnation_of(tmp_path / "discarded-1") == before
+
+
+def test_it_deletes_on_request_and_leaves_a_mounted_subdirectory_in_place(tmp_path, reset, monkeypatch):
+    def busy(path):
+        raise OSError(errno.EBUSY, "busy", str(path))
+
+    before = incarnation_of(tmp_path)
+    monkeypatch.setattr(Path, "rmdir", busy)
+    assert reset(tmp_path, "--yes", "--delete") == {"executed": True, "kept_in": None}
+    assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == ["lock"]
+    assert incarnation_of(tmp_path) != before
+
+
+def test_it_refuses_a_running_node(tmp_path, reset):
+    storage = open_storage(tmp_path)
+    assert "locked by process" in reset(tmp_path, "--yes")
+    storage.close()
+
+
+def test_it_refuses_another_kind_of_directory(tmp_path, reset):
+    (tmp_path / "snapshots").mkdir()
+    (tmp_path / "snapshots" / "holiday.jpg").touch()
+    for directory in (tmp_path, tmp_path / "missing"):
+        assert "the data directory of a node" in reset(directory, "--yes", "--delete")
+    assert (tmp_path / "snapshots" / "holiday.jpg").exists()
