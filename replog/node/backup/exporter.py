@@ -58,8 +58,9 @@ class Exporter:
         `fresh` takes a new snapshot, which needs no log. Otherwise the latest one is used, which
         costs the node far less. Raises `Unavailable`, `NodeStopped` or a `StorageError`.
         """
-        await self._group.read_barrier()
         gate = self._group.running().gate
+        gate.admit()
+        await self._group.read_barrier()
         await gate.enter()
         try:
             meta, checksum, body = await self._open_snapshot(fresh=fresh)
