@@ -18,6 +18,8 @@ from rich.console import RenderableType
 from rich.live import Live
 from rich.table import Table
 
+from replog.backup.location import parse_location
+from replog.backup.store import open_store
 from replog.cli import values
 from replog.cli.backup_restore import Force, ToIndex, ToTime, plan_of, restore_local_nodes
 from replog.cli.options import NODES_DEFAULT, Directory
@@ -77,6 +79,15 @@ def up(
         str,
         typer.Option("--app", metavar="MODULE:CLASS", parser=values.word, help="Like MACHINE, separated by commas."),
     ] = "kv",
+    backup_to: Annotated[
+        str,
+        typer.Option(
+            "--backup-to",
+            metavar="LOCATION",
+            help="Folder or s3://BUCKET/PREFIX for continuous backup during this run.",
+            show_default=False,
+        ),
+    ] = "",
     restore: Annotated[
         str | None,
         typer.Option(
@@ -102,9 +113,14 @@ def up(
         check_machine("MACHINE", app := ",".join(machine))
     if restore is None and (to_index is not None or to_time is not None or force):
         raise typer.BadParameter("--to-index, --to-time and --force need --restore")
+    if backup_to:
+        open_store(parse_location("--backup-to", backup_to))  # report a mistake once, and not from each node
     plan = plan_of(restore, to_index, to_time) if restore is not None else None
     with keeping_owner(directory), asyncio.Runner(loop_factory=loop_factory()) as runner:
-        raise typer.Exit(runner.run(run_up(directory, nodes, port, insecure=insecure, app=app, plan=plan, force=force)))
+        running = run_up(
+            directory, nodes, port, insecure=insecure, app=app, plan=plan, force=force, backup_to=backup_to
+        )
+        raise typer.Exit(runner.run(running))
 
 
 async def run_up(
@@ -116,6 +132,7 @@ async def run_up(
     app: str = "kv",
     plan: RestorePlan | None = None,
     force: bool = False,
+    backup_to: str = "",
 ) -> int:
     """Run the cluster in `directory` until SIGINT or SIGTERM, and return the exit code.
 
@@ -144,6 +161,8 @@ async def run_up(
                 change_app(local, app)
         if plan is not None:
             restore_local_nodes(plan, [local.config_path for local in cluster.nodes.values()], force=force)
+        if backup_to:
+            cluster.command += (f"--backup-to={backup_to}",)
         return await _run(cluster, directory)
 
 

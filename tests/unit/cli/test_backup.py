@@ -59,3 +59,10 @@ def test_a_location_without_a_backup_is_an_error(replog, command, tmp_path):
 
     assert (shown.code, shown.out) == (1, "")
     assert "no backup found" in shown.err
+
+
+def test_up_refuses_an_invalid_location_before_it_writes_anything(replog, tmp_path):
+    refused = replog("up", "--dir", tmp_path / "cluster", "--backup-to", "gs://bucket")
+
+    assert (refused.code, "--backup-to" in refused.err) == (2, True)
+    assert not (tmp_path / "cluster").exists()
