@@ -172,7 +172,7 @@ class Application:
 
     def _result(self, index: Index, result: Any) -> Result:
         """What `apply` returned in place of bytes, as bytes or as an error."""
-        if type(result) is CommandError and isinstance(result.cause, LocalFailure):
+        if issubclass(type(result), CommandError) and isinstance(result.cause, LocalFailure):
             raise result.cause
         try:
             if isinstance(result, CommandError):
