@@ -97,7 +97,10 @@ def test_existing_data_is_replaced_only_by_force_and_never_under_a_running_node(
         restore(files, force=True)
     running.close()
 
+    for name in ("applied", "addresses", "suspects"):
+        files.create(f"data/{name}").close()
     restore(files, force=True)
+    assert not {"data/applied", "data/addresses", "data/suspects"} & files.files().keys()
     assert state_of(files) == RESTORED
     assert files.files()["data/audit.log"] == b"kept"
 
