@@ -65,7 +65,7 @@ def refusal(scene, node, peer):
 @pytest.mark.parametrize("seed", range(3))
 def test_nodes_that_are_restored_at_different_times_agree_on_one_revision(seed):
     async def main():
-        async with Scene("store") as scene:
+        async with Scene("store", auto_readmit=True) as scene:
             history = await back_up(scene)
             lost = await put(scene, b"lost")
             first, second, late = scene.cluster.names[seed:] + scene.cluster.names[:seed]
@@ -85,7 +85,7 @@ def test_nodes_that_are_restored_at_different_times_agree_on_one_revision(seed):
 
 def test_no_node_serves_the_revision_of_the_backup():
     async def main():
-        async with Scene("store") as scene:
+        async with Scene("store", auto_readmit=True) as scene:
             history = await back_up(scene)
             lost = await put(scene)
             await scene.cluster.stop()
@@ -104,7 +104,7 @@ def test_no_node_serves_the_revision_of_the_backup():
 
 def test_each_restore_of_one_backup_has_higher_revisions_and_another_etcd_cluster_id():
     async def main():
-        async with Scene("store") as scene:
+        async with Scene("store", auto_readmit=True) as scene:
             history, revisions, ids = await back_up(scene), [], []
             for again in (True, True, False):
                 revisions += [await put(scene) for _ in range(3)]
@@ -123,7 +123,7 @@ def test_each_restore_of_one_backup_has_higher_revisions_and_another_etcd_cluste
 @pytest.mark.parametrize("was_restored", [False, True])
 def test_an_old_member_with_the_same_name_and_address_is_kept_out(was_restored):
     async def main():
-        async with Scene("store") as scene:
+        async with Scene("store", auto_readmit=True) as scene:
             history = await back_up(scene)
             if was_restored:  # from the same backup, so it has the same origin
                 await restore(scene, history)
@@ -148,7 +148,7 @@ def test_an_old_member_with_the_same_name_and_address_is_kept_out(was_restored):
 
 def test_a_member_that_is_restored_again_rejoins_with_the_state_of_the_others():
     async def main():
-        async with Scene("store") as scene:
+        async with Scene("store", auto_readmit=True) as scene:
             history = await back_up(scene)
             await restore(scene, history)
             await converged(scene)
@@ -164,7 +164,7 @@ def test_a_member_that_is_restored_again_rejoins_with_the_state_of_the_others():
 
 def test_a_node_that_is_restored_to_another_point_is_refused():
     async def main():
-        async with Scene("store") as scene:
+        async with Scene("store", auto_readmit=True) as scene:
             history = await back_up(scene)
             await scene.cluster.stop()
             await restore(scene, history, "n3")
@@ -182,7 +182,7 @@ def test_a_node_that_is_restored_to_another_point_is_refused():
 
 def test_a_smaller_cluster_never_dials_the_old_members_and_can_grow_and_recover():
     async def main():
-        async with Scene("store") as scene:
+        async with Scene("store", auto_readmit=True) as scene:
             cluster = scene.cluster
             history = await back_up(scene)
             await cluster.stop()
@@ -212,7 +212,7 @@ def test_a_smaller_cluster_never_dials_the_old_members_and_can_grow_and_recover(
 
 def test_a_watch_ends_with_an_error():
     async def main():
-        async with Scene("store") as scene, KeyValueClient(scene.cluster.client()) as store:
+        async with Scene("store", auto_readmit=True) as scene, KeyValueClient(scene.cluster.client()) as store:
             history = await back_up(scene)
             watch = store.watch(KEY, since=await put(scene))
             await anext(watch)
@@ -249,7 +249,7 @@ def test_fencing_tokens_rise_and_a_subscription_ends_at_each_restore():
 
 def test_a_command_in_flight_ends_with_its_session_and_is_not_applied_again():
     async def main():
-        async with Scene("store") as scene, scene.cluster.client(timeout=60) as client:
+        async with Scene("store", auto_readmit=True) as scene, scene.cluster.client(timeout=60) as client:
             with scene.cluster.machine("client"):
                 await client.propose(encode_put(KEY, b"first"))
                 history = await back_up(scene)
@@ -274,7 +274,7 @@ def test_a_command_in_flight_ends_with_its_session_and_is_not_applied_again():
 
 def test_a_client_that_has_seen_a_later_cluster_time_can_write():
     async def main():
-        async with Scene("store") as scene, scene.cluster.client() as client:
+        async with Scene("store", auto_readmit=True) as scene, scene.cluster.client() as client:
             history = await back_up(scene)
             client._attempts._sessions.cluster_time = 3_600_000  # as the old cluster reported an hour later
 
