@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import PurePath
-from typing import Final
+from typing import Any, Final
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.compat import settings as old_settings
@@ -29,6 +29,8 @@ _LENGTH_ENCODINGS = ("uint16", "uint32", "uint64", "uvarint")
 _CHECKSUM_TYPES = ("crc32", "crc64")
 _SYNC_MODES = ("adaptive", "inline", "thread")
 VOTERS_MAX: Final = 7
+_LEASE_MS_MAX: Final = 10_000
+"""Bounds leases, and so the wait after a restart that shortens the election timeout."""
 
 
 def check_name(field_name: str, value: object) -> None:
@@ -109,7 +111,11 @@ class CertificateFiles:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterConfig:
-    """Settings that must be identical on all nodes. Peers compare them in every handshake."""
+    """Settings that all nodes share. Peers compare them in every handshake.
+
+    The timers, `lease_drift_percent`, `state_digest_entries` and `entry_bytes_max` (below 16 MiB)
+    can be changed by restarting one node at a time. Peers refuse a node that differs in any other.
+    """
 
     cluster_id: str = "replog"
     """Name of the cluster. Nodes and clients that name another cluster are refused."""
@@ -179,6 +185,23 @@ class ClusterConfig:
     def fingerprint(self) -> str:
         """The settings that peers compare, except `initial_members`, as `name=value` pairs."""
         return " ".join(f"{name}={getattr(self, name)}" for name in _AGREED)
+
+    @classmethod
+    def from_fingerprint(cls, fingerprint: str) -> ClusterConfig | None:
+        """The settings that have this fingerprint; None if it is invalid or has unknown ones."""
+        pairs = dict(pair.partition("=")[::2] for pair in fingerprint.split(" "))
+        if tuple(pairs) != _AGREED:
+            return None
+        try:
+            values: dict[str, Any] = {name: int(text) if text.isdecimal() else text for name, text in pairs.items()}
+            return cls(**values)
+        except (ConfigError, ValueError):
+            return None
+
+    @property
+    def lease_promise_ms(self) -> int:
+        """For how long after a heartbeat a leader may rely on this node not to vote."""
+        return min(self.election_timeout_ticks_min * self.tick_ms, _LEASE_MS_MAX)
 
     def members_fingerprint(self) -> str:
         """`initial_members` as `name=value` pairs. Peers must agree on it unless one has none."""

@@ -9,7 +9,7 @@ from typing import Final
 from prometheus_client import CollectorRegistry
 
 from replog.compat import format_1_peers, http_address
-from replog.config import ClusterConfig, NodeConfig
+from replog.config import ClusterConfig, NodeConfig, first_difference
 from replog.errors import ConfigError, NodeStopped
 from replog.net.certificates import Certificates
 from replog.net.grpc import GrpcMethods, UnaryCall
@@ -110,6 +110,7 @@ class Host:
             required_version=replica.announcer.required_version,
             supported_version=replica.announcer.supported_version,
             on_version_seen=replica.announcer.version_seen,
+            on_settings_seen=self._settings_seen,
             on_disconnected=replica.announcer.disconnected,
             joining=lambda: replica.core.last_index == 0,
             expected_incarnation=replica.incarnations.expected,
@@ -278,6 +279,21 @@ class Host:
 
     def _renumbered(self, incarnation: int) -> None:
         self.identity.incarnation = incarnation
+
+    def _settings_seen(self, node: NodeId, theirs: ClusterConfig) -> None:
+        settings, ours = self._replica.peer_settings, self._node.cluster
+        was_different = node in settings.differing
+        settings.seen(node, theirs)
+        if not was_different and theirs.fingerprint() != ours.fingerprint():
+            name, found, own = first_difference("settings", theirs.fingerprint(), ours.fingerprint())
+            logger.warning(
+                "%s: %s has %s = %s, and this node has %s; that is expected only during a rolling restart",
+                self._node.config.node_id,
+                node,
+                name,
+                found,
+                own,
+            )
 
     def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
         """Warn once about a different state machine. Do not refuse it: it may be a renamed

@@ -265,6 +265,17 @@ class RaftCore:
         else:
             read_index.ask(s, context)
 
+    def limit_lease(self, ticks: int) -> None:
+        """Hold no lease for longer than this, because a voter has a shorter election timeout."""
+        self._s.lease_ticks_max = min(self._s.lease_ticks_max, ticks)
+
+    def abstain(self, ticks: int) -> None:
+        """Neither vote nor campaign for this long, except in a leadership transfer.
+
+        Call it after a restart with a shorter election timeout, which a lease may outlast.
+        """
+        self._s.abstains_until = self._s.ticks + ticks
+
     def take_leases_on_demand(self) -> None:
         """From now on, hold a lease only for an election timeout after each lease read.
 

@@ -50,6 +50,7 @@ class State:
 
     __slots__ = (
         "_process_run",
+        "abstains_until",
         "after_sync",
         "applying_index",
         "before_sync",
@@ -76,6 +77,7 @@ class State:
         "leaderless_ticks",
         "lease_round",
         "lease_ticks_left",
+        "lease_ticks_max",
         "leases_on_demand",
         "log",
         "lost",
@@ -184,6 +186,10 @@ class State:
         """The part of `quiet_ticks_left` on which a lease may depend, and which is never cut."""
         self.lease_round: tuple[Term, int] = (0, 0)
         """The newest (term, heartbeat round) for which this process has promised a lease."""
+        self.lease_ticks_max = config.election_timeout_ticks_min
+        """See `RaftCore.limit_lease`."""
+        self.abstains_until = 0
+        """See `RaftCore.abstain`. It is compared with `ticks`."""
         self.leases_on_demand = False
         """See `RaftCore.take_leases_on_demand`."""
         self.failover: Failover | None = None

@@ -59,6 +59,7 @@ from replog.replica.members import Members
 from replog.replica.messages import REPLICA_MESSAGES
 from replog.replica.outcomes import Outcomes
 from replog.replica.peer_messages import PeerMessages
+from replog.replica.peer_settings import PeerSettings
 from replog.replica.pending.reads import PendingReads
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
@@ -122,6 +123,7 @@ class Replica:
         self.incarnations = Incarnations(self.core, config.node.node_id, found.incarnation, recovered)
         self.process_runs = ProcessRuns(self.core, found, tick_ms=config.cluster.tick_ms)
         digests = StateDigests(config.node.node_id, applied_index, interval_entries=config.cluster.state_digest_entries)
+        self.peer_settings = PeerSettings(config.cluster, self.core, found, digests)
         self._clock = Clock(newest_time(storage), self.application.sessions.time, grace_ms=grace_ms(config.cluster))
         self._grace_ticks = grace_ms(config.cluster) // config.cluster.tick_ms
         self._read_floor = ReadFloor(self.core, found, config.cluster)
@@ -466,6 +468,7 @@ class Replica:
             yield from self._restorer.restore(self.snapshots.meta)
         self.corruption.tick()
         self.process_runs.tick(now_ticks)
+        yield from self.peer_settings.tick(now_ticks)
         self.core.fresh_tick(self.applied_index)  # prunes completed rounds
         if not self._wants_commits:
             self._entries.release(min(self.applied_index, self.core.replicated_index))

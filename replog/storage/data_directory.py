@@ -143,6 +143,7 @@ class DiskStorage:
             run=stored.run,
             met=stored.met,
             cluster_version=stored.cluster_version,
+            lease_promise_ms=stored.lease_promise_ms,
             applied=mark,
             salvaged_upto=max([0, *(each.plan.possible.index for each in salvages)]),
             moved_addresses=opened.moved_addresses,
@@ -266,7 +267,7 @@ class DiskStorage:
                 or write.is_restored
             ):
                 self._persist_rare(write)
-            elif write.met or write.record_durable_index:
+            elif write.met or write.record_durable_index or write.lease_promise_ms:
                 self._persist_note(write)
             if write.frames:
                 self._append(write)

@@ -12,7 +12,8 @@
     | CRC-32 of all preceding bytes u32 |                     end of file
 
 From cluster version 4 on, the file holds that record twice, so that one corrupt sector loses
-nothing. Each is padded with zeros before its checksum to a whole number of sectors::
+nothing. Each also has `lease promise u32` after `met`, and is padded with zeros before its checksum
+to a whole number of sectors::
 
     | record | record | CRC-32 of both u32 |
 
@@ -61,10 +62,11 @@ _BEGINNING: Final = struct.Struct("<4sH")
 _FIXED: Final = struct.Struct("<4sHHQQQQQQQQQQ")
 _KEY: Final = struct.Struct("<I")
 _MET: Final = struct.Struct("<QQI")
+_LEASE: Final = struct.Struct("<I")
 _CHECK: Final = struct.Struct("<I")
 _FILE_BYTES_MIN: Final = _FIXED.size + 1 + 3 + 1 + _CHECK.size
 _FILE_BYTES_MAX: Final = _FILE_BYTES_MIN + KEYS_MAX * _KEY.size + 3 * 255 + MET_MAX * (256 + _MET.size)
-_RECORD_BYTES_MAX: Final = _FILE_BYTES_MAX + SECTOR_BYTES
+_RECORD_BYTES_MAX: Final = _FILE_BYTES_MAX + _LEASE.size + SECTOR_BYTES
 _READ_BYTES_MAX: Final = 1 << 20
 """The file of a newer release may be longer than `_FILE_BYTES_MAX`."""
 
@@ -93,6 +95,8 @@ class StoredHardState:
     """The latest known run of each peer."""
     cluster_version: int = VERSION_2
     """No entry or snapshot in the directory has a higher one. Raised before either is written."""
+    lease_promise_ms: int = 0
+    """No run has an outstanding promise that is longer (`replog.replica.peer_settings`)."""
     is_copy: bool = field(default=False, compare=False)
     """Whether the file that was loaded is a copy of the one that was stored."""
     corruption: str = field(default="", compare=False)
@@ -124,6 +128,7 @@ def encode(state: StoredHardState, number: int = 0) -> bytes:
     head = fixed + keys + b"".join(texts) + bytes((len(met),)) + b"".join(met)
     if state.cluster_version < VERSION_4:
         return _with_checksum(head)
+    head += _LEASE.pack(state.lease_promise_ms)
     return _with_checksum(2 * _with_checksum(head + bytes(-(len(head) + _CHECK.size) % SECTOR_BYTES)))
 
 
@@ -212,6 +217,8 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         for _ in range(fields.byte()):
             node, (its_incarnation, its_run, its_key) = fields.text(), fields.numbers(_MET)
             met.append(PeerRun(node, its_incarnation, Run(its_run, (its_key,))))
+        has_lease = cluster_version >= VERSION_4 and fields.position < len(data) - _CHECK.size
+        (lease_promise_ms,) = fields.numbers(_LEASE) if has_lease else (0,)
     except (IndexError, struct.error):
         raise HardStateDamaged(f"{path}: a field extends past the end of the file") from None
     padding = data[fields.position : -_CHECK.size]
@@ -237,6 +244,7 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         run=Run(run, keys),
         met=tuple(met),
         cluster_version=cluster_version or VERSION_2,
+        lease_promise_ms=lease_promise_ms,
         is_copy=number > 1 and stored_number > 1 and number != stored_number,
     )
 
@@ -308,6 +316,8 @@ def changed(state: StoredHardState, write: Write, last_index: Index) -> StoredHa
         state = remember(state, write.met)
     if write.record_durable_index:
         state = replace(state, durable_index=last_index)
+    if write.lease_promise_ms:
+        state = replace(state, lease_promise_ms=write.lease_promise_ms)
     if write.install is not None:
         meta = write.install
         state = replace(state, installing=(meta.index, meta.term), durable_index=min(state.durable_index, meta.index))

@@ -77,6 +77,8 @@ class Recovered:
     """The latest known run of each peer."""
     cluster_version: int = VERSION_2
     """The highest one that an entry or snapshot here has had. It rises while this is open."""
+    lease_promise_ms: int = 0
+    """The longest lease that this run or an earlier one may have promised; 0 if unknown."""
     applied: AppliedMark | None = None
     """The last `Write.applied` that has survived. It is final only if the previous run wrote it."""
     moved_addresses: Mapping[NodeId, str] = field(default_factory=dict)
@@ -103,6 +105,8 @@ class Write(Struct, frozen=True, kw_only=True):
     """Newer runs of peers to record."""
     record_durable_index: bool = False
     """Record the log's current end in the hard state, so that a later loss is detected."""
+    lease_promise_ms: int = 0
+    """Lower `Recovered.lease_promise_ms` to this, for the next start."""
     is_restored: bool = False
     """Peers know of votes or entries that this directory lacks, so it needs a new incarnation."""
     mend: Mend | None = None

@@ -305,6 +305,7 @@ def _begin_run(
     """
     before = stored
     stored = hard_state_file.next_run(stored, draw_run_key())
+    stored = replace(stored, lease_promise_ms=max(stored.lease_promise_ms, cluster.lease_promise_ms))
     member = membership.members.get(stored.node_id) if membership is not None else None
     voters = membership.all_voters if membership is not None else frozenset(cluster.initial_members)
     if stored.is_copy and voters == {stored.node_id}:
@@ -321,7 +322,7 @@ def _begin_run(
         if stored.incarnation != before.incarnation:
             raise
         # The node can still serve reads, and resumes when space is freed. Reuse the last run.
-        return before
+        return replace(before, lease_promise_ms=stored.lease_promise_ms)
     return stored
 
 

@@ -11,6 +11,9 @@ id. It is also refused if it may have forgotten what it promised:
 - Epoch: the cluster was recovered from quorum loss under a higher epoch, which fences nodes of
   the older one. A node without a log (`joining`) belongs to no epoch.
 
+From cluster version 4 on, peers may differ in the shared settings that do not affect the format or
+the size limits of messages, so that a rolling restart can change them.
+
 The initial membership only keeps unrelated clusters apart. It is not compared for a peer that has a
 log and its recorded incarnation, so operators may edit `initial_members` later.
 
@@ -27,13 +30,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_2
-from replog.config import check_address, first_difference
+from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
+from replog.config import ClusterConfig, check_address, first_difference
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION, describe_versions, is_understood
 from replog.storage.process_runs import DurableHistory, Roster, Run
 from replog.transport.fields import check_peer_name
+from replog.transport.limits import WireLimits
 from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
 from replog.types import INDEX_MAX, TERM_MAX, EntryId, Index, NodeId, Term
 
@@ -77,6 +81,14 @@ _ORIGIN: Final = "restored_from"
 _NOT_RESTORED: Final = "(nothing)"
 _A_MEMBER: Final = "a member of the cluster"
 """Sent to non-members. The refused node compares this text, so it is part of the protocol."""
+_OF_TIMING: Final = (
+    "tick_ms",
+    "heartbeat_ticks",
+    "election_timeout_ticks_min",
+    "election_timeout_ticks_max",
+    "lease_drift_percent",
+    "state_digest_entries",
+)
 _OF_PROMISES: Final = frozenset({"run", "acknowledged"})
 
 
@@ -105,6 +117,8 @@ class Identity:
     supported_version: Callable[[], int] = lambda: NEWEST_VERSION
     on_version_seen: Callable[[NodeId, int], None] = _forget
     """Called with the newest cluster version that each accepted peer supports."""
+    on_settings_seen: Callable[[NodeId, ClusterConfig], None] = lambda _node, _settings: None
+    """Called with the shared settings of each accepted peer."""
     on_disconnected: Callable[[NodeId], None] = _forget_log
     """Called when a peer's inbound connection ends."""
     joining: Callable[[], bool] = _has_log
@@ -214,8 +228,9 @@ class Identity:
             if found != expected:
                 return self._refused(field, found, expected)
         fingerprint, _, origin = hello.fingerprint.partition(f" {_ORIGIN}=")
-        if fingerprint != self.fingerprint:
-            return self._refused(*first_difference("fingerprint", fingerprint, self.fingerprint))
+        settings = ClusterConfig.from_fingerprint(fingerprint)
+        if fingerprint != self.fingerprint and (conflict := self._conflict(hello, fingerprint, settings)):
+            return self._refused(*conflict)
         theirs, ours = hello.members_fingerprint, self.members_fingerprint
         is_proven = not hello.joining and self._is_recorded(hello.source, hello.incarnation)
         if theirs and ours and theirs != ours and not is_proven:
@@ -226,9 +241,27 @@ class Identity:
             return self._refused("source", hello.source, "an id other than this node's")
         refused = self._judge_run(hello.source, hello)
         if refused is None:
+            if settings is not None:
+                self.on_settings_seen(hello.source, settings)
             self.on_version_seen(hello.source, hello.cluster_version_max or VERSION_2)
             self.on_application_seen(hello.source, hello.state_machine[:_NAME_CHARACTERS_MAX], hello.commands)
         return refused
+
+    def _conflict(self, hello: pb.Hello, fingerprint: str, theirs: ClusterConfig | None) -> tuple[str, str, str] | None:
+        """A setting in which the peer differs and must not, as (field, found, expected)."""
+        ours = ClusterConfig.from_fingerprint(self.fingerprint)
+        # An older hard state does not record lease promises. A node without a log has made none.
+        may_differ = min(hello.cluster_version_max, self.supported_version()) >= VERSION_4 and (
+            self.required_version() >= VERSION_4 or hello.joining or self.joining()
+        )
+        if theirs is None or ours is None or not may_differ:
+            return first_difference("fingerprint", fingerprint, self.fingerprint)
+        for name in ("length_encoding", "checksum_type"):
+            if getattr(theirs, name) != getattr(ours, name):
+                return name, getattr(theirs, name), getattr(ours, name)
+        if WireLimits.of(theirs) != WireLimits.of(ours):
+            return "entry_bytes_max", str(theirs.entry_bytes_max), str(ours.entry_bytes_max)
+        return None
 
     def judge_accepted(self, accepted: pb.Accepted, target: NodeId) -> None:
         """Raise `PeerRefused` unless the node that accepted us is a valid `target`."""
@@ -355,6 +388,8 @@ def describe(refused: pb.Refused) -> str:
         **dict.fromkeys(
             _OF_PROMISES, "; the node's data directory was restored from an older copy: it must rejoin as a learner"
         ),
+        "entry_bytes_max": "; a rolling restart can change it only below 16 MiB, and from cluster version 4 on",
+        **dict.fromkeys(_OF_TIMING, "; a rolling restart can change it only from cluster version 4 on"),
         _ORIGIN: "; the nodes were not restored from the same backup and point, or one is a member of the old cluster",
         "epoch": "; one of the two nodes was fenced when the cluster was recovered: "
         "reset the one with the lower epoch (`replog reset`) and let it rejoin",

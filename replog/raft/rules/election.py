@@ -78,6 +78,11 @@ def is_promotable(state: State) -> bool:
     return not state.may_have_lost_entries or state.promised == ANYTHING or state.is_only_voter or waited
 
 
+def abstains(state: State) -> bool:
+    """Whether a lease may still depend on a promise of the previous run (`RaftCore.abstain`)."""
+    return state.ticks < state.abstains_until and not state.is_only_voter
+
+
 def tick(state: State) -> None:
     """Advance a non-leader by one tick."""
     state.election_elapsed += 1
@@ -90,6 +95,8 @@ def tick(state: State) -> None:
         read_index.tick_follower(state)
     if state.transfer_target is not None and state.election_elapsed >= state.config.election_timeout_ticks_min:
         transfer.end(state, succeeded=False, reason="no leader known after an election timeout")
+    if abstains(state):
+        return
     if state.election_elapsed >= state.election_timeout and is_promotable(state):
         campaign(state, ELECTION_TIMEOUT, pre_vote=state.config.pre_vote)
     elif state.failover is not None:
@@ -99,7 +106,7 @@ def tick(state: State) -> None:
 
 def campaign_early(state: State) -> None:
     """Start a pre-vote if the leader is down, and it is this node's turn."""
-    if is_promotable(state) and failover.take_turn(state):
+    if is_promotable(state) and not abstains(state) and failover.take_turn(state):
         become_pre_candidate(state, LEADER_DOWN)
 
 
@@ -202,7 +209,7 @@ def refuses_by_stickiness(state: State, message: VoteRequest | PreVoteRequest) -
         return False
     if not state.config.check_quorum:
         return False
-    if state.role is Role.LEADER:
+    if state.role is Role.LEADER or abstains(state):
         return True
     return state.quiet_ticks_left > 0 or failover.shares_outage(state, message.source)
 

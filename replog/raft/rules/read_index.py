@@ -204,6 +204,8 @@ def lease_is_valid(state: State, now_ticks: int | None) -> bool:
     # Clocks have a resolution of one tick. One more may have elapsed here, and one fewer at a voter
     # whose first tick came right after the heartbeat.
     elapsed_max = now_ticks - reads.lease_start + 1
+    if elapsed_max > state.lease_ticks_max:
+        return False
     promised_min = config.election_timeout_ticks_min - 1
     return elapsed_max * 100 <= promised_min * (100 - config.lease_drift_percent)
 

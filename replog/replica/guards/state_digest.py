@@ -50,6 +50,7 @@ class StateDigests:
         self._node_id = node_id
         self._interval = interval_entries or 2**63
         self._known: dict[NodeId, dict[Index, bytes]] = {node_id: {}}
+        self._incomparable: set[NodeId] = set()
         self._split_reported_upto: Index = 0
         """Differences without a majority were reported up to this index."""
         self.reset(applied_index)
@@ -101,9 +102,16 @@ class StateDigests:
 
     # -- the others -------------------------------------------------------------------------------
 
+    def set_comparable(self, node: NodeId, is_comparable: bool) -> None:
+        """Whether `node` uses the same interval. If not, its digests are ignored."""
+        if is_comparable:
+            self._incomparable.discard(node)
+        else:
+            self._incomparable.add(node)
+
     def receive(self, node: NodeId, index: Index, digest: bytes) -> None:
         """The digest of `node` for the interval that ends with `index`."""
-        if index > 0 and index % self._interval == 0:
+        if index > 0 and index % self._interval == 0 and node not in self._incomparable:
             self._note(node, index, digest)
 
     def _note(self, node: NodeId, index: Index, digest: bytes) -> None:

@@ -14,9 +14,10 @@ from replog.testing.mutants.owner_mutants import OWNER
 from replog.testing.mutants.planting import CannotPlant, Edit, Mutant, planted
 from replog.testing.mutants.read_mutants import READS
 from replog.testing.mutants.session_mutants import SESSIONS
+from replog.testing.mutants.settings_mutants import SETTINGS
 from replog.testing.mutants.version_mutants import VERSIONS
 
-ALL: tuple[Mutant, ...] = (*CORE, *FAILOVER, *SESSIONS, *READS, *VERSIONS, *OWNER, *LOG)
+ALL: tuple[Mutant, ...] = (*CORE, *FAILOVER, *SESSIONS, *READS, *VERSIONS, *SETTINGS, *OWNER, *LOG)
 
 __all__ = [
     "ALL",

@@ -261,6 +261,10 @@ class SimulatedNode:
         """From its next start on, the node runs a release that supports up to this version."""
         self.config = replace(self.config, node=replace(self.config.node, cluster_version_max=cluster_version))
 
+    def configure(self, settings: Mapping[str, Any]) -> None:
+        """From its next start on, the node has these cluster settings."""
+        self.config = replace(self.config, cluster=replace(self.config.cluster, **settings))
+
     def pause(self, duration_us: int) -> None:
         """Freeze the process, as SIGSTOP does."""
         self._loop.pause(self.node)
@@ -384,6 +388,8 @@ class SimulatedNode:
                 self.world.coverage.add("refused incarnations")
                 return
             replica.incarnations.seen(message.source, incarnation)
+            if (source := self.world.nodes.get(message.source)) is not None:
+                replica.peer_settings.seen(message.source, source.config.cluster)
             if sender is not None:
                 own = replica.announcer
                 if any(
@@ -445,7 +451,8 @@ class SimulatedNode:
         and waived, unless the clocks drift more than a lease allows.
         """
         weather, phase = self.world.weather, self.world.clock.now_us // _LEASE_PHASE_US
-        if weather.resets and weather.drift * 200 <= self.config.cluster.lease_drift_percent and phase % 3 == 2:
+        wants_lease = weather.retimings or (weather.resets and phase % 3 == 2)
+        if wants_lease and weather.drift * 200 <= self.config.cluster.lease_drift_percent:
             self._ask(lambda owner, future: owner.inbox.inputs.lease_reads.append(future), waiter, self._release_read)
         else:
             self._ask(Owner.read, waiter, self._release_read)

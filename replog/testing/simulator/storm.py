@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode
 from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.corruption import Corruption
@@ -64,6 +64,8 @@ class Storm:
             self._again(weather.upgrades, self._upgrade)
         if weather.resets:
             self._again(weather.resets, self._reset)
+        if weather.retimings:
+            self._again(weather.retimings, self._retime)
 
     def _again(self, rate: float, strike: Callable[[], None], first: float | None = None) -> None:
         drawn = first if first is not None else self._random.random()
@@ -146,6 +148,17 @@ class Storm:
         self._later(
             self._simulator.weather.restart_us_min, self._simulator.weather.restart_us_max, self._bring_back, node.node
         )
+
+    def _retime(self) -> None:
+        """Restart a node with other timers, as a rolling change of the configuration does."""
+        node = self._pick(self._running())
+        if node is not None and node.replica is not None and node.replica.application.cluster_version >= VERSION_4:
+            tick_ms, ticks = self._random.choice(((5, 12), (10, 15), (10, 100), (15, 40)))
+            self._simulator.coverage.add("changed timers")
+            self._simulator.trace(f"{node.node} gets an election timeout of {ticks} ticks of {tick_ms} ms")
+            timers = {"tick_ms": tick_ms, "election_timeout_ticks_min": ticks, "election_timeout_ticks_max": 2 * ticks}
+            node.configure(timers)
+            self._crash_node(node)
 
     def _upgrade(self) -> None:
         """Restart a node with the newest release, or now and then with the one before."""

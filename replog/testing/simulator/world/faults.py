@@ -74,6 +74,8 @@ class Weather:
     slow_applies: float = 0.0
     upgrades: float = 0.0
     """Nodes begin at cluster version 2, and are upgraded or rolled back. No profile draws it."""
+    retimings: float = 0.0
+    """A node is restarted with other timers, and clients read by lease. No profile draws it."""
 
     def without(self, name: str) -> Weather:
         """The same fault rates, with the fault `name` disabled."""
@@ -99,7 +101,7 @@ _PROCESS: Final = ("crashes", "blackouts", "pauses", "drift")
 _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "rot")
 _OWN: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_OWN)
-_SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets")
+_SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings")
 _CALM: Final = asdict(Weather())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "swarm": _FAULTS,
@@ -201,6 +203,7 @@ DIRECTED: Final[dict[str, Weather]] = {
     "resets": Weather(
         clients=6, resets=3.0, crashes=1.5, reorder=0.05, replay=0.1, drop=0.02, drift=0.04, restart_us_max=300_000
     ),
+    "retimings": Weather(clients=6, operations_per_second=200.0, retimings=3.0, partitions=2.0, restart_us_max=50_000),
     "interrupted-installs": Weather(
         operations_per_second=3000.0, snapshots=2.0, crashes=3.0, partitions=1.0, restart_us_max=1_000_000
     ),

@@ -1,0 +1,63 @@
+"""Safety while the nodes' cluster settings differ, as they do during a rolling change.
+
+Each node runs on its own timers, and learns those of its peers from their handshakes. Raft itself
+needs no agreement on them, but two mechanisms do:
+
+- **Leases.** A follower refuses to vote for its own minimum election timeout. So a leader's lease
+  is no longer than the shortest promise of any peer that it has met in this run. A node that is
+  restarted with a shorter timeout still owes the longer promise of its previous run. The hard state
+  records it, and the node neither votes nor campaigns until it has passed.
+- **State digests** cover an interval of entries, so those of another interval are ignored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from replog.config import ClusterConfig
+from replog.raft.core import RaftCore
+from replog.replica.effects import Persist
+from replog.replica.guards.state_digest import StateDigests
+from replog.storage.interface import Recovered, Write
+from replog.types import NodeId
+
+
+class PeerSettings:
+    """Adapts the core and the state digests to the settings of the peers."""
+
+    def __init__(self, cluster: ClusterConfig, core: RaftCore, found: Recovered, digests: StateDigests) -> None:
+        self._cluster = cluster
+        self._core = core
+        self._digests = digests
+        self._differing: set[NodeId] = set()
+        self._earlier_promise_ticks = 0
+        """When the previous run's longer promise ends; 0 if there is none."""
+        if found.lease_promise_ms > cluster.lease_promise_ms:
+            self._earlier_promise_ticks = found.lease_promise_ms // cluster.tick_ms + 2
+            core.abstain(self._earlier_promise_ticks)
+        self._limit_lease(cluster)
+
+    @property
+    def differing(self) -> list[NodeId]:
+        """The members whose last handshake had other settings than this node's."""
+        return sorted(self._differing & self._core.membership.members.keys())
+
+    def seen(self, node: NodeId, theirs: ClusterConfig) -> None:
+        """`node` has connected. Call it before delivering any message of that connection."""
+        self._limit_lease(theirs)
+        self._digests.set_comparable(node, theirs.state_digest_entries == self._cluster.state_digest_entries)
+        if theirs.fingerprint() == self._cluster.fingerprint():
+            self._differing.discard(node)
+        else:
+            self._differing.add(node)
+
+    def _limit_lease(self, voter: ClusterConfig) -> None:
+        drift_percent = max(voter.lease_drift_percent, self._cluster.lease_drift_percent)
+        promised_ms = voter.lease_promise_ms - voter.tick_ms  # its first tick may follow the heartbeat immediately
+        self._core.limit_lease(promised_ms * (100 - drift_percent) // (100 * self._cluster.tick_ms))
+
+    def tick(self, now_ticks: int) -> Iterator[Persist]:
+        """Record the shorter promise once the longer one has ended."""
+        if 0 < self._earlier_promise_ticks <= now_ticks:
+            self._earlier_promise_ticks = 0
+            yield Persist(Write(lease_promise_ms=self._cluster.lease_promise_ms))
