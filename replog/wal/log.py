@@ -721,7 +721,8 @@ class Log:
         self._durable = min(self._durable, cut)
 
     def _remove(self, path: str) -> None:
-        self._fs.remove(path)
+        with suppress(FileNotFoundError):  # it was lost, and is no longer needed
+            self._fs.remove(path)
         self._fs.sync_dir(self.directory)
 
     # -- closing --

@@ -182,6 +182,8 @@ class CorruptionRepair:
     def _answer(self, request: RepairRequest) -> RepairReply:
         core = self._core
         frames, lineage = self._donor.find(request.first_index, request.last_index, request.lineage)
+        if frames is None:
+            core.peer_lost(request.source)  # as its leader, find out anew where its log ends
         return RepairReply(
             source=self._node_id,
             target=request.source,

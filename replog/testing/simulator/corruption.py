@@ -22,7 +22,7 @@ from functools import lru_cache
 from typing import Final
 
 from replog.cluster_version import VERSION_4
-from replog.errors import ReplogError
+from replog.errors import FormatUnknown, ReplogError
 from replog.filesystem import SECTOR_BYTES
 from replog.storage import hard_state
 from replog.storage.snapshots.format import decode_header
@@ -66,6 +66,15 @@ def _snapshot_index(path: str, data: bytes) -> Index:
     return header.meta.index if (len(body), zlib.crc32(body)) == (header.meta.size_bytes, header.body_checksum) else 0
 
 
+def _looks_newer(path: str, data: bytes) -> bool:
+    """Whether a snapshot's header now passes for that of a newer release, which is refused."""
+    try:
+        decode_header(data, path)
+    except ReplogError as error:
+        return isinstance(error, FormatUnknown)
+    return False
+
+
 def _files_of(node: SimulatedNode) -> dict[str, bytes]:
     return {path: bytes(inode.content) for path, inode in sorted(node.disk.inodes.items())}
 
@@ -103,6 +112,8 @@ class Corruption:
             kind = "flip"
         changed = self._changed(files[path], kind)
         after = {name: data for name, data in {**files, path: changed}.items() if data is not None}
+        if path.endswith(".snap") and changed is not None and _looks_newer(path, changed):
+            return
         if not self._is_fair(node, files, after, path, kind, stored.durable_index):
             return
         _write(node, path, changed)

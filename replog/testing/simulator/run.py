@@ -78,15 +78,14 @@ def _play(simulator: Simulator) -> None:
 
 def _demand_recovery(simulator: Simulator, corruption: Corruption) -> None:
     """Corruption does not excuse a missing quorum, as it does in `demand_progress`."""
-    simulator.seconds(0.5)
+    simulator.seconds(0.2)
     if corruption.excuses_an_outage():
         simulator.coverage.add("ended without a quorum of sound disks")
-        simulator.seconds(_LAST_RESORT_SECONDS)
+        simulator.seconds(_LAST_RESORT_SECONDS if simulator.leader is None else 0)
         return
     settle(simulator)
     corruption.demand_repair()
     demand_operations(simulator)
-    settle(simulator)
 
 
 def _where(error: AssertionError) -> str:
