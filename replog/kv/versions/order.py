@@ -15,7 +15,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from itertools import chain, compress
-from operator import not_
+from operator import eq, not_
 from typing import Final
 
 from replog.kv.commands import TO_THE_END
@@ -59,6 +59,10 @@ class KeyOrder:
     def add(self, keys: Iterable[bytes]) -> None:
         """Add `keys`, ignoring those already present."""
         ordered = sorted(keys)
+        is_beyond = len(ordered) >= _BLOCK_KEYS and (not self.blocks or ordered[0] > self._lasts[-1])
+        if is_beyond and not any(map(eq, ordered, ordered[1:])):
+            self._replace(len(self.blocks), len(self.blocks), _cut(ordered))
+            return
         if ordered and not self.blocks:
             self._replace(0, 0, [ordered[:1]])
         at = 0

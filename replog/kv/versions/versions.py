@@ -20,7 +20,7 @@ from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.order import KeyOrder, Split
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.uncollected import uncollected
-from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, size_of, versions_of, written_by
+from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, versions_of, written_by
 from replog.types import Time
 from replog.wal.format.checksum import crc32
 
@@ -473,7 +473,7 @@ class Versions:
         `kept` is None if the snapshot lacks it, and `total` is the saved `sum`.
         """
         newest, log, marks = self.newest, self.log, self._marks
-        rest = iter(items)
+        rest, has_deletions = iter(items), False
         while made := versions_of(islice(rest, _RESTORED_AT_ONCE)):
             known = len(newest)
             firsts = [*map(newest.setdefault, map(_key_of, made), made)]
@@ -482,9 +482,14 @@ class Versions:
                     version.previous = newest[version.key]
                     newest[version.key] = version
             log += made
-            marks.fromlist([crc32(each.put or each.key, each.revision & MARK_MASK) for each in made])
-            self.size_bytes += size_of(made)
-        live = [key for key, version in newest.items() if version.version]
+            puts = [each.put for each in made]
+            self.size_bytes += VERSION_BYTES * len(puts) + sum(map(len, puts))
+            if all(puts) and made[-1].revision <= MARK_MASK:
+                marks.fromlist([*map(crc32, puts, [each.revision for each in made])])
+            else:
+                marks.fromlist([crc32(each.put or each.key, each.revision & MARK_MASK) for each in made])
+                has_deletions |= not all(puts)
+        live = [key for key, version in newest.items() if version.version] if has_deletions else [*newest]
         deleted = [key for key, version in newest.items() if not version.version] if len(live) < len(newest) else []
         for _ in chain(self._order.add_in_steps(live), self._former.add_in_steps(deleted)):
             pass  # other threads can take the GIL between the steps
