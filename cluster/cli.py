@@ -309,7 +309,7 @@ def bench(
         typer.Option(
             "--scale",
             help="Measure how cost grows: cost, payload, nodes, sessions, certificates, memory, startup, failover,"
-            " restart, watches, keys, stalls, backup, fast-paths or all; may be given several times.",
+            " restart, watches, keys, stalls, backup, rollback, fast-paths or all; may be given several times.",
         ),
     ] = None,
     entries: Annotated[

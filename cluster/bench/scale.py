@@ -24,6 +24,7 @@ from cluster.bench.endurance import memory, startup
 from cluster.bench.fast_paths import fast_paths
 from cluster.bench.large_store import large_store
 from cluster.bench.outages import failover, restart
+from cluster.bench.rollback import rollback
 from cluster.bench.run import BenchOptions, run_bench
 from cluster.bench.stalls import stalls
 from cluster.bench.watches import watches
@@ -252,5 +253,6 @@ MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "keys": _keys,
     "stalls": _stalls,
     "backup": lambda options, where: backup(where, keys=min(options.entries, KEYS_MAX)),
+    "rollback": lambda _options, _where: rollback(),
     "fast-paths": lambda options, where: fast_paths(where, seconds=options.seconds),
 }

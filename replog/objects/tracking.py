@@ -6,8 +6,9 @@ of the small values, and of overlays (`replog.objects.overlays`) for the large c
 are deterministic, so the overlays then know which items of the object's containers were touched,
 and only those are copied back.
 
-The result is used only if the rerun provably took the same path. Otherwise the whole state is
-copied, which gives the same state. The outcome of a command never depends on the rerun.
+The result is used only if the rerun provably took the same path. Otherwise both states are compared
+in full (`replog.objects.comparison`), which is slower and gives the same state. The outcome of a
+command never depends on the rerun.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from functools import lru_cache
 from types import CodeType, FrameType
 from typing import Any, Final, NoReturn
 
+from replog.objects.comparison import unchanged_attributes
 from replog.objects.converters import MAPPINGS
 from replog.objects.copying import IMMUTABLE, Copier
 from replog.objects.overlays import DequeOverlay, MappingOverlay, Overlay, SequenceOverlay, SetOverlay, Untrackable
@@ -40,7 +42,7 @@ _SMALL_ITEMS: Final = 32
 _COPIES_MAX: Final = 100
 """After this many copies for one item, its remaining containers get overlays however small."""
 _READS_MAX: Final = 5_000
-"""Beyond this many items, copying the whole state is likely to be faster."""
+"""Beyond this many items, comparing the states is likely to be faster."""
 _OF_OVERLAYS: Final = (TypeError, SystemError, RecursionError, MemoryError)
 """Exceptions that an overlay may cause where a real container does not."""
 
@@ -62,9 +64,13 @@ def state_before(
         restorer = _Restorer(view)
         if view.reruns(run, stand_in, error) and restorer.match(_by_name(vars(stand_in), vars(live))):
             return restorer.attributes(shadow)
-        return Copier().attributes(shadow)
+    except Untrackable:
+        pass
     finally:
         view.close()
+    now, before, copier = vars(live), vars(shadow), Copier()
+    unchanged = unchanged_attributes(now, before)
+    return {name: now[name] if name in unchanged else copier.one(before[name]) for name in before}
 
 
 class _View(Copier):
@@ -129,14 +135,14 @@ class _View(Copier):
                 sys.settrace(former)
         except BaseException as again:  # noqa: BLE001 - whatever a command raises is its result
             pass_on_ctrl_c(again)
-            return type(again) is type(error) and _origin(again) == _origin(error) and self._is_reliable
+            return self._is_reliable and type(again) is type(error) and _origin(again) == _origin(error)
         return False
 
     def _trace_call(self, frame: FrameType, _event: str, _argument: Any) -> Any:
         """Watch for the two ways in which code can notice an overlay without calling it."""
-        module = frame.f_globals.get("__name__")
-        if module in _OWN_MODULES:
-            return None
+        module = frame.f_globals.get("__name__", "")
+        if module.startswith("replog."):
+            return None  # it hides no exception from its caller
         if _inspects_types(frame.f_code, module):
             self._is_reliable = False
         frame.f_trace_lines = False
@@ -155,13 +161,10 @@ class _View(Copier):
         self.copies.clear()
 
 
-_OWN_MODULES: Final = frozenset({__name__, Overlay.__module__, Copier.__module__, reference_counts.__module__})
-
-
 @lru_cache(maxsize=1_000)
-def _inspects_types(code: CodeType, module: object) -> bool:
+def _inspects_types(code: CodeType, module: str) -> bool:
     """Whether application code calls `type` or `id`. The standard library's use is harmless."""
-    if str(module).partition(".")[0] in {"replog", *sys.stdlib_module_names}:
+    if module.partition(".")[0] in sys.stdlib_module_names:
         return False
     return any(each.opname == "LOAD_GLOBAL" and each.argval in ("type", "id") for each in dis.get_instructions(code))
 

@@ -1,0 +1,102 @@
+"""Finds the attributes that a failed command has left unchanged, without knowing what it did.
+
+All values of one path are compared together, which keeps the loops in C. That is several times
+faster than copying them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from enum import Enum
+from itertools import chain, compress, islice
+from operator import attrgetter, is_
+from typing import Any, Final
+
+from replog.objects import records
+from replog.objects.converters import MAPPINGS
+from replog.objects.copying import IMMUTABLE
+from replog.objects.survey import UNSHARED, reference_counts
+
+_EQUAL_IS_SAME: Final = frozenset({str, int, bool, bytes, type(None)})
+"""Unlike 0.0 and -0.0, or one instant in two time zones, equal values of these are the same."""
+_BATCH: Final = 1_000
+"""Values compared at a time, which fit into the CPU cache."""
+
+
+def unchanged_attributes(live: dict[str, Any], shadow: dict[str, Any]) -> set[str]:
+    """Attributes that are certainly the same in both states, including types and aliases.
+
+    Flat containers are left out, because copying them is faster.
+    """
+    seen: set[int] = set()
+    names = [name for name in shadow if name in live and not _looks_flat(shadow[name])]
+    return {name for name in names if _are_same([live[name]], [shadow[name]], seen)}
+
+
+def _looks_flat(value: Any) -> bool:
+    items = value.values() if type(value) in MAPPINGS else value if type(value) in (list, deque, set) else [value]
+    return IMMUTABLE.issuperset(map(type, islice(items, 10)))
+
+
+def _are_same(live: list[Any], shadow: list[Any], seen: set[int]) -> bool:
+    """`seen` has the `id` of each value of the live state that may be aliased."""
+    classes = list(map(type, shadow))
+    if classes != list(map(type, live)):
+        return False
+    distinct = set(classes)
+    if distinct <= _EQUAL_IS_SAME:
+        return live == shadow
+    if all(cls in IMMUTABLE or issubclass(cls, Enum) for cls in distinct):
+        return all(map(is_, live, shadow)) or repr(live) == repr(shadow)
+    unshared = UNSHARED + (len(distinct) > 1)
+    for cls in distinct:
+        one, other = (
+            values if len(distinct) == 1 else [each for each in values if type(each) is cls]
+            for values in (live, shadow)
+        )
+        if cls in IMMUTABLE or issubclass(cls, Enum):
+            is_same = _are_same(one, other, seen)
+        else:
+            is_same = _have_no_aliases(cls, one, other, unshared, seen) and _have_same_parts(cls, one, other, seen)
+        if not is_same:
+            return False
+    return True
+
+
+def _have_no_aliases(cls: type, live: list[Any], shadow: list[Any], unshared: int, seen: set[int]) -> bool:
+    if issubclass(cls, tuple) or (records.is_record(cls) and records.is_frozen(cls)):
+        columns = [chain.from_iterable(shadow)] if issubclass(cls, tuple) else _fields(cls, shadow)
+        if IMMUTABLE.issuperset(map(type, chain.from_iterable(columns))):
+            return True
+    if max(reference_counts(shadow)) > unshared:
+        return False
+    # The traceback of the failed command also refers to live values.
+    suspects = list(compress(map(id, live), map(unshared.__lt__, reference_counts(live))))
+    count = len(seen)
+    seen.update(suspects)
+    return len(seen) == count + len(suspects)
+
+
+def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int]) -> bool:
+    if cls in MAPPINGS or cls in (list, deque, set) or issubclass(cls, tuple):
+        option = {"deque": "maxlen", "defaultdict": "default_factory"}.get(cls.__name__)
+        for key in (len, *([attrgetter(option)] if option else [])):
+            if list(map(key, live)) != list(map(key, shadow)):
+                return False
+        views = (iter, cls.values) if cls in MAPPINGS else (iter,)
+        columns = [[chain.from_iterable(map(view, each)) for view in views] for each in (live, shadow)]
+    elif records.is_record(cls) and not records.is_model(cls):
+        if cls.__dictoffset__ and max(map(len, map(vars, live + shadow))) > len(records.field_names(cls)):
+            return False
+        columns = [_fields(cls, each) for each in (live, shadow)]
+    else:
+        return False
+    for one, other in zip(*columns, strict=True):
+        while batch := list(islice(other, _BATCH)):
+            if not _are_same(list(islice(one, _BATCH)), batch, seen):
+                return False
+    return True
+
+
+def _fields(cls: type, values: list[Any]) -> list[Any]:
+    return [map(attrgetter(name), values) for name in records.field_names(cls)]

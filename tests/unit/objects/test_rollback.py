@@ -1,0 +1,234 @@
+"""A command that raises leaves the state that it found, at a cost that size does not affect."""
+
+from __future__ import annotations
+
+import copy
+import heapq
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import msgspec
+import pydantic
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import replog
+from replog.cluster_version import VERSION_3, VERSION_4
+from replog.objects.survey import survey
+from replog.statemachine import CommandError
+from tests.unit.objects.samples import alone, apply
+from tests.unit.objects.value_samples import exact
+
+
+@dataclass
+class Row:
+    count: int = 0
+    notes: list[int] = field(default_factory=list)
+
+
+class Shelf(msgspec.Struct):
+    rows: dict[int, Row]
+
+
+class Model(pydantic.BaseModel):
+    notes: list[int]
+    count: int = 0
+
+
+def _swallowed(s, n):
+    with suppress(TypeError):
+        heapq.heapreplace(s.numbers, 1000 + n)
+
+
+def _by_type(s, n):
+    if type(s.counts) is dict:
+        s.counts[n] = -1
+
+
+def _swap(s, n):
+    s.numbers, s.others = s.others, s.numbers
+
+
+def _by_pattern(s, n):
+    match s.counts:
+        case {1: _}:
+            s.counts[1] = -n
+
+
+TRACKED = {
+    "nothing": lambda s, n: None,
+    "set": lambda s, n: s.counts.__setitem__(n, -1),
+    "set an equal value of another type": lambda s, n: s.counts.__setitem__(n, float(n)),
+    "insert": lambda s, n: s.counts.setdefault(-n - 1, 0),
+    "update": lambda s, n: s.counts.update({n: 1, -5: 2}),
+    "missing key": lambda s, n: s.counts[-100],
+    "default": lambda s, n: s.groups[-n].append(1),
+    "tally": lambda s, n: s.tally.__setitem__(-n, s.tally[-n] + 1),
+    "append": lambda s, n: s.numbers.append(n),
+    "extend": lambda s, n: setattr(s, "numbers", s.numbers.__iadd__(s.numbers[-2:])),
+    "assign": lambda s, n: s.numbers.__setitem__(-n, -1),
+    "pop": lambda s, n: s.numbers.pop(),
+    "pop the first": lambda s, n: s.queue.pop(0).notes.append(1),
+    "index error": lambda s, n: s.numbers[10**9],
+    "field": lambda s, n: setattr(s.shelf.rows[n], "count", 5),
+    "nested": lambda s, n: s.shelf.rows[n].notes.append(1),
+    "item": lambda s, n: s.queue[n].notes.append(1),
+    "alias": lambda s, n: s.queue.append(s.shelf.rows[n]),
+    "model": lambda s, n: (s.model.notes.append(n), setattr(s.model, "count", 1)),
+    "ring": lambda s, n: s.ring.append(n),
+    "popleft": lambda s, n: s.ring.popleft(),
+    "add": lambda s, n: s.seen.add(-n),
+    "discard": lambda s, n: s.seen.discard(float(n)),
+    "swap": _swap,
+    "pattern": _by_pattern,
+}
+OTHERS = {
+    "delete": lambda s, n: s.counts.pop(n, None),
+    "delete a row": lambda s, n: s.shelf.rows.pop(n).notes.append(2),
+    "delete in order": lambda s, n: s.ordered.pop(n, None),
+    "delete a tally": lambda s, n: s.tally.__delitem__(n),
+    "move": lambda s, n: s.ordered.move_to_end(n),
+    "alias attributes": lambda s, n: setattr(s, "others", s.numbers),
+    "replace": lambda s, n: setattr(s, "numbers", tuple(s.numbers)),
+    "clear": lambda s, n: s.counts.clear(),
+    "sort": lambda s, n: s.numbers.sort(reverse=True),
+    "scan": lambda s, n: [row.notes.append(1) for row in s.queue],
+    "scan without a change": lambda s, n: [row.count for row in s.queue],
+    "scan and alias equal rows": lambda s, n: s.queue.__setitem__(list(s.seen)[0], s.shelf.rows[list(s.seen)[0]]),
+    "scan and change a type": lambda s, n: setattr(next(iter(s.queue)), "count", False),
+    "heap": lambda s, n: heapq.heappush(s.numbers, -1),
+    "swallowed error": _swallowed,
+    "by type": _by_type,
+    "new attribute": lambda s, n: setattr(s, "extra", s.counts),
+    "deleted attribute": lambda s, n: delattr(s, "others"),
+}
+CHANGES = TRACKED | OTHERS
+
+
+class Store(replog.Replicated):
+    def __init__(self, size: int) -> None:
+        self.counts: dict[int, float] = {each: each for each in range(size)}
+        self.groups: defaultdict[int, list[int]] = defaultdict(list, {each: [] for each in range(size)})
+        self.tally: Counter[int] = Counter(range(size))
+        self.ordered: OrderedDict[int, int] = OrderedDict.fromkeys(range(size), 0)
+        self.numbers: list[int] = list(range(size))
+        self.others: list[int] = list(range(size))
+        self.queue: list[Row] = [Row(each) for each in range(size)]
+        self.shelf: Shelf = Shelf({each: Row(each) for each in range(size)})
+        self.model: Model = Model(notes=list(range(size)))
+        self.ring: deque[int] = deque(range(size), size)
+        self.seen: set[int] = set(range(size))
+
+    @replog.command
+    def fail(self, changes: list[tuple[str, int]]) -> None:
+        for name, number in changes:
+            CHANGES[name](self, number)
+        raise ValueError("no")
+
+    @replog.command
+    def share(self) -> None:
+        self.queue[0] = self.shelf.rows[0]
+
+
+def hosted(size, version=VERSION_4):
+    store = Store(size)
+    machine = alone(store)
+    machine.set_cluster_version(version)
+    return store, machine
+
+
+def check_rollback(store, machine, changes):
+    before = exact(copy.deepcopy(vars(store)))
+
+    assert isinstance(apply(machine, store.fail, changes), CommandError)
+
+    assert exact(vars(store)) == before
+    shadow = machine.hosted["Store"].shadow.instance
+    assert exact(vars(shadow)) == before
+    survey("Store", {"live": vars(store), "shadow": vars(shadow)})  # raises for an alias
+
+
+@pytest.mark.parametrize("size", [3, 40])
+def test_each_kind_of_change_is_rolled_back(size):
+    store, machine = hosted(size)
+    for name in CHANGES:
+        check_rollback(store, machine, [(name, 1)])
+
+
+@pytest.fixture(scope="module")
+def shared():
+    return hosted(34)
+
+
+@settings(max_examples=80)
+@given(data=st.data())
+def test_any_sequence_of_changes_is_rolled_back(shared, data):
+    names = st.sampled_from(data.draw(st.sampled_from([list(TRACKED), [*TRACKED, *list(OTHERS)[:4]], list(CHANGES)])))
+
+    check_rollback(*shared, data.draw(st.lists(st.tuples(names, st.integers(0, 2)), max_size=10)))
+
+
+def test_a_list_that_is_drained_and_refilled_is_rolled_back():
+    changes = [("append", 1)] + [("pop the first", 0), ("pop", 0), ("popleft", 0)] * 35 + [("append", 2), ("ring", 2)]
+
+    check_rollback(*hosted(35), changes)
+
+
+def test_an_alias_that_the_state_already_had_is_kept_and_rolled_back():
+    store, machine = hosted(2_000)  # too large for the check that refuses aliases
+    apply(machine, store.share)
+
+    apply(machine, store.fail, [("nested", 0)])
+
+    assert store.queue[0] is store.shelf.rows[0]
+    assert store.queue[0].notes == []
+
+
+def calls_of(function):
+    count = 0
+
+    def profile(*_):
+        nonlocal count
+        count += 1
+
+    former = sys.getprofile()
+    sys.setprofile(profile)
+    try:
+        function()
+    finally:
+        sys.setprofile(former)
+    return count
+
+
+def test_a_rollback_does_the_same_work_at_any_size_and_keeps_the_large_containers():
+    small, large = hosted(50), hosted(1_000)
+    for name in TRACKED:
+        counts = []
+        for store, machine in (small, small, large):  # the first run fills caches
+            containers = store.counts, store.numbers, store.shelf.rows
+            counts.append(calls_of(lambda: apply(machine, store.fail, [(name, 1)])))  # noqa: B023
+            assert all(
+                map(lambda one, other: one is other, containers, (store.counts, store.numbers, store.shelf.rows))
+            ), name
+        assert counts[2] < 1.2 * counts[1], name
+
+
+def test_before_cluster_version_4_an_alias_survives_as_it_did_in_earlier_releases():
+    class Lists(replog.Replicated):
+        def __init__(self) -> None:
+            self.one: list[int] = []
+            self.other: list[int] = []
+
+        @replog.command
+        def fail(self) -> None:
+            self.one = self.other
+            raise ValueError
+
+    for version, is_aliased in ((VERSION_3, True), (VERSION_4, False)):
+        machine = alone(lists := Lists())
+        machine.set_cluster_version(version)
+        apply(machine, lists.fail)
+        assert (lists.one is lists.other) is is_aliased
