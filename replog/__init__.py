@@ -71,6 +71,7 @@ if TYPE_CHECKING:
     from replog.objects.changes import Change
     from replog.objects.declarations import migration, removed, renamed_from
     from replog.objects.replicated import Replicated, command, query
+    from replog.objects.scalars import register_type
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
     from replog.statemachine import BytesSnapshot, CommandError, SnapshotWriter, StateMachine
     from replog.types import Entry, EntryId, EntryKind, Member, Membership, Role, SnapshotMeta
@@ -87,6 +88,7 @@ else:
             "objects.changes": ["Change"],
             "objects.declarations": ["migration", "removed", "renamed_from"],
             "objects.replicated": ["Replicated", "command", "query"],
+            "objects.scalars": ["register_type"],
             "raft.rules.membership": ["AddLearner", "AddVoter", "RemoveNode", "UpdateMember"],
             "statemachine": ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine"],
             "types": ["Entry", "EntryId", "EntryKind", "Member", "Membership", "Role", "SnapshotMeta"],
@@ -143,6 +145,7 @@ __all__ = [
     "objects",
     "query",
     "raft",
+    "register_type",
     "removed",
     "renamed_from",
     "restore",

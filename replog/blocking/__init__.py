@@ -7,6 +7,6 @@ elections, barriers and jobs. `threaded_node` offers the same background thread 
 
 from replog.blocking.client import ReplogClient
 from replog.blocking.node import Node
-from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lease, Lock
+from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lease, Lock, ReadWriteLock
 
-__all__ = ["Barrier", "Changes", "DoubleBarrier", "Election", "Lease", "Lock", "Node", "ReplogClient"]
+__all__ = ["Barrier", "Changes", "DoubleBarrier", "Election", "Lease", "Lock", "Node", "ReadWriteLock", "ReplogClient"]

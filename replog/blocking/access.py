@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import ParamSpec, TypeVar
 
-from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lock, Working
+from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lock, ReadWriteLock, Working
 from replog.blocking.wrappers import Proxy, ThreadOwner, blocking, proxying
 from replog.objects import access
 from replog.objects.access import ObjectAccess
@@ -49,6 +49,7 @@ class BlockingAccess(ThreadOwner):
     options = proxying(ObjectAccess.options, Caller)
     lock = proxying(ObjectAccess.lock, Lock)
     semaphore = proxying(ObjectAccess.semaphore, Lock)
+    read_write_lock = proxying(ObjectAccess.read_write_lock, ReadWriteLock)
     barrier = proxying(ObjectAccess.barrier, Barrier)
     double_barrier = proxying(ObjectAccess.double_barrier, DoubleBarrier)
     _changes = blocking(ObjectAccess.changes)

@@ -162,6 +162,18 @@ async def _propagate_loss(held: lease.Lease, mine: Lease) -> None:
         mine.lost.set()
 
 
+class ReadWriteLock(Proxy[lock.ReadWriteLock]):
+    """A distributed lock for many reading threads or one writing thread: `with lock.read:`."""
+
+    def __init__(self, access: Wrapper, inner: lock.ReadWriteLock) -> None:
+        super().__init__(access, inner)
+        self.name = inner.name
+        self.read = Lock(access, inner.read)
+        """The shared side."""
+        self.write = Lock(access, inner.write)
+        """The exclusive side. It is the same lock as `node.lock(name)`."""
+
+
 class Election:
     """A leader election that reports when this participant gains and loses leadership.
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from replog.objects.recipes.barriers import Barrier, DoubleBarrier
     from replog.objects.recipes.election import Election
     from replog.objects.recipes.lease import Lease
-    from replog.objects.recipes.lock import Lock
+    from replog.objects.recipes.lock import Lock, ReadWriteLock
 else:
     __getattr__, __dir__ = lazy(
         __name__,
@@ -31,7 +31,7 @@ else:
             "recipes.barriers": ["Barrier", "DoubleBarrier"],
             "recipes.election": ["Election"],
             "recipes.lease": ["Lease"],
-            "recipes.lock": ["Lock"],
+            "recipes.lock": ["Lock", "ReadWriteLock"],
         },
     )
 
@@ -47,6 +47,7 @@ __all__ = [
     "Lease",
     "Lock",
     "Queue",
+    "ReadWriteLock",
     "Replicated",
     "Set",
     "command",

@@ -24,7 +24,7 @@ from replog.objects.exceptions import exception_of, understood_exact
 from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
 from replog.objects.recipes.barriers import Barrier, DoubleBarrier
 from replog.objects.recipes.election import Election
-from replog.objects.recipes.lock import Lock
+from replog.objects.recipes.lock import Lock, ReadWriteLock
 from replog.objects.recipes.queue import Queue, Working
 from replog.objects.replicated import Replicated
 from replog.types import Index, Page
@@ -305,6 +305,15 @@ class ObjectAccess(ABC):
     ) -> Lock:
         """Like `lock`, but for up to `limit` concurrent holders. All must pass the same limit."""
         return Lock(self, name, ttl=ttl, limit=limit, timeout=timeout, identifier=identifier)
+
+    def read_write_lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = ""
+    ) -> ReadWriteLock:
+        """Return a lock for many readers or one writer: `async with lock.read:`, or `lock.write`.
+
+        The options are those of `lock`. Readers need cluster version 4.
+        """
+        return ReadWriteLock(self, name, ttl=ttl, timeout=timeout, identifier=identifier)
 
     def election(self, name: str, *, ttl: float = 10.0, identifier: str = "") -> Election:
         """Return a leader election: `async for leading in node.election("cron"):`."""

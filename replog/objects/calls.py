@@ -36,7 +36,7 @@ from replog.objects.annotations import (
     type_variables,
 )
 from replog.objects.converters import MAPPINGS, ORDERED, UNORDERED
-from replog.objects.replicated import Exported, Replicated, exported
+from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
 from replog.objects.shapes import Command, shape_of
 from replog.objects.survey import PLAIN, field_names
 from replog.objects.values import Codec, decode_extension, describe
@@ -71,6 +71,7 @@ class Method:
             raise WrongClass(f"{where}: a {noted.kind} gives one result, and cannot `yield`; return a list")
         hints = method_types(cls, function, variables)
         self.kind, self.since, self.undo = noted.kind, noted.since, noted.undo
+        self.needs_version_4 = hasattr(function, NEEDS_VERSION_4)
         self.name = name
         self.scope = ChainMap(dict(cls._replog_names), function.__globals__)
         """The names that the method's code can use."""

@@ -205,6 +205,8 @@ class ObjectMachine(VersionedStateMachine):
             return Declined(NOT_ANNOUNCED, "no node has announced its commands yet; try again in a moment")
         if self.versions.schemas:
             return _schema_refusal(self.versions, tag)
+        if self.versions.admits(tag):
+            return Declined(UPGRADE_PENDING, f"{name_of(tag)} needs cluster version 4")
         objects = self.versions.objects()
         if object_of(tag) not in objects:
             return CommandError(UnknownCall.__name__, str(no_object(object_of(tag), objects)))
@@ -332,9 +334,8 @@ class ObjectMachine(VersionedStateMachine):
         self._host_active()
         self._runners.clear()  # `apply_batch` may hold this very dict
         for arguments, (_, method) in self._methods.items():
-            if self.versions.admits(method.tag) and (
-                arguments is method.arguments or self.cluster_version >= VERSION_4
-            ):
+            needs_version_4 = method.needs_version_4 or arguments is method.exact_arguments
+            if self.versions.admits(method.tag) and (self.cluster_version >= VERSION_4 or not needs_version_4):
                 self._runners[arguments] = self._runner(arguments)
 
     def _runner(self, arguments: type[msgspec.Struct]) -> Runner:

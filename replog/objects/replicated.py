@@ -36,6 +36,7 @@ from replog.errors import WrongClass
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
 """The attribute of a method that holds its `Exported`."""
+NEEDS_VERSION_4: Final = "_replog_needs_version_4"
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +176,12 @@ def query(function: _F, /) -> _F:
     """Mark a method that reads the state without changing it. Call it with `Node.read`."""
     _check_method("query", function)
     setattr(function, MARK, Exported("query", function))
+    return function
+
+
+def since_version_4(function: _F, /) -> _F:
+    """Mark a built-in command that is refused until cluster version 4, so that rollback works."""
+    setattr(function, NEEDS_VERSION_4, True)
     return function
 
 

@@ -79,7 +79,7 @@ def survey(name: str, attributes: Mapping[str, object], values_max: int | None =
             if issubclass(kind, _ZONED):
                 types.update(getattr(value.tzinfo, "key", value.tzinfo) for value in same)
             if depth == _DEPTH_MAX:
-                raise TypeError(f"{place[:80]}...: found values in each other more than {_DEPTH_MAX} deep")
+                raise TypeError(f"{place[:80]}...: values are nested more than {_DEPTH_MAX} deep")
             for part, inside in _parts(kind, same):
                 if seen[place + part] < _PLAIN_ENOUGH or not found[place + part] <= PLAIN or kind in _UNORDERED:
                     todo.append((place + part, depth + 1, kind, inside))
@@ -93,7 +93,7 @@ def difference(now: Survey, restored: Survey) -> str | None:
         if float in there:  # `self.total: float = 0` is common, and the same number
             here, there = ({float if kind is int else kind for kind in kinds} for kinds in (here, there))
         if here != there:
-            return f"{place}: found {_names(here - there)}, and a snapshot would make {_names(there - here)} of it"
+            return f"{place}: found {_names(here - there)}, but a snapshot would restore {_names(there - here)}"
     return None
 
 
@@ -121,9 +121,8 @@ def _check_shared(place: str, values: list[Any], once: int, shared: dict[int, st
         if other is not None:
             where = f"twice in {place}" if other == place else f"in {other} and in {place}"
             raise TypeError(
-                f"the same {type(value).__name__} stands {where}. After a restart these would be two, and a change of"
-                " one would not change the other. Put a copy there, or a key, or make its class frozen, with all that"
-                " is in it"
+                f"the same {type(value).__name__} is stored {where}, but a snapshot would restore two separate objects."
+                " Store a copy or a key, or make the value immutable"
             )
         shared[id(value)] = place
 
@@ -135,7 +134,7 @@ def _check_fields(place: str, kind: Any, values: list[Any]) -> None:
         others = set().union(*map(vars, values)).difference(fields_of, ("__orig_class__",))
         if others:
             raise TypeError(
-                f"{place}.{min(others)} is no field of {kind.__name__}, so a snapshot would not have it; declare it"
+                f"{place}.{min(others)} is not a field of {kind.__name__}, so a snapshot would lose it; declare it"
             )
 
 

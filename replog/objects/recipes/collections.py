@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 from typing import Final, Generic, TypeVar
 
+from replog.objects.calls import comparable
 from replog.objects.replicated import Replicated, command, query
 
 _K = TypeVar("_K")
@@ -139,6 +140,11 @@ class Dict(Replicated, Generic[_K, _V]):
         return True
 
 
+def _in_order(items: Collection[_T]) -> Collection[_T]:
+    """A set iterates in another order on each node, so it is sorted by its items' encodings."""
+    return sorted(items, key=comparable) if isinstance(items, set | frozenset) else items
+
+
 class Set(Replicated, Generic[_T]):
     """A replicated set. Give its item type as in `Set[str]()`.
 
@@ -153,7 +159,7 @@ class Set(Replicated, Generic[_T]):
     @command(undo=False)
     def reset(self, data: Collection[_T]) -> None:
         """Replace the contents with `data`."""
-        self.data = dict.fromkeys(data)
+        self.data = dict.fromkeys(_in_order(data))
         self._replog_cache = None
 
     @command(undo=False)
@@ -166,7 +172,7 @@ class Set(Replicated, Generic[_T]):
     @command(undo=False)
     def update(self, items: Collection[_T]) -> None:
         """Add all `items` atomically."""
-        self.data.update(dict.fromkeys(items))
+        self.data.update(dict.fromkeys(_in_order(items)))
 
     @command(undo=False)
     def remove(self, item: _T) -> None:

@@ -175,13 +175,16 @@ class LeaseKeeper(ABC):
 class Holder(LeaseKeeper):
     """One contender for a lock of the replicated objects."""
 
-    def __init__(self, access: ObjectCalls, name: str, *, ttl: float, limit: int, identifier: str) -> None:
+    def __init__(
+        self, access: ObjectCalls, name: str, *, ttl: float, limit: int, identifier: str, is_reader: bool = False
+    ) -> None:
         super().__init__(name, ttl, f"the lock {name!r}")
         self._access = access
         self._locks = named(LOCKS_NAME, Locks())
         self._ttl_ms = int(ttl * 1000)
         self._limit = limit
         self._identifier = identifier
+        self._is_reader = is_reader
         self._owner = ""
 
     async def acquire(self, timeout: float | None) -> Lease:
@@ -209,9 +212,7 @@ class Holder(LeaseKeeper):
                 patience = max(self._ttl / RENEWALS, _CONNECT_SECONDS)
                 if sent < gives_up:  # otherwise this is a non-blocking attempt
                     patience = min(patience, max(gives_up - sent, ANSWER_SECONDS if first else 0.01))
-                token = await self._access.options(timeout=patience).call(
-                    self._locks.enter, self.name, self._owner, self._ttl_ms, self._limit, self._identifier
-                )
+                token = await self._enter(patience)
             except NodeStopped:
                 raise
             except ReplogError as error:
@@ -229,6 +230,12 @@ class Holder(LeaseKeeper):
             if seconds > 0:
                 # This read may be stale. Only the next `enter` grants the lock.
                 await self._access.wait_for(seconds, self._locks.token, self.name, self._owner)
+
+    async def _enter(self, timeout: float) -> int:
+        calls, locks = self._access.options(timeout=timeout), self._locks
+        if self._is_reader:
+            return await calls.call(locks.enter_as_reader, self.name, self._owner, self._ttl_ms, self._identifier)
+        return await calls.call(locks.enter, self.name, self._owner, self._ttl_ms, self._limit, self._identifier)
 
     async def _renew_once(self, timeout: float) -> bool:
         return await self._access.options(timeout=timeout).call(self._locks.renew, self.name, self._owner, self._ttl_ms)

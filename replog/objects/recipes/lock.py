@@ -29,7 +29,15 @@ class Lock:
     """
 
     def __init__(
-        self, access: ObjectCalls, name: str, *, ttl: float, limit: int, timeout: float | None, identifier: str
+        self,
+        access: ObjectCalls,
+        name: str,
+        *,
+        ttl: float,
+        limit: int,
+        timeout: float | None,
+        identifier: str,
+        is_reader: bool = False,
     ) -> None:
         """See `ObjectAccess.lock`."""
         check_type("name", name, str)
@@ -41,11 +49,13 @@ class Lock:
         self._access = access
         self._timeout = timeout
         self._make_holder: Callable[[], Holder] = lambda: Holder(
-            access, name, ttl=ttl, limit=limit, identifier=identifier
+            access, name, ttl=ttl, limit=limit, identifier=identifier, is_reader=is_reader
         )
         self._locks = named(LOCKS_NAME, Locks())
         self._holders: dict[object, Holder] = {}
         """The tasks or threads that hold or wait for the lock."""
+        self._other_side: Lock | None = None
+        """In a `ReadWriteLock`, the write lock of a read lock and vice versa."""
         self._blocks = Blocks[tuple[object, Holder]]()
 
     @overload
@@ -63,12 +73,12 @@ class Lock:
     async def _acquire_for(self, user: object, blocking: bool, timeout: float | None) -> Lease | None:
         """`user`: the task or thread that wants the lock."""
         check_timeout(timeout)
-        if user in self._holders:
+        if user in self._holders or (self._other_side is not None and user in self._other_side._holders):
             if not blocking:
                 return None
             raise RuntimeError(
-                f"{self.name}: this task or thread has the lock already, and would wait for itself; call `release`"
-                " first, or make another lock"
+                f"{self.name}: this task or thread already holds the lock and would deadlock; call `release`"
+                " first, or create another lock"
             )
         holder = self._holders[user] = self._make_holder()
         try:
@@ -111,7 +121,7 @@ class Lock:
             await newer.release()
         await holder.leave_block(error)
 
-    # -- looking ----------------------------------------------------------------------------------
+    # -- queries ----------------------------------------------------------------------------------
 
     @property
     def is_acquired(self) -> bool:
@@ -125,3 +135,28 @@ class Lock:
     async def lease_holders(self) -> list[str]:
         """Return the identifiers of the current holders."""
         return await self._access.read(self._locks.lease_holders, self.name)
+
+
+class ReadWriteLock:
+    """A distributed lock that is held by many readers or by one writer.
+
+    ::
+
+        index = node.read_write_lock("index")
+        async with index.read:
+            await search()
+        async with index.write as lease:
+            await rebuild(fencing_token=lease.token)
+
+    Contenders are served in FIFO order, so a waiting writer holds back later readers and never
+    starves. A holder cannot upgrade or downgrade; it releases the lock first.
+    """
+
+    def __init__(self, access: ObjectCalls, name: str, *, ttl: float, timeout: float | None, identifier: str) -> None:
+        """See `ObjectAccess.read_write_lock`."""
+        self.name = name
+        self.read = Lock(access, name, ttl=ttl, limit=1, timeout=timeout, identifier=identifier, is_reader=True)
+        """The shared side."""
+        self.write = Lock(access, name, ttl=ttl, limit=1, timeout=timeout, identifier=identifier)
+        """The exclusive side. It is the same lock as `node.lock(name)`."""
+        self.read._other_side, self.write._other_side = self.write, self.read

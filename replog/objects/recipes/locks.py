@@ -2,7 +2,8 @@
 
 Each lock has a FIFO queue of contenders, of which the first `limit` hold it. A contender that is
 not renewed expires by the cluster clock, identically on every node, so the lock of a dead holder
-passes to the next waiter.
+passes to the next waiter. A lock with a limit of 1 may also have readers: consecutive readers at
+the front of the queue hold it together.
 
 Each grant carries a fencing token larger than all earlier ones. The protected resource can reject a
 token below the largest it has seen, which comes from a holder that has not yet noticed losing the
@@ -18,7 +19,7 @@ import msgspec
 
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.wakeups import keyed, notify
-from replog.objects.replicated import Replicated, command, query
+from replog.objects.replicated import Replicated, command, query, since_version_4
 from replog.validation.arguments import WrongArgument
 
 LOCKS_NAME: Final = "replog_locks"
@@ -45,6 +46,7 @@ class Place(msgspec.Struct):
     """The cluster time at which the contender expires."""
     token: int = 0
     """The fencing token; 0 while waiting."""
+    is_reader: bool = False
 
 
 class Queue(msgspec.Struct):
@@ -52,7 +54,7 @@ class Queue(msgspec.Struct):
 
     limit: int
     places: dict[str, Place]
-    """By owner, in arrival order. Invariant: the first `limit` have a token."""
+    """By owner, in arrival order. Invariant: the first `limit` or all leading readers hold it."""
 
 
 class Locks(Replicated):
@@ -72,6 +74,15 @@ class Locks(Replicated):
     @command(undo=False)
     def enter(self, name: str, owner: str, ttl_ms: int, limit: int = 1, identifier: str = "") -> int:
         """Join the queue or renew the position. Returns the token, or 0 while waiting."""
+        return self._enter(name, owner, ttl_ms, limit, identifier, is_reader=False)
+
+    @command(since=2, undo=False)
+    @since_version_4
+    def enter_as_reader(self, name: str, owner: str, ttl_ms: int, identifier: str = "") -> int:
+        """Like `enter` with a limit of 1, but share the lock with adjacent readers."""
+        return self._enter(name, owner, ttl_ms, 1, identifier, is_reader=True)
+
+    def _enter(self, name: str, owner: str, ttl_ms: int, limit: int, identifier: str, *, is_reader: bool) -> int:
         if not 0 < ttl_ms <= TTL_MS_MAX:
             raise ValueError(f"ttl_ms: found {ttl_ms}, allowed: 1 to {TTL_MS_MAX}")
         if max(len(name), len(owner), len(identifier)) > _NAME_CHARACTERS_MAX:
@@ -85,9 +96,10 @@ class Locks(Replicated):
         until = self.time + ttl_ms
         place = queue.places.get(owner)
         if place is None:
-            place = queue.places[owner] = Place(identifier, until)
+            last = next(reversed(queue.places.values()), None) if is_reader else None
+            place = queue.places[owner] = Place(identifier, until, 0, is_reader)
             self.expiries.add(until, (name, owner))
-            if len(queue.places) <= limit:
+            if len(queue.places) <= limit or (last is not None and last.is_reader and last.token):
                 self._give(name, owner, place)
         elif until < place.until:
             self.expiries.add(until, (name, owner))  # the existing heap item would fire too late
@@ -112,7 +124,9 @@ class Locks(Replicated):
         place = queue.places.pop(owner, None) if queue is not None else None
         if queue is None or place is None:
             return False
-        if place.token and len(queue.places) >= queue.limit:
+        if queue.limit == 1:
+            self._grant_front(name, queue, after_writer=not place.is_reader)
+        elif place.token and len(queue.places) >= queue.limit:
             successor = next(islice(queue.places, queue.limit - 1, None))
             self._give(name, successor, queue.places[successor])
         if not queue.places:
@@ -140,6 +154,16 @@ class Locks(Replicated):
         queue = self.queues.get(name)
         places = takewhile(lambda place: place.token, queue.places.values()) if queue is not None else ()
         return [place.identifier for place in places]
+
+    def _grant_front(self, name: str, queue: Queue, *, after_writer: bool) -> None:
+        """Grant the lock to the first contender, and to the readers that may share it."""
+        for position, (owner, place) in enumerate(queue.places.items()):
+            if position and not place.is_reader:
+                return
+            if not place.token:
+                self._give(name, owner, place)
+            if not (place.is_reader and after_writer):  # only a writer can have kept readers waiting
+                return
 
     def _give(self, name: str, owner: str, place: Place) -> None:
         self.last_token += 1

@@ -19,7 +19,7 @@ from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import ANSWER_SECONDS, call_until_answered, in_background, to_its_end
-from replog.objects.replicated import Replicated, command, query
+from replog.objects.replicated import Replicated, command, query, since_version_4
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
 _T = TypeVar("_T")
@@ -30,6 +30,7 @@ _ELECTION_SECONDS: Final = 3.0
 _PAUSE_MS_MIN: Final = 1_000
 _PAUSE_MS_MAX: Final = 3_600_000
 """The limits of the exponential backoff before a failed job is retried."""
+_DELAY_MS_MAX: Final = 3650 * 24 * 3_600_000
 FAILURES_MAX: Final = 20
 """Failures after which a job is set aside. With the backoff, that takes about eight hours."""
 
@@ -61,7 +62,7 @@ class Queue(Replicated, Generic[_T]):
     ends: dict[int, int]
     """The redelivery deadline of each running job, by number."""
     rests: dict[int, int]
-    """The retry time of each failed job, by number."""
+    """The time at which each delayed or failed job becomes ready, by number."""
     set_aside: dict[int, Job[_T]]
     """The dead-letter jobs, which failed too often, by number."""
     last_number: int
@@ -90,6 +91,29 @@ class Queue(Replicated, Generic[_T]):
     def put_all(self, items: list[_T], priority: int = 100) -> list[int]:
         """Enqueue all `items` atomically and return their job numbers."""
         return [self.put(item, priority) for item in items]
+
+    @command(since=2, undo=False)
+    @since_version_4
+    def put_later(self, item: _T, delay_ms: int, priority: int = 100) -> int:
+        """Like `put`, but the job is not delivered for `delay_ms` milliseconds of cluster time."""
+        if not 0 <= delay_ms <= _DELAY_MS_MAX:
+            raise ValueError(f"delay_ms: found {delay_ms}, allowed: 0 to {_DELAY_MS_MAX}")
+        if not delay_ms:
+            return self.put(item, priority)
+        self.last_number += 1
+        self.jobs[self.last_number] = Job(self.last_number, item, 0, priority)
+        self._delay(self.last_number, delay_ms)
+        return self.last_number
+
+    @command(since=2, undo=False)
+    @since_version_4
+    def cancel_delayed(self, number: int) -> bool:
+        """Delete a job that awaits its delay or its retry. Returns False for any other job."""
+        if self.rests.pop(number, None) is None:
+            return False
+        del self.jobs[number]
+        self.expiries.settle(self._end_of)
+        return True
 
     @command(undo=False)
     def get(self, ttl_ms: int = 30_000) -> Job[_T] | None:
@@ -137,8 +161,7 @@ class Queue(Replicated, Generic[_T]):
             self._give_back(number)
         elif self._may_go_on(number):
             pause_ms = min(_PAUSE_MS_MIN * 2 ** (self.jobs[number].failures - 1), _PAUSE_MS_MAX)
-            self.rests[number] = self.time + pause_ms
-            self.expiries.add(self.rests[number], (str(number), ""))
+            self._delay(number, pause_ms)
         self.expiries.settle(self._end_of)
         return True
 
@@ -209,6 +232,10 @@ class Queue(Replicated, Generic[_T]):
             self.expiries.add(until, (str(number), ""))
         self.expiries.settle(self._end_of)
 
+    def _delay(self, number: int, delay_ms: int) -> None:
+        self.rests[number] = self.time + delay_ms
+        self.expiries.add(self.rests[number], (str(number), ""))
+
     def _give_back(self, number: int) -> None:
         heappush(self.ready, (self.jobs[number].priority, number))
 
@@ -256,7 +283,7 @@ class Working(Generic[_T]):
         gives_up = clock() + self._timeout if self._timeout is not None else float("inf")
         while (job := await self._get(gives_up)) is None:
             if clock() >= gives_up:
-                raise TimeoutError("there was no job in time")
+                raise TimeoutError("no job became available before the timeout")
             while not await self._wait(min(_WAIT_SECONDS, max(gives_up - clock(), 0.0))) and clock() < gives_up:
                 pass  # an idle worker writes nothing to the log
         renewing = asyncio.get_running_loop().create_task(self._renew(job), name=f"replog-job-{job.number}")
@@ -282,7 +309,7 @@ class Working(Generic[_T]):
             raise
         if not answered:
             in_background(self._refuse(getting))
-            raise TimeoutError("no leader has answered in time, so there was no job")
+            raise TimeoutError("no leader responded before the timeout, so no job was claimed")
         return getting.result()
 
     async def _refuse(self, getting: asyncio.Task[Job[_T] | None]) -> None:

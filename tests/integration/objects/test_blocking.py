@@ -184,7 +184,7 @@ def test_one_thread_at_a_time_holds_a_lock_and_its_tokens_grow(node: blocking.No
             node.lock("report", timeout=0).acquire()
         with shared:
             assert node.lock("report").acquire(blocking=False) is None
-            with pytest.raises(RuntimeError, match="has the lock already"):
+            with pytest.raises(RuntimeError, match="already holds the lock"):
                 shared.acquire()
             assert shared.acquire(blocking=False) is None
         assert shared.acquire()

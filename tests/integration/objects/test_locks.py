@@ -163,7 +163,7 @@ def test_tasks_share_one_lock_object_as_they_share_one_of_pythons() -> None:
             assert tokens == [1, 2, 3, 4, 5]
 
             lease = await lock.acquire()
-            with pytest.raises(RuntimeError, match="has the lock already"):
+            with pytest.raises(RuntimeError, match="already holds the lock"):
                 await lock.acquire()
             assert await lock.acquire(blocking=False) is None
             other = cluster.nodes["n2"].lock("report")
@@ -286,7 +286,7 @@ def test_a_job_of_a_worker_that_dies_is_done_by_another_one() -> None:
                 assert 2.0 <= clock() - failed < 3.0, "it rests for longer with each failure"
                 await cluster.advance(10.0)
             assert await node.read(queue.qsize) == 0
-            with pytest.raises(TimeoutError, match="no job in time"):
+            with pytest.raises(TimeoutError, match="no job became available"):
                 async with node.job(queue, timeout=0.5):
                     pass
 

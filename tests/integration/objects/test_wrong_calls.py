@@ -113,7 +113,7 @@ async def test_who_waits_through_a_client_that_is_closed_or_has_no_cluster_is_to
 
         async with cluster.client() as client:
             cluster.kill("n1")
-            with pytest.raises(TimeoutError, match="no leader has answered"):
+            with pytest.raises(TimeoutError, match="no leader responded"):
                 async with asyncio.timeout(5), client.job(QUEUE, timeout=1):
                     pass
 

@@ -34,6 +34,7 @@ PAIRS = [
     (replog.ReplogClient, blocking.ReplogClient),
     (access.Caller, Caller),
     (lock.Lock, blocking.Lock),
+    (lock.ReadWriteLock, blocking.ReadWriteLock),
     (lease.Lease, blocking.Lease),
     (election.Election, blocking.Election),
     (queue.Working, Working),

@@ -97,7 +97,7 @@ OTHERS = {
     "sort": lambda s, n: s.numbers.sort(reverse=True),
     "scan": lambda s, n: [row.notes.append(1) for row in s.queue],
     "scan without a change": lambda s, n: [row.count for row in s.queue],
-    "scan and alias equal rows": lambda s, n: s.queue.__setitem__(list(s.seen)[0], s.shelf.rows[list(s.seen)[0]]),
+    "scan and alias equal rows": lambda s, n: s.queue.__setitem__(min(s.seen), s.shelf.rows[min(s.seen)]),
     "scan and change a type": lambda s, n: setattr(next(iter(s.queue)), "count", False),
     "heap": lambda s, n: heapq.heappush(s.numbers, -1),
     "swallowed error": _swallowed,

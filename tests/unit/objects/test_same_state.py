@@ -153,18 +153,18 @@ class Board(replog.Replicated):
 
 
 SPOILT = {
-    "one job in two places": r"the same Job stands in Board\.\S+ and in Board\..* a key",
-    "one list in two jobs": r"the same list stands twice in Board\.jobs\[\.\.\.\]\.inputs",
-    "one list in a frozen object in two places": r"the same list stands twice in Board\.plans\[\.\.\.\]\.steps",
-    "one object with a setter of its own in two places": r"the same Guarded stands twice in Board\.guarded",
+    "one job in two places": r"the same Job is stored in Board\.\S+ and in Board\..* a key",
+    "one list in two jobs": r"the same list is stored twice in Board\.jobs\[\.\.\.\]\.inputs",
+    "one list in a frozen object in two places": r"the same list is stored twice in Board\.plans\[\.\.\.\]\.steps",
+    "one object with a setter of its own in two places": r"the same Guarded is stored twice in Board\.guarded",
     "a value that __post_init__ sets": r"Board\.counted would have another value after a restart.*__post_init__",
-    "an attribute that is no field": r"Board\.jobs\[\.\.\.\]\.started is no field of Job",
-    "a list in itself": r"the same list stands in Board\.anything and in Board\.anything\[\.\.\.\]",
-    "a defaultdict": r"Board\.words: found defaultdict, and a snapshot would make dict of it",
+    "an attribute that is no field": r"Board\.jobs\[\.\.\.\]\.started is not a field of Job",
+    "a list in itself": r"the same list is stored in Board\.anything and in Board\.anything\[\.\.\.\]",
+    "a defaultdict": r"Board\.words: found defaultdict, but a snapshot would restore dict",
     "a subclass": r"Board\.jobs\[\.\.\.\]: found Urgent",
-    "an enum for a text": r"Board\.jobs\[\.\.\.\]\.owner: found Colour, and a snapshot would make str of it",
-    "a tuple for anything": r"Board\.anything\[\.\.\.\]\[\.\.\.\]: found tuple, and a snapshot would make list of it",
-    "a time zone": r"Board\.at: found Europe/Berlin, and a snapshot would make UTC of it",
+    "an enum for a text": r"Board\.jobs\[\.\.\.\]\.owner: found Colour, but a snapshot would restore str",
+    "a tuple for anything": r"Board\.anything\[\.\.\.\]\[\.\.\.\]: found tuple, but a snapshot would restore list",
+    "a time zone": r"Board\.at: found Europe/Berlin, but a snapshot would restore UTC",
     "a text for a number": r"Board\.count does not match its annotation: Expected `int`, got `str`",
     "a large number": r"Board\.count cannot be encoded",
     "half a character": r"Board\.name cannot be encoded",
@@ -275,7 +275,7 @@ def test_who_makes_a_large_state_small_is_not_blamed_for_what_others_have_spoilt
     assert apply(machine, large.spoil) is None
 
     assert apply(machine, large.shrink) == 12
-    with pytest.raises(TypeError, match=r"the same list stands twice in Large\.rows"):
+    with pytest.raises(TypeError, match=r"the same list is stored twice in Large\.rows"):
         snapshot(machine)
 
 
@@ -319,7 +319,7 @@ class OfTheClass(replog.Replicated):
 @pytest.mark.parametrize(
     ("wrong", "said"),
     [
-        (Shared, r"the same list stands in Shared\.\w+ and in Shared\.\w+.*this is the initial state"),
+        (Shared, r"the same list is stored in Shared\.\w+ and in Shared\.\w+.*this is the initial state"),
         (Shop, r"Shop\.carts: Cart\.total is a cached_property; make it a method, or Cart frozen"),
         (OfTheClass, r"OfTheClass\.jobs: a dict in the class body .* set it in __init__"),
     ],
