@@ -1,9 +1,9 @@
 """Certificate identities: a node, or a client with a user name and a role.
 
-The identity is a URI in the subject alternative names::
+The identity is a URI in the subject alternative names, or a DNS name if there is no such URI::
 
-    replog:node/<node id>
-    replog:client/<user>/<role>
+    replog:node/<node id>           <node id>.node.replog
+    replog:client/<user>/<role>     <user>.<role>.client.replog
 
 The common name repeats the node ID or user for etcd tools; replog does not use it. Callers must
 first verify the certificate against the cluster's CA, as the TLS handshake does.
@@ -28,6 +28,8 @@ _URI = re.compile(
     r"|client/(?P<user>[A-Za-z0-9._@-]{1,64})/(?P<role>reader|writer|admin))"
 )
 _SCHEME: Final = "replog:"
+_NODE_SUFFIX: Final = ".node.replog"
+_CLIENT_SUFFIX: Final = ".client.replog"
 CERTIFIED_NAME: Final = "replog"
 """The DNS name in the certificate of every node."""
 
@@ -81,7 +83,7 @@ def _uri(path: str, name: str) -> str:
 
 
 def identity_in(certificate: x509.Certificate) -> Identity | None:
-    """The certificate's identity, or None unless it has exactly one valid replog URI."""
+    """The certificate's identity, or None unless it names exactly one, and that is valid."""
     from cryptography import x509  # a tenth of a second, which nodes without TLS do not need
 
     try:
@@ -89,6 +91,7 @@ def identity_in(certificate: x509.Certificate) -> Identity | None:
     except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
         return None
     found = [uri for uri in names.get_values_for_type(x509.UniformResourceIdentifier) if uri.startswith(_SCHEME)]
+    found = found or list({uri for host in names.get_values_for_type(x509.DNSName) if (uri := _as_uri(host))})
     match = _URI.fullmatch(found[0]) if len(found) == 1 else None
     if match is None:
         return None
@@ -97,6 +100,16 @@ def identity_in(certificate: x509.Certificate) -> Identity | None:
     if node is not None:
         return Identity("node", node, None, serial)
     return Identity("client", user, Role(role), serial)
+
+
+def _as_uri(host: str) -> str:
+    """The URI that a DNS name stands for; empty if it is an ordinary host name."""
+    if host.lower().endswith(_NODE_SUFFIX):
+        return f"{_SCHEME}node/{host[: -len(_NODE_SUFFIX)]}"
+    if host.lower().endswith(_CLIENT_SUFFIX):
+        user, _, role = host[: -len(_CLIENT_SUFFIX)].rpartition(".")
+        return f"{_SCHEME}client/{user}/{role.lower()}"
+    return ""
 
 
 def serial_of(certificate: x509.Certificate) -> str:

@@ -18,7 +18,7 @@ from replog.security.trust import read_shown
 _KEY = ec.generate_private_key(ec.SECP256R1())
 
 
-def certificate(*uris: str, serial: int = 0xABC) -> bytes:
+def certificate(*uris: str, serial: int = 0xABC, hosts=()) -> bytes:
     """One that has `uris` as its other names, and says nothing else about who it is for."""
     name, now = x509.Name([]), datetime.now(UTC)
     builder = (
@@ -26,8 +26,8 @@ def certificate(*uris: str, serial: int = 0xABC) -> bytes:
         .not_valid_before(now)
         .not_valid_after(now + timedelta(days=1))
     )
-    if uris:
-        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri) for uri in uris])
+    if uris or hosts:
+        names = x509.SubjectAlternativeName([*map(x509.UniformResourceIdentifier, uris), *map(x509.DNSName, hosts)])
         builder = builder.add_extension(names, critical=False)
     return builder.sign(_KEY, hashes.SHA256()).public_bytes(Encoding.DER)
 
@@ -41,6 +41,28 @@ def test_a_certificate_says_which_node_or_user_it_is_for() -> None:
     anna = identity_of(certificate("https://example.org", "replog:client/anna@example.org/writer"))
     assert anna == Identity("client", "anna@example.org", Role.WRITER, "0ABC")
     assert client_uri("anna@example.org", Role.WRITER) == "replog:client/anna@example.org/writer"
+
+
+@pytest.mark.parametrize(
+    ("uris", "hosts", "expected"),
+    [
+        ((), ["replog", "n1.db.default.svc", "n1.node.replog"], ("node", "n1", None)),
+        ((), ["N1.a.Node.Replog", "N1.a.Node.Replog"], ("node", "N1.a", None)),
+        (["spiffe://example.org/anna"], ["anna.Writer.client.replog"], ("client", "anna", Role.WRITER)),
+        ((), ["anna.admin.reader.client.replog"], ("client", "anna.admin", Role.READER)),
+        ((), ["replog", "n1"], None),
+        ((), ["*.node.replog"], None),
+        ((), ["n1.node.replog", "*.node.replog"], None),
+        ((), ["n1.node.replog.example.org"], None),
+        ((), ["anna.owner.client.replog"], None),
+        ((), ["n1.node.replog", "n2.node.replog"], None),
+        ((), ["n1.node.replog", "anna.reader.client.replog"], None),
+        (["replog:client/anna/reader"], ["anna.admin.client.replog"], ("client", "anna", Role.READER)),
+        (["replog:client/anna"], ["anna.admin.client.replog"], None),
+    ],
+)
+def test_without_a_replog_uri_exactly_one_dns_name_gives_the_identity(uris, hosts, expected):
+    assert identity_of(certificate(*uris, hosts=hosts)) == (expected and Identity(*expected, "0ABC"))
 
 
 @pytest.mark.parametrize(
