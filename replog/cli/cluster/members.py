@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Annotated, Final
 
 import typer
@@ -12,7 +12,8 @@ from replog.cli.cluster.common import checked_name, do_at_leader, show_report
 from replog.cli.cluster.tables import print_members
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
 from replog.cli.output import JSON_OPTION
-from replog.client.admin import add_learner, add_voter, demote, promote, remove, update_address
+from replog.client.admin import AdminClient, add_learner, add_voter, demote, promote, remove, update_address
+from replog.errors import ConfigError, NotLeader
 from replog.rpc import admin_pb2 as pb
 from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.validation import parsing
@@ -156,6 +157,48 @@ def change_command(
         [parse_change(text) for text in changes],
         force,
     )
+
+
+@member.command(name="set")
+def set_command(
+    members: Annotated[
+        list[str], typer.Argument(metavar="NODE=ADDRESS...", help="Every member to have.", show_default=False)
+    ],
+    endpoints: Endpoints = None,
+    directory: Directory = DIRECTORY_DEFAULT,
+    certificates: ClientCertificates = None,
+    timeout: CatchUpTimeout = 60.0,
+    as_json: bool = JSON_OPTION,
+) -> None:
+    """Add and remove members until the cluster has exactly these.
+
+    New nodes become learners, and need not be running yet. All others, read replicas included, are
+    removed one at a time. It is safe to interrupt the command and run it again.
+    """
+    wanted = parsing.members("NODE=ADDRESS", ",".join(members))
+    for node in wanted:
+        checked_name(node)
+    where = find_cluster(endpoints, directory, certificates)
+    do_at_leader(where, timeout, as_json, lambda admin: _set_members(admin, wanted), repeatable=True)
+
+
+async def _set_members(admin: AdminClient, wanted: Mapping[str, str]) -> str:
+    status = await admin.status()
+    membership, leader = status["membership"], status["leader"]
+    current = {node: member["address"] for node, member in membership["members"].items()}
+    if status["role"] != "leader":  # its membership may be out of date
+        raise NotLeader(leader, current.get(leader))
+    if wanted.keys().isdisjoint(membership["voters"]):
+        raise ConfigError("NODE", ", ".join(wanted), f"at least one current voter: {', '.join(membership['voters'])}")
+    for node, address in wanted.items():
+        if current.get(node, address) != address:
+            raise ConfigError(node, address, f"its address, {current[node]}; `replog member update` moves a node")
+    changes = [add_learner(node, address) for node, address in wanted.items() if node not in current]
+    active = {peer["node"] for peer in status["peers"] if peer["recently_active"]}
+    # Unresponsive members go first, so that the rest keep a majority, and the leader goes last.
+    changes += map(remove, sorted(current.keys() - wanted, key=lambda node: (node == leader, node in active, node)))
+    done = [await admin.change_membership([change]) for change in changes]
+    return "; ".join(done) or f"the members are {', '.join(sorted(wanted))}"
 
 
 @member.command(name="replace")
