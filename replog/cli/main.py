@@ -31,6 +31,7 @@ MODULES: Final = (
     "replog.cli.serve",
     "replog.cli.up",
     "replog.cli.check",
+    "replog.cli.config",
     "replog.cli.cert",
     "replog.cli.kv",
     "replog.cli.etcd",

@@ -182,6 +182,15 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
     return Configuration(cluster=cluster, node=node, process=process, etcd=etcd)
 
 
+def effective_values(configuration: Configuration) -> dict[str, dict[str, object]]:
+    """Every setting by section, in the form that `render` takes."""
+    sections = {name: getattr(configuration, name) for name in _SECTIONS}
+    return {
+        name: {each: getattr(section, each) for each in _field_kinds(type(section)) if each not in old_settings.KINDS}
+        for name, section in sections.items()
+    }
+
+
 def known_variables(environment: Mapping[str, str]) -> list[str]:
     """Variables that configure a node."""
     known = {PREFIX + name.upper() for section in _SECTIONS.values() for name in _field_kinds(section)}

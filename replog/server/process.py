@@ -29,17 +29,20 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 
+from replog.backup.location import parse_location
 from replog.compat import settings as old_settings
 from replog.errors import CallerError, OperatorError
 from replog.filesystem import join
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
+from replog.net.certificates import Certificates
 from replog.node.node import Node
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import Configuration, unknown_variables
 from replog.server.local_files import write_atomically
 from replog.server.state_machine import make_machine
+from replog.server.systemd import notify
 from replog.text.escaping import escape
 from replog.text.loggers import escaped, named_logger
 
@@ -71,6 +74,18 @@ def make_node(configuration: Configuration) -> Node:
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)  # memory, descriptors and CPU, by the names that all dashboards know
     return Node(configuration.cluster, configuration.node, machine, services=services, registry=registry)
+
+
+def check(configuration: Configuration, *, reads_certificates: bool = True) -> None:
+    """Raise the `ConfigError` that would stop the node from starting, without starting it."""
+    node = configuration.node
+    make_machine(configuration.process.app)
+    configuration.check_plain_text()
+    node.check_plain_text()
+    if node.backup_to:
+        parse_location("backup_to", node.backup_to)
+    if reads_certificates and node.certificate_files is not None:
+        Certificates(node.certificate_files, node=node.node_id)
 
 
 def run(configuration: Configuration, make: MakeNode = make_node, *, control: Control | None = None) -> int:
@@ -120,11 +135,13 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
         logger.info("%s: serving on %s", configuration.node.node_id, node.bound_address)
         if not node.status().membership.voters:
             logger.info("%s: %s", configuration.node.node_id, _ALONE)
+        notify("READY=1")
         quieten_garbage_collection()
         tasks = [loop.create_task(stop.wait()), loop.create_task(node.wait_stopped())]
         if configuration.process.stop_with_stdin and _has_launcher():
             tasks.append(loop.create_task(_read_stdin(node, control)))
         _, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        notify("STOPPING=1")
         for task in pending:
             task.cancel()
             with contextlib.suppress(asyncio.CancelledError):

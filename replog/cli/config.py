@@ -1,0 +1,52 @@
+"""`replog config`: validate a node's configuration without starting the node."""
+
+from __future__ import annotations
+
+import os
+from typing import Annotated
+
+import typer
+
+from replog.cli import values
+from replog.cli.output import JSON_OPTION, Form, emit_one, say
+from replog.server.config_file import effective_values, load, render, unknown_variables
+from replog.server.process import check
+
+config = typer.Typer(name="config", help="Check a node's configuration.", no_args_is_help=True, rich_markup_mode=None)
+
+
+def register(root: typer.Typer) -> None:
+    """Add `config` to the command line."""
+    root.add_typer(config)
+
+
+@config.command(name="check")
+def check_command(
+    file: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[FILE]",
+            parser=values.path,
+            help="TOML configuration file. REPLOG_* environment variables override it, as for `serve`.",
+            show_default=False,
+        ),
+    ] = None,
+    skip_certificates: Annotated[
+        bool, typer.Option("--skip-certificates", help="Do not read the certificates, which may be on another machine.")
+    ] = False,
+    as_json: bool = JSON_OPTION,
+) -> None:
+    """Validate a configuration, and print the effective value of every setting.
+
+    This imports the state machine and reads the certificates. It does not touch the data directory
+    or the network, so it is safe beside a running node. Exits with 2 if something is wrong.
+    """
+    configuration = load(file, os.environ)
+    check(configuration, reads_certificates=not skip_certificates)
+    for variable in unknown_variables(os.environ):
+        say(f"warning: ignoring unknown environment variable {variable}", stderr=True)
+    if as_json:
+        emit_one(Form.JSON, effective_values(configuration))
+    else:
+        for line in render(effective_values(configuration)).splitlines():
+            say(line)

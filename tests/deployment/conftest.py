@@ -1,0 +1,1 @@
+from tests.fault.conftest import make_cluster  # noqa: F401

@@ -1,0 +1,62 @@
+"""`replog config check` refuses what `serve` refuses, and prints a file that means the same."""
+
+import json
+
+import pytest
+
+from replog.cli import main
+from replog.server.config_file import load
+
+NODE = '[node]\nnode_id = "n1"\ndata_dir = "data"\n'
+PLAIN = "[process]\ninsecure = true\n"
+
+
+@pytest.fixture
+def check(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+
+    def run(text, *options):
+        (tmp_path / "node.toml").write_text(text)
+        (tmp_path / "node.toml").chmod(0o600)
+        capsys.readouterr()
+        return main.run(["config", "check", "node.toml", *options]), *capsys.readouterr()
+
+    return run
+
+
+def test_the_output_is_a_complete_file_with_the_environment_applied(check, monkeypatch, tmp_path):
+    monkeypatch.setenv("REPLOG_CACHE_BYTES", "2MiB")
+    monkeypatch.setenv("REPLOG_CASH_BYTES", "2MiB")
+
+    code, printed, warning = check('[cluster]\ninitial_members = "n1=127.0.0.1:7001"\n' + NODE + PLAIN)
+
+    assert code == 0
+    assert "cache_bytes = 2097152" in printed
+    assert "unknown environment variable REPLOG_CASH_BYTES" in warning
+    assert not (tmp_path / "data").exists()
+    expected = load("node.toml", {"REPLOG_CACHE_BYTES": "2MiB"})
+    assert json.loads(check(printed, "--json")[1])["node"]["bind_address"] == "127.0.0.1:7001"
+    assert load("node.toml", {}) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        (NODE + "cash_bytes = 1\n" + PLAIN, "cache_bytes (nearest)"),
+        (NODE + 'cache_bytes = "many"\n' + PLAIN, "node.cache_bytes"),
+        (NODE + 'backup_to = "ftp://host/x"\n' + PLAIN, "backup_to"),
+        (NODE + 'bind_address = "0.0.0.0:7000"\n' + PLAIN, "insecure_anywhere"),
+        (NODE + PLAIN + 'app = "no_such_module:Machine"\n', "no_such_module"),
+        (NODE + 'certificates = "missing"\n', "missing"),
+        (NODE, "--insecure"),
+    ],
+)
+def test_a_wrong_setting_is_named(check, text, cause):
+    code, printed, error = check(text)
+
+    assert (code, printed) == (2, "")
+    assert cause in error
+
+
+def test_the_certificates_may_be_elsewhere(check):
+    assert check(NODE + 'certificates = "missing"\n', "--skip-certificates")[0] == 0
