@@ -363,6 +363,11 @@ class NodeConfig:
     As leader, this node readmits such a member as a learner. It also replaces a lost hard state of
     its own. If false, both need an operator. Set it on all nodes.
     """
+    leader_priority: int = 0
+    """Preference for this node as the leader, from 0 to 100.
+
+    Leadership moves to the healthy voter with the highest priority, after ten seconds by default.
+    """
     cluster_version_max: int = NEWEST_VERSION
     """Upper limit on the cluster version while this node is a member.
 
@@ -396,6 +401,7 @@ class NodeConfig:
         check_choice("sync_mode", self.sync_mode, _SYNC_MODES)
         check_whole("segment_bytes_max", self.segment_bytes_max, 4 * KIB, 16 * 1024 * MIB)
         check_whole("cluster_version_max", self.cluster_version_max, VERSION_2, NEWEST_VERSION)
+        check_whole("leader_priority", self.leader_priority, 0, 100)
         check_whole("snapshots_retained", self.snapshots_retained, 1, 100)
         for name in (
             "quickest_majority_after",

@@ -56,6 +56,12 @@ class LowSpace(PeerMessage, frozen=True, kw_only=True):
     """The sender's disk is nearly full (`replog.replica.disk_space`). It is repeated."""
 
 
+class LeadershipRequest(PeerMessage, frozen=True, kw_only=True):
+    """A healthy follower asks to lead (`replog.replica.preferred_leader`). It is repeated."""
+
+    priority: int
+
+
 class OutcomeQuery(PeerMessage, frozen=True, kw_only=True):
     """The commands at these indexes failed on the sender (`replog.replica.outcomes`)."""
 
@@ -99,7 +105,8 @@ class RepairReply(PeerMessage, frozen=True, kw_only=True):
 
 
 ReplicaMessage = (
-    RepairReply
+    LeadershipRequest
+    | RepairReply
     | RepairRequest
     | LowSpace
     | OutcomeQuery
@@ -111,6 +118,7 @@ ReplicaMessage = (
 )
 """Messages that the replica handles without the core."""
 REPLICA_MESSAGES: Final = (
+    LeadershipRequest,
     LowSpace,
     OutcomeQuery,
     OutcomeReply,

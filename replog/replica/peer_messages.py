@@ -13,6 +13,7 @@ from replog.replica.events import MessageRejected
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.messages import (
+    LeadershipRequest,
     LowSpace,
     OutcomeQuery,
     OutcomeReply,
@@ -23,6 +24,7 @@ from replog.replica.messages import (
     StateDigest,
 )
 from replog.replica.outcomes import Outcomes
+from replog.replica.preferred_leader import PreferredLeader
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
@@ -38,6 +40,7 @@ class PeerMessages:
         state_repair: StateRepair,
         quarantine: Quarantine,
         space: SpaceGuard,
+        preferred_leader: PreferredLeader,
         outcomes: Outcomes,
         corruption: CorruptionRepair,
     ) -> None:
@@ -48,6 +51,7 @@ class PeerMessages:
         self._quarantine = quarantine
         self._corruption = corruption
         self._space = space
+        self._preferred_leader = preferred_leader
         self._outcomes = outcomes
         self.rejected = 0
         """The number of messages that violated the protocol."""
@@ -65,6 +69,9 @@ class PeerMessages:
         if isinstance(message, StateDigest):
             yield from self._state_repair.receive(message, applied_index)
             yield from self._quarantine.stop_reads()
+            return
+        if isinstance(message, LeadershipRequest):
+            self._preferred_leader.receive(message)
             return
         if isinstance(message, LowSpace):
             self._space.peer_is_low(message.source)

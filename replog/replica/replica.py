@@ -61,6 +61,7 @@ from replog.replica.outcomes import Outcomes
 from replog.replica.peer_messages import PeerMessages
 from replog.replica.peer_settings import PeerSettings
 from replog.replica.pending.reads import PendingReads
+from replog.replica.preferred_leader import PreferredLeader
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.relocation import Relocation
@@ -210,6 +211,7 @@ class Replica:
             self.quarantine,
             self.repairs,
         )
+        self._preferred_leader = PreferredLeader(config.cluster, config.node, self.core, may_request=self._may_lead)
         self._peer_messages = PeerMessages(
             self.core,
             self.snapshots,
@@ -217,8 +219,19 @@ class Replica:
             self.state_repair,
             self.quarantine,
             self.space,
+            self._preferred_leader,
             self._outcomes,
             self.corruption,
+        )
+
+    def _may_lead(self, leader: NodeId) -> bool:
+        """Whether this follower is fit to request leadership from `leader`."""
+        return (
+            self._knows_version_4(leader)
+            and self.core.membership.is_voter(self.config.node.node_id)
+            and self.read_refusal() is None
+            and not self.space.is_low
+            and self.unapplied_entries <= self.config.node.unapplied_entries_max // 10
         )
 
     def _knows_version_4(self, node: NodeId) -> bool:
@@ -468,6 +481,8 @@ class Replica:
             yield from self._restorer.restore(self.snapshots.meta)
         self.corruption.tick()
         self.process_runs.tick(now_ticks)
+        if self._preferred_leader.is_active:
+            yield from self._preferred_leader.tick()
         yield from self.peer_settings.tick(now_ticks)
         self.core.fresh_tick(self.applied_index)  # prunes completed rounds
         if not self._wants_commits:

@@ -48,7 +48,7 @@ class Hello(_message.Message):
     commands: bytes
     cluster_version_max: int
     roster: Roster
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: _Optional[bool] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
 
 class Promises(_message.Message):
     __slots__ = ("run", "run_keys", "term", "last_index")
@@ -98,7 +98,7 @@ class Accepted(_message.Message):
     promises: Promises
     cluster_version_max: int
     roster: Roster
-    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: _Optional[bool] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
 
 class Refused(_message.Message):
     __slots__ = ("field", "found", "expected", "incarnation")
@@ -113,7 +113,7 @@ class Refused(_message.Message):
     def __init__(self, field: _Optional[str] = ..., found: _Optional[str] = ..., expected: _Optional[str] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "low_space", "outcome_query", "outcome_reply")
+    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "leadership_request", "low_space", "outcome_query", "outcome_reply")
     TERM_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -132,6 +132,7 @@ class Message(_message.Message):
     STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     REPAIR_REQUEST_FIELD_NUMBER: _ClassVar[int]
     REPAIR_REPLY_FIELD_NUMBER: _ClassVar[int]
+    LEADERSHIP_REQUEST_FIELD_NUMBER: _ClassVar[int]
     LOW_SPACE_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_QUERY_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -153,10 +154,11 @@ class Message(_message.Message):
     state_digest: StateDigest
     repair_request: RepairRequest
     repair_reply: RepairReply
+    leadership_request: LeadershipRequest
     low_space: LowSpace
     outcome_query: OutcomeQuery
     outcome_reply: OutcomeReply
-    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., repair_request: _Optional[_Union[RepairRequest, _Mapping]] = ..., repair_reply: _Optional[_Union[RepairReply, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., outcome_query: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., outcome_reply: _Optional[_Union[OutcomeReply, _Mapping]] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., repair_request: _Optional[_Union[RepairRequest, _Mapping]] = ..., repair_reply: _Optional[_Union[RepairReply, _Mapping]] = ..., leadership_request: _Optional[_Union[LeadershipRequest, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., outcome_query: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., outcome_reply: _Optional[_Union[OutcomeReply, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_index", "prev_term", "committed_index", "frames")
@@ -184,7 +186,7 @@ class AppendEntriesReply(_message.Message):
     hint_term: int
     last_index: int
     wants_commit: bool
-    def __init__(self, match_index: _Optional[int] = ..., rejected_prev_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., last_index: _Optional[int] = ..., wants_commit: _Optional[bool] = ...) -> None: ...
+    def __init__(self, match_index: _Optional[int] = ..., rejected_prev_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., last_index: _Optional[int] = ..., wants_commit: bool = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("committed_index", "round", "confirmed_round", "newest_index", "echo", "waives_lease")
@@ -200,7 +202,7 @@ class Heartbeat(_message.Message):
     newest_index: int
     echo: int
     waives_lease: bool
-    def __init__(self, committed_index: _Optional[int] = ..., round: _Optional[int] = ..., confirmed_round: _Optional[int] = ..., newest_index: _Optional[int] = ..., echo: _Optional[int] = ..., waives_lease: _Optional[bool] = ...) -> None: ...
+    def __init__(self, committed_index: _Optional[int] = ..., round: _Optional[int] = ..., confirmed_round: _Optional[int] = ..., newest_index: _Optional[int] = ..., echo: _Optional[int] = ..., waives_lease: bool = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
     __slots__ = ("round", "clock")
@@ -218,7 +220,7 @@ class Campaign(_message.Message):
     last_index: int
     last_term: int
     transfer: bool
-    def __init__(self, last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., transfer: _Optional[bool] = ...) -> None: ...
+    def __init__(self, last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., transfer: bool = ...) -> None: ...
 
 class Vote(_message.Message):
     __slots__ = ("granted", "conditional")
@@ -226,7 +228,7 @@ class Vote(_message.Message):
     CONDITIONAL_FIELD_NUMBER: _ClassVar[int]
     granted: bool
     conditional: bool
-    def __init__(self, granted: _Optional[bool] = ..., conditional: _Optional[bool] = ...) -> None: ...
+    def __init__(self, granted: bool = ..., conditional: bool = ...) -> None: ...
 
 class SnapshotMeta(_message.Message):
     __slots__ = ("index", "term", "membership", "size_bytes", "cluster_version")
@@ -276,7 +278,7 @@ class SnapshotChunk(_message.Message):
     body_checksum: int
     done: bool
     requested: bool
-    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: _Optional[bool] = ..., requested: _Optional[bool] = ...) -> None: ...
+    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ...) -> None: ...
 
 class SnapshotChunkReply(_message.Message):
     __slots__ = ("snapshot_index", "snapshot_term", "next_offset", "refused")
@@ -307,6 +309,12 @@ class StateDigest(_message.Message):
 class LowSpace(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class LeadershipRequest(_message.Message):
+    __slots__ = ("priority",)
+    PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    priority: int
+    def __init__(self, priority: _Optional[int] = ...) -> None: ...
 
 class OutcomeQuery(_message.Message):
     __slots__ = ("indexes",)
@@ -364,4 +372,4 @@ class RepairReply(_message.Message):
     is_leader: bool
     is_damaged: bool
     membership: bytes
-    def __init__(self, context: _Optional[int] = ..., first_index: _Optional[int] = ..., frames: _Optional[bytes] = ..., lineage: _Optional[_Iterable[_Union[EntryId, _Mapping]]] = ..., snapshot_index: _Optional[int] = ..., last: _Optional[_Union[EntryId, _Mapping]] = ..., is_leader: _Optional[bool] = ..., is_damaged: _Optional[bool] = ..., membership: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, context: _Optional[int] = ..., first_index: _Optional[int] = ..., frames: _Optional[bytes] = ..., lineage: _Optional[_Iterable[_Union[EntryId, _Mapping]]] = ..., snapshot_index: _Optional[int] = ..., last: _Optional[_Union[EntryId, _Mapping]] = ..., is_leader: bool = ..., is_damaged: bool = ..., membership: _Optional[bytes] = ...) -> None: ...

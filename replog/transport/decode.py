@@ -31,6 +31,7 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.replica.messages import (
+    LeadershipRequest,
     LowSpace,
     Message,
     OutcomeQuery,
@@ -243,6 +244,10 @@ class Gateway(CompactGateway):
             digest=reported.digest,
         )
 
+    def _leadership_request(self, message: pb.Message, term: Term) -> LeadershipRequest:
+        priority = message.leadership_request.priority
+        return LeadershipRequest(source=self.source, target=self.target, term=term, priority=priority)
+
     def _low_space(self, _message: pb.Message, term: Term) -> LowSpace:
         return LowSpace(source=self.source, target=self.target, term=term)
 
@@ -355,6 +360,7 @@ _DECODERS: Final[dict[str | None, Callable[[Gateway, pb.Message, Term], Message]
     "state_digest": Gateway._state_digest,
     "repair_request": Gateway._repair_request,
     "repair_reply": Gateway._repair_reply,
+    "leadership_request": Gateway._leadership_request,
     "low_space": Gateway._low_space,
     "outcome_query": Gateway._outcome_query,
     "outcome_reply": Gateway._outcome_reply,

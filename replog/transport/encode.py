@@ -26,6 +26,7 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.replica.messages import (
+    LeadershipRequest,
     LowSpace,
     Message,
     OutcomeQuery,
@@ -147,6 +148,8 @@ def encode_message(message: Message, into: pb.Message) -> None:
         case SnapshotRequest():
             into.snapshot_request.SetInParent()
             into.snapshot_request.snapshot_index = message.snapshot_index
+        case LeadershipRequest():
+            into.leadership_request.priority = message.priority
         case LowSpace():
             into.low_space.SetInParent()
         case OutcomeQuery():
