@@ -1,0 +1,45 @@
+"""The frozen encodings of the peer messages that cluster version 4 adds for leadership."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.config import ClusterConfig
+from replog.raft.messages import Heartbeat
+from replog.replica.messages import LeadershipRequest
+from replog.storage.entry_frames import EntryFrameCodec
+from replog.transport.compact import encode_one
+from replog.transport.decode import Gateway
+from replog.transport.encode import encode_envelope
+from replog.transport.limits import WireLimits
+
+HEAD = {"source": "a", "target": "b", "term": 3}
+LEASE = Heartbeat(**HEAD, committed_index=4, round=2)
+WAIVER = Heartbeat(**HEAD, committed_index=4, round=2, waives_lease=True)
+FIELDS = "0300000000000000 0400000000000000 0200000000000000" + "00" * 24
+
+
+def compact(message):
+    return b"".join(encode_one(message))
+
+
+def envelope(message):
+    return encode_envelope([message])
+
+
+@pytest.mark.parametrize(
+    ("message", "encode", "frozen"),
+    [
+        pytest.param(LEASE, compact, "03" + FIELDS, id="compact heartbeat, as in earlier releases"),
+        pytest.param(LEASE, envelope, "1208 0803 2204 0804 1002", id="heartbeat, as in earlier releases"),
+        pytest.param(WAIVER, compact, "05" + FIELDS, id="compact waiver"),
+        pytest.param(WAIVER, envelope, "120a 0803 2206 0804 1002 3001", id="waiver"),
+        pytest.param(LeadershipRequest(**HEAD, priority=7), envelope, "1207 0803 ea0102 0807", id="request"),
+    ],
+)
+def test_the_bytes_do_not_change(message, encode, frozen):
+    cluster = ClusterConfig()
+    gateway = Gateway("a", "b", WireLimits.of(cluster), EntryFrameCodec.of(cluster).decode)
+
+    assert encode(message) == bytes.fromhex(frozen)
+    assert gateway.decode(bytes.fromhex(frozen)) == [message]
