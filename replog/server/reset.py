@@ -18,9 +18,10 @@ from typing import Final
 
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.storage.snapshots.files import storage_error
+from replog.storage.staging import SNAPSHOT_DIRECTORY, STATE_FILES, WAL_DIRECTORY
 
 _KEPT_PREFIX: Final = "discarded-"
-_PARTS: Final = ("hard_state", "applied", "suspects", "snapshots", "wal")
+_PARTS: Final = (*STATE_FILES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY)
 """In the order in which they move. Temporary files add a suffix to these names."""
 
 

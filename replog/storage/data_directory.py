@@ -32,7 +32,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
@@ -72,7 +71,7 @@ from replog.storage.opening import (
 )
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.snapshots.files import storage_error
-from replog.storage.space import DirectorySpace, fitted
+from replog.storage.space import DirectorySpace, fitted, make_room_to_start
 from replog.storage.suspects import SuspectsFile
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWriter
 
@@ -194,6 +193,7 @@ class DiskStorage:
             raise storage_error(error, f"{directory}: opening the data directory") from error
         lock = lock_directory(fs, directory)
         try:
+            make_room_to_start(fs, directory)
             options = wal_options(cluster, fitted(fs, directory, node), prepare_next=prepare_segments)
             arguments = (fs, directory, cluster, node, options, draw_incarnation)
             open_parts = partial(open_directory, *arguments, draw_run_key, check_snapshot, repair=repair)
@@ -275,8 +275,7 @@ class DiskStorage:
                 self.mender.carry_out(write.mend)
             elif write.applied is not None:
                 if write.applied.is_final:  # it also tells the next start that this is the exact end
-                    with suppress(DiskFull):
-                        self._kept.record_durable(self.last_index)
+                    self._kept.note_durable(self.last_index)
                 applied_mark.store(self._fs, self.directory, self._kept.state, write.applied)
             elif write.is_move_complete:
                 moved_addresses.remove(self._fs, self.directory)
@@ -370,7 +369,7 @@ class DiskStorage:
         segment_count = log.segment_count
         if segment_count != self._segment_count:
             if segment_count > self._segment_count:
-                self._kept.record_durable(self.last_index)
+                self._kept.note_durable(self.last_index)
             self._segment_count = segment_count
 
     def _record_cluster_version(self, version: int) -> None:
@@ -416,7 +415,7 @@ class DiskStorage:
         infos = self._log.segments()
         if len(infos) > 1 and infos[1].first_sequence <= upto + 1:
             try:
-                self._kept.record_durable(self.last_index)
+                self._kept.note_durable(self.last_index)
                 self._log.truncate_before(upto + 1)
             except StorageError as error:
                 self._failure = self._failure or error
@@ -471,7 +470,7 @@ class DiskStorage:
         self._is_open = False
         try:
             if self._failure is None and self._log.failure is None:
-                self._kept.record_durable(self.last_index)
+                self._kept.note_durable(self.last_index)
         finally:
             try:
                 self._snapshots.close()

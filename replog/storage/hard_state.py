@@ -356,12 +356,13 @@ class HardStateFile:
         self._met_later.clear()
 
     def record_durable(self, last_index: Index) -> None:
-        """Record that the log is durable up to `last_index`, so that a later loss is detected.
+        """Record that the log is durable up to `last_index`, so that a later loss is detected."""
+        self.write(replace(self.state, durable_index=last_index), last_index)
 
-        On a full disk the older bound stays. It is still true, and compaction must not fail.
-        """
+    def note_durable(self, last_index: Index) -> None:
+        """Like `record_durable`, but a full disk keeps the older bound, which is still true."""
         with suppress(DiskFull):
-            self.write(replace(self.state, durable_index=last_index), last_index)
+            self.record_durable(last_index)
 
     def record_cluster_version(self, version: int, last_index: Index) -> None:
         """Call it before an entry that raises the cluster version is written."""

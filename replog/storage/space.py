@@ -56,6 +56,31 @@ def _segment_bytes(node: NodeConfig, capacity_bytes: int) -> int:
     return min(node.segment_bytes_max, max(_SEGMENT_BYTES_MIN, capacity_bytes // _SEGMENT_SHARE))
 
 
+def make_room_to_start(fs: FileSystem, directory: str) -> None:
+    """On a full disk, release enough of the reserve to write the hard state."""
+    found = disk_space(fs, directory)
+    if found is not None and found[0] < _METADATA_BYTES:
+        path = join(directory, FILE_NAME)
+        if held_bytes := _size(fs, path):
+            _resize(fs, path, max(0, held_bytes - _METADATA_BYTES))
+
+
+def _size(fs: FileSystem, path: str) -> int:
+    try:
+        return fs.size(path)
+    except OSError:
+        return 0
+
+
+def _resize(fs: FileSystem, path: str, size_bytes: int) -> None:
+    with suppress(OSError), closing(fs.open(path, writable=True) if fs.exists(path) else fs.create(path)) as file:
+        if size_bytes > file.size():
+            file.allocate(size_bytes)
+        else:
+            file.truncate(size_bytes)
+            file.sync()  # a journaling filesystem reuses the blocks only after that
+
+
 class DirectorySpace:
     """No method raises `OSError`: a reserve that cannot be changed stays as it is."""
 
@@ -79,8 +104,8 @@ class DirectorySpace:
         covered = newest.index if newest is not None else 0
         return Space(
             free_bytes=free_bytes,
-            held_bytes=self._size(self._path),
-            preallocated_bytes=max(0, self._size(segments[-1].path) - segments[-1].end_offset),
+            held_bytes=_size(self._fs, self._path),
+            preallocated_bytes=max(0, _size(self._fs, segments[-1].path) - segments[-1].end_offset),
             reserve_bytes=min(self._node.disk_reserve_bytes, capacity_bytes // _RESERVE_SHARE),
             segment_bytes=_segment_bytes(self._node, capacity_bytes),
             snapshot_bytes=newest.size_bytes if newest is not None else 0,
@@ -89,26 +114,14 @@ class DirectorySpace:
 
     def hold(self, size_bytes: int) -> None:
         """Grow or shrink the reserve to this size."""
-        fs, path = self._fs, self._path
-        with suppress(OSError), closing(fs.open(path, writable=True) if fs.exists(path) else fs.create(path)) as file:
-            if size_bytes > file.size():
-                file.allocate(size_bytes)
-            else:
-                file.truncate(size_bytes)
-                file.sync()  # a journaling filesystem reuses the blocks only after that
+        _resize(self._fs, self._path, size_bytes)
 
     def release(self, size_bytes: int) -> None:
         """Give up enough of the reserve for a write of this size, and a step more."""
-        held_bytes = self._size(self._path)
+        held_bytes = _size(self._fs, self._path)
         if held_bytes:
             self.hold(max(0, held_bytes - size_bytes - max(_METADATA_BYTES, held_bytes // _RELEASE_STEPS)))
 
     def drop_fallbacks(self) -> None:
         """Remove all snapshots but the newest."""
         self._snapshots.prune(1)
-
-    def _size(self, path: str) -> int:
-        try:
-            return self._fs.size(path)
-        except OSError:
-            return 0

@@ -25,7 +25,7 @@ _SUFFIX: Final = ".restoring"
 _STARTED: Final = "restore.started"
 _STAGED: Final = "restore.staged"
 _CLEARED: Final = "restore.cleared"
-_STATE_FILES: Final = (hard_state.FILE_NAME, applied_mark.FILE_NAME, moved_addresses.FILE_NAME, suspects.FILE_NAME)
+STATE_FILES: Final = (hard_state.FILE_NAME, applied_mark.FILE_NAME, moved_addresses.FILE_NAME, suspects.FILE_NAME)
 """Name prefixes. Other files in the data directory, such as the audit log, are kept."""
 
 
@@ -83,9 +83,7 @@ def data_files(fs: FileSystem, directory: str) -> list[str]:
         join(parent, name)
         for parent in _directories(fs, directory)
         for name in fs.list(parent)
-        if (
-            name.startswith(_STATE_FILES) if parent == directory else name[0].isdecimal() or name.startswith("salvage-")
-        )
+        if (name.startswith(STATE_FILES) if parent == directory else name[0].isdecimal() or name.startswith("salvage-"))
         and not name.endswith(_SUFFIX)
     ]
 

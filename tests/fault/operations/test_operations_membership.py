@@ -148,7 +148,7 @@ async def test_a_wiped_disk_is_recognised_and_the_node_comes_back_by_one_command
             await until_status(cluster, lambda found: "incarnation" in found[leader]["peer_errors"].get(lost, ""))
 
             told = await replog("status", "-e", endpoints(cluster))
-            assert f"`replog member readmit {lost}`" in told.out.replace("\n", " ")
+            assert f"`replog member readmit {lost}`" in " ".join(told.out.split())
             assert max(map(len, told.out.splitlines())) <= 80
             found = row(await report(cluster), lost)
             assert found["incarnation"] != found["incarnation_shown"]

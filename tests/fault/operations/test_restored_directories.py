@@ -79,7 +79,7 @@ async def test_a_copy_of_a_running_nodes_files_is_known_even_where_nobody_has_se
         cluster.start("n1")
         await cluster.wait_serving("n1")
         await cluster.wait_leader()
-        told = (await replog("status", "-e", endpoints(cluster))).out.replace("\n", " ")
+        told = " ".join((await replog("status", "-e", endpoints(cluster))).out.split())
         assert "`replog member readmit n3`" in told
         await take_back(cluster, "n3")
         await assert_nothing_is_lost(cluster, writers.record)

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+import replog
 from replog import DiskFull
 from replog.config import KIB, MIB
 from replog.kv import KeyValueClient, KeyValueStore
@@ -72,6 +73,20 @@ async def test_full_disks_refuse_writes_and_recover_also_after_a_restart(count, 
         await accepted(lambda: store.put(b"more", VALUE))
         await until(lambda: not any(node.status().disk_low for node in cluster.nodes.values()), "no disk is low")
         assert await store.get_value(b"k000") == VALUE
+
+
+@virtual
+async def test_a_node_that_waits_for_space_can_be_stopped():
+    async with cluster_of(count=1) as cluster:
+        await whole(cluster)
+        disk = cluster.disks["n1"]
+        disk.space, disk.room_bytes = lambda _: None, 0
+        pending = cluster.nodes["n1"].submit(b"a=1")
+        await asyncio.sleep(0.1)
+        async with asyncio.timeout(5):
+            await cluster.stop()
+        with pytest.raises(replog.OutcomeUnknown):
+            await pending
 
 
 @virtual

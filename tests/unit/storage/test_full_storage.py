@@ -47,6 +47,15 @@ def test_compaction_needs_no_room_for_the_hard_state():
     assert disk.room_bytes > 8192
 
 
+def test_a_start_on_a_full_disk_records_its_run_with_the_reserve():
+    disk = VirtualDisk(Random(1))
+    storage = used(disk)
+    storage.space.hold(64 * 1024)
+    storage.close()
+    disk.room_bytes = 0
+    assert open_virtual_storage(disk, CONFIG).recovered.run.number == storage.recovered.run.number + 1
+
+
 @pytest.mark.parametrize("installs", [False, True])
 def test_a_write_that_runs_out_of_space_at_any_step_can_be_repeated(installs):
     interrupted = 0
