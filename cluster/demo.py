@@ -1,8 +1,9 @@
 """A demo with real processes that shows that no acknowledged write is lost.
 
 Clients write throughout. The leader is killed, a new one takes over, and the old one restarts and
-catches up. Then all nodes are killed simultaneously and restarted. Finally every acknowledged write
-is read back from every node, with its revision.
+catches up. Then all nodes are killed simultaneously, a bit is flipped in each one's log, and they
+restart and repair each other. Finally every acknowledged write is read back from every node, with
+its revision.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import asdict, dataclass, field, replace
 from itertools import pairwise
+from random import Random
 from typing import Any
 
+from cluster.bit_flips import flip_in_log
 from cluster.writers import Record, Verdict, Writers, judge, read_everything
 from replog.config import CertificateFiles
 from replog.errors import OperatorError
@@ -29,6 +32,7 @@ WRITE_SECONDS = 3.0
 AGAIN_SECONDS = 1.5
 CATCH_UP_SECONDS_MAX = 30.0
 _POLL_SECONDS = 0.02
+_COPIES_MIN = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +63,8 @@ class DemoReport:
     """From the start of the killed node until it has applied all that was committed."""
     restart_all_seconds: float = 0.0
     """From the start of all nodes after a common kill to the next acknowledged write."""
+    repaired_nodes: tuple[NodeId, ...] = ()
+    """Nodes that repaired a flipped bit in their logs."""
     seconds: float = 0.0
 
     def to_json(self) -> str:
@@ -180,12 +186,34 @@ class Demo:
         cluster = self._cluster
         self._say(f"killing all {len(cluster.nodes)} nodes simultaneously with SIGKILL, under load")
         cluster.kill(*cluster.nodes)
+        flipped = self._flip_bits()
         began = time.monotonic()
         cluster.start_all()
         await cluster.wait_serving()
         resumed = await writers.wait_acknowledged()
         self._note(restart_all_seconds=round(resumed - began, 3))
         self._say(f"all nodes are running again; writes resumed after {resumed - began:.2f} s")
+        await self._show_repairs(flipped)
+
+    def _flip_bits(self) -> list[NodeId]:
+        """Corrupt a different entry on each node, so that every entry keeps a good copy."""
+        nodes = self._cluster.nodes
+        if len(nodes) < _COPIES_MIN:
+            return []
+        for number, (node_id, node) in enumerate(nodes.items(), 1):
+            share = number / (len(nodes) + 2)
+            self._say(f"flipping a bit on {node_id}: {flip_in_log(node.data_dir, Random(number), (share, share))}")
+        return list(nodes)
+
+    async def _show_repairs(self, node_ids: list[NodeId]) -> None:
+        await self._wait_applied(node_ids, await self._committed())
+        for node_id, status in (await self._cluster.statuses(node_ids)).items():
+            texts = [each["text"] for each in status["repairs"] if each["kind"] == "log_repaired"] if status else []
+            if texts:
+                self._note(repaired_nodes=(*self._report.repaired_nodes, node_id))
+                self._say(f"{node_id} {texts[-1].rstrip('.')}")
+            else:
+                self._fail(f"{node_id} has not reported the repair of its log")
 
     # --- The reckoning
 

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from random import Random
 from typing import Final
 
+from cluster.bit_flips import flip_in_log, flip_in_snapshot
 from cluster.chaos.nodes import ChaosNodes
 from cluster.chaos.schedule import NETWORK_KINDS, Episode
 from replog.client import admin
@@ -26,6 +27,7 @@ ADMIN_SECONDS_MAX: Final = 5.0
 _CHANGE_SECONDS_MAX: Final = 25.0
 """How long a membership change is retried at the current leader."""
 _WAIT_SECONDS_MAX: Final = 3.0
+_COPIES_MIN: Final = 3
 
 
 class Skipped(Exception):
@@ -69,6 +71,7 @@ class Injector:
             "disk-full": self._disk,
             "disk-slow": self._disk,
             "disk-failing": self._disk,
+            "bit-flip": self._bit_flip,
             "transfer": self._transfer,
             "membership": self._membership,
             "wipe": self._wipe,
@@ -259,6 +262,40 @@ class Injector:
                     await asyncio.sleep(episode.seconds)
             finally:
                 await self.nodes.revive(victim)
+
+    async def _bit_flip(self, episode: Episode, chance: Random) -> None:
+        # Not while another copy is wiped or corrupt: the entry might then have no good one.
+        async with self._alone(self._membership_lock):
+            victim = await self._somebody(chance)
+            if self.wiped or len(self.nodes.ids) < _COPIES_MIN or not self.nodes.may_start(victim):
+                raise Skipped("too few good copies, or the disk is broken")
+            local, is_killed = self.nodes.cluster.node(victim), chance.random() < 0.5
+            with self._reported(episode, f"{self._name(victim)}, {'after SIGKILL' if is_killed else 'while it runs'}"):
+                try:
+                    if is_killed:
+                        self.kills += self.nodes.is_watched_running(victim)
+                        self.nodes.kill(victim)
+                    hit = flip_in_snapshot(local.data_dir, chance) if chance.random() < 0.3 else ""
+                    self.nodes.say(f"bit-flip: {hit or flip_in_log(local.data_dir, chance)}")
+                finally:
+                    if is_killed and self.nodes.may_start(victim):
+                        await self.nodes.revive(victim)
+                await self._until_repaired(victim, local.address)
+
+    async def _until_repaired(self, node_id: NodeId, address: str) -> None:
+        deadline = asyncio.get_running_loop().time() + _CHANGE_SECONDS_MAX
+        while asyncio.get_running_loop().time() < deadline:
+            try:
+                async with AdminClient(address, timeout=2 * ADMIN_SECONDS_MAX) as client:
+                    await client.scrub()
+                    counts = (await client.status())["repair_counts"]
+            except ReplogError as error:
+                self.notes[f"bit-flip: {type(error).__name__}"] += 1
+                await asyncio.sleep(0.2)
+            else:
+                self.nodes.say(f"bit-flip: {node_id} is intact; its repairs: {counts}")
+                return
+        self.notes["bit-flip: a repair took too long"] += 1
 
     # --- Operators
 

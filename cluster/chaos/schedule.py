@@ -21,7 +21,7 @@ _OVERLAP: Final = 0.3
 
 PROCESS_KINDS: Final = ("kill", "kill-two", "kill-all", "freeze", "stop")
 NETWORK_KINDS: Final = ("cut", "cut-one-way", "isolate-leader", "deafen-leader", "mute-leader", "delay", "loss")
-DISK_KINDS: Final = ("disk-full", "disk-slow", "disk-failing")
+DISK_KINDS: Final = ("disk-full", "disk-slow", "disk-failing", "bit-flip")
 CLUSTER_KINDS: Final = ("transfer", "membership", "wipe")
 KINDS: Final = (*PROCESS_KINDS, *NETWORK_KINDS, *DISK_KINDS, *CLUSTER_KINDS)
 
@@ -41,6 +41,7 @@ MEANING: Final = {
     "disk-full": "one node's disk is full",
     "disk-slow": "one node's syncs are slow",
     "disk-failing": "one node's syncs fail",
+    "bit-flip": "a bit flips in one node's log or snapshot, while it runs or after SIGKILL",
     "transfer": "leadership is transferred",
     "membership": "a node joins, is promoted, and one (it, the leader or another) is removed",
     "wipe": "a node is killed and loses its data directory; it is readmitted as a learner, and promoted",

@@ -35,6 +35,7 @@ def test_the_demo_holds_within_a_minute() -> None:
 
     assert (code, report["ok"], report["failures"]) == (0, True, [])
     assert report["lost"] == 0
+    assert report["repaired_nodes"] == ["n1", "n2", "n3"]
     assert report["acknowledged"] > 1000
     assert set(report["read_back"].values()) != {0}
     assert report["etcd_counts"] == report["read_back"]

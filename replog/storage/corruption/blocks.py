@@ -20,13 +20,14 @@ from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, members
 from replog.storage.snapshots.files import is_medium_error
 from replog.types import EntryId, Index, Membership
 from replog.wal.format import Codec, Stop, codec_of
-from replog.wal.format.header import HEADER_BYTES, Header, decode_header
+from replog.wal.format.header import HEADER_BYTES, MAGIC, VERSION, Header, decode_header
 from replog.wal.segment import BLOCK_BYTES
 from replog.wal.segment_set import Frames
 
 FRAME_BYTES_MIN: Final = 1 + ENTRY_HEAD_BYTES + 4
 _BLOCK_BYTES: Final = 256 * 1024
 _PAGE_BYTES: Final = 4096
+_PLAUSIBLE_VERSION_MAX: Final = 127
 _TERM_AND_INDEX: Final = re.compile(rb"(?=(?!\0{5}).{5}\0{3}(?!\0{6}).{6}\0\0)", re.DOTALL)
 """Matches where an entry's head may begin: at a plausible term, followed by a plausible index."""
 _VARINT_WIDTHS: Final = range(1, 5)
@@ -52,6 +53,7 @@ class SegmentContents(NamedTuple):
     """According to the file's name."""
     codec: Codec
     has_header: bool
+    is_newer: bool
     blocks: list[Block]
     written_bytes: int
     """The offset after the last byte that is not zero."""
@@ -98,7 +100,14 @@ def scan_file(fs: FileSystem, path: str, first: Index, entries: EntryFrameCodec)
         # The header has no checksum, and one flipped bit can name another valid encoding.
         codec, has_header = entries.codec, False
         blocks = find_blocks(data, HEADER_BYTES, first, codec, entries)
-    return SegmentContents(path, first, codec, has_header, blocks, written_bytes, len(data))
+    return SegmentContents(path, first, codec, has_header, looks_newer(data), blocks, written_bytes, len(data))
+
+
+def looks_newer(data: bytes) -> bool:
+    """Whether a segment's version is more likely that of a newer release than a corrupt one."""
+    version = int.from_bytes(data[len(MAGIC) : len(MAGIC) + 2], "little")
+    is_one_flip = (version ^ VERSION).bit_count() == 1
+    return data.startswith(MAGIC) and VERSION < version <= _PLAUSIBLE_VERSION_MAX and not is_one_flip
 
 
 def find_blocks(data: bytes, position: int, first: Index, codec: Codec, entries: EntryFrameCodec) -> list[Block]:

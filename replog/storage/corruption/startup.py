@@ -73,7 +73,7 @@ class StartupRepair:
             finish_reset(fs, directory)
         stored = hard_state.load(fs, self._directory)
         survey = Survey(fs, directory, EntryFrameCodec.of(self._cluster), stored, snapshot, mark)
-        if not self._can_be_repaired(survey, stored):
+        if survey.is_newer or not self._can_be_repaired(survey, stored):
             return open_log(stored, None)
         if survey.is_only_torn:
             with suppress(WalDamaged, CommittedEntriesLost):

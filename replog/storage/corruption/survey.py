@@ -89,6 +89,11 @@ class Survey:
         plan = self.plan
         return max([plan.certain.index, *(block.last for block in self._blocks)]) <= plan.last_kept
 
+    @property
+    def is_newer(self) -> bool:
+        """Whether a newer release seems to have written a segment."""
+        return any(file.is_newer for file in self._files)
+
     def memberships(self, upto: Index = INDEX_MAX) -> list[Membership]:
         """The readable memberships up to an index, in log order, beginning with the snapshot's."""
         found = [each for block in self._blocks for at, each in block.memberships if self._origin.index < at <= upto]
@@ -135,13 +140,16 @@ class Survey:
                 # As in `replog.storage.truncation_bound`: a mere prefix was never synced.
                 is_prefix = is_tail and found is not Found.MISSING_SECTOR
                 return self._at(gap.first - 1), self._at(gap.first - 1 if is_prefix else max(seen, gap.first))
-            if is_tail and not looks_torn and gap.stop < last_file.size_bytes:
-                rest = read_range(self._fs, last_file.path, gap.start, gap.stop + last_file.codec.check_bytes)
-                count = frames_upto_end(rest, last_file.codec) or max(1, len(rest) // FRAME_BYTES_MIN)
-                end_index = seen + count if seen + count >= durable else INDEX_MAX
-            elif is_tail:
-                end_index = INDEX_MAX
+            if is_tail:
+                count = None if looks_torn else self._entries_at_most(last_file, gap)
+                end_index = seen + count if count is not None and seen + count >= durable else INDEX_MAX
         return self._at(end_index), self._at(end_index)
+
+    def _entries_at_most(self, file: SegmentContents, tail: Gap) -> int | None:
+        """How many entries the corrupt `tail` held; None if the file may also be truncated."""
+        rest = read_range(self._fs, file.path, tail.start, tail.stop + file.codec.check_bytes)
+        by_size = max(1, len(rest) // FRAME_BYTES_MIN) if tail.stop < file.size_bytes else None
+        return frames_upto_end(rest, file.codec) or by_size
 
     def _classify(self, file: SegmentContents, gap: Gap) -> Found | None:
         """What the log's own recovery would take `gap` for; None if it is unreadable."""

@@ -13,11 +13,12 @@ from replog.testing.mutants.log_mutants import LOG
 from replog.testing.mutants.owner_mutants import OWNER
 from replog.testing.mutants.planting import CannotPlant, Edit, Mutant, planted
 from replog.testing.mutants.read_mutants import READS
+from replog.testing.mutants.repair_mutants import REPAIR
 from replog.testing.mutants.session_mutants import SESSIONS
 from replog.testing.mutants.settings_mutants import SETTINGS
 from replog.testing.mutants.version_mutants import VERSIONS
 
-ALL: tuple[Mutant, ...] = (*CORE, *FAILOVER, *SESSIONS, *READS, *VERSIONS, *SETTINGS, *OWNER, *LOG)
+ALL: tuple[Mutant, ...] = (*CORE, *FAILOVER, *SESSIONS, *READS, *VERSIONS, *SETTINGS, *OWNER, *LOG, *REPAIR)
 
 __all__ = [
     "ALL",
@@ -26,6 +27,7 @@ __all__ = [
     "LOG",
     "OWNER",
     "READS",
+    "REPAIR",
     "SESSIONS",
     "VERSIONS",
     "CannotPlant",

@@ -25,6 +25,7 @@ from replog.cluster_version import VERSION_4
 from replog.errors import FormatUnknown, ReplogError
 from replog.filesystem import SECTOR_BYTES
 from replog.storage import hard_state
+from replog.storage.corruption.blocks import looks_newer
 from replog.storage.snapshots.format import decode_header
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.node import SimulatedNode
@@ -67,7 +68,9 @@ def _snapshot_index(path: str, data: bytes) -> Index:
 
 
 def _looks_newer(path: str, data: bytes) -> bool:
-    """Whether a snapshot's header now passes for that of a newer release, which is refused."""
+    """Whether a file's header now passes for that of a newer release, which is refused."""
+    if not path.endswith(".snap"):
+        return looks_newer(data)
     try:
         decode_header(data, path)
     except ReplogError as error:
@@ -112,7 +115,7 @@ class Corruption:
             kind = "flip"
         changed = self._changed(files[path], kind)
         after = {name: data for name, data in {**files, path: changed}.items() if data is not None}
-        if path.endswith(".snap") and changed is not None and _looks_newer(path, changed):
+        if changed is not None and _looks_newer(path, changed):
             return
         if not self._is_fair(node, files, after, path, kind, stored.durable_index):
             return

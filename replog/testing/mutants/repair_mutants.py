@@ -1,0 +1,155 @@
+"""Bugs in the repair of a corrupt log, and the directed runs that find them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from replog.replica.repair import donor, inquiry, rebuild
+from replog.storage import data_directory
+from replog.storage.corruption import survey
+from replog.testing.mutants.cluster_scenarios import idle_cluster
+from replog.testing.mutants.kills import Scenario
+from replog.testing.mutants.planting import Edit, Mutant
+from replog.testing.simulator.clients import AdminRequest
+from replog.testing.simulator.liveness import settle
+from replog.testing.simulator.node import SimulatedNode
+from replog.testing.simulator.simulator import Simulator
+
+_LAST_RESORT_SECONDS: Final = 4.0
+_TO_THE_PREVIOUS_ENTRY: Final = 50
+"""From a payload back into the entry before it: here the first one of the new term."""
+
+
+def _put(simulator: Simulator, leader: SimulatedNode, *numbers: int, seconds: float = 0.02) -> None:
+    leader.propose_group([b"%d put k value%d" % (number, number) for number in numbers], AdminRequest("put"))
+    simulator.seconds(seconds)
+
+
+def _flip(node: SimulatedNode, number: int) -> None:
+    """Flip a bit in the command with this number."""
+    for path in node.disk.paths():
+        if (at := node.disk.inodes[path].content.find(b"value%d" % number)) >= 0:
+            node.disk.rot(path, at, 1)
+
+
+def _restart(simulator: Simulator, nodes: Iterable[SimulatedNode]) -> None:
+    """Kill all nodes, and start these."""
+    for node in simulator.nodes.values():
+        node.stop(power=False)
+    for node in nodes:
+        simulator.start_node(node.node)
+
+
+def _others(simulator: Simulator, node: SimulatedNode) -> list[SimulatedNode]:
+    return [other for other in simulator.nodes.values() if other is not node]
+
+
+def only_good_copy_is_down() -> None:
+    """Two nodes have committed an entry. One is down, and the other's copy is corrupt."""
+    simulator, leader = idle_cluster()
+    corrupt, lagging = _others(simulator, leader)
+    lagging.stop(power=False)
+    _put(simulator, leader, 1, 2, seconds=0.1)
+    _flip(corrupt, 1)
+    _restart(simulator, (corrupt, lagging))
+    simulator.seconds(_LAST_RESORT_SECONDS)
+
+
+def entry_is_corrupt_on_every_node() -> None:
+    """No node may lead, even if all are there to vote."""
+    simulator, leader = idle_cluster()
+    _put(simulator, leader, 1, 2, seconds=0.1)
+    for node in simulator.nodes.values():
+        _flip(node, 1)
+    _restart(simulator, simulator.nodes.values())
+    simulator.seconds(_LAST_RESORT_SECONDS)
+
+
+def last_entry_is_corrupt() -> None:
+    """Nothing but its corrupt bytes shows that the node had it."""
+    simulator, leader = idle_cluster()
+    _put(simulator, leader, 1)
+    _flip(leader, 1)
+    _restart(simulator, simulator.nodes.values())
+    settle(simulator)
+
+
+def peer_has_other_entries_at_those_indexes() -> None:
+    """The only peer that answers is a replaced leader, with entries that were never committed."""
+    simulator, old = idle_cluster()
+    simulator.network.part([[old.node], [other.node for other in _others(simulator, old)]])
+    _put(simulator, old, 1, 2, 3, 4, seconds=1)
+    new = simulator.leader
+    assert new is not None
+    _put(simulator, new, 5, 6, 7, seconds=0.1)
+    path = next(path for path in reversed(new.disk.paths()) if path.endswith(".wal"))
+    new.disk.rot(path, new.disk.inodes[path].content.index(b"5 put k") - _TO_THE_PREVIOUS_ENTRY, 1)
+    simulator.network.heal()
+    _restart(simulator, (old, new))
+    simulator.seconds(1)
+
+
+def log_is_split_at_the_applied_mark() -> None:
+    """The node has served the entry after its mark, which is now corrupt, and has no quorum."""
+    simulator, leader = idle_cluster()
+    _put(simulator, leader, 1)
+    _flip(leader, 1)
+    _restart(simulator, (leader,))
+    simulator.seconds(1)
+
+
+REPAIR: tuple[Mutant, ...] = (
+    Mutant(
+        name="split log votes freely",
+        breaks="a node that lacks entries that it has acknowledged votes for a candidate without them",
+        edits=(Edit(rebuild.__name__, "Rebuild._limit_votes", "    core = self._core\n", "    return\n"),),
+        kills=(Scenario(only_good_copy_is_down, ("S4",)),),
+    ),
+    Mutant(
+        name="unanimous vote gives up corrupt entries",
+        breaks="nodes that have all lost a committed entry elect a leader without it",
+        edits=(Edit(rebuild.__name__, "Rebuild._limit_votes", "self._is_covered_by_others()", "True"),),
+        kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
+    ),
+    Mutant(
+        name="damaged peer counts as a witness",
+        breaks="a peer that has lost an entry too is taken as proof that it was never committed",
+        edits=(Edit(rebuild.__name__, "Rebuild._is_covered_by_others", " if not reply.is_damaged", ""),),
+        kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
+    ),
+    Mutant(
+        name="corrupt entry counts as a torn write",
+        breaks="durable entries are given up like a torn tail once no peer has them",
+        edits=(Edit(rebuild.__name__, "Rebuild._limit_votes", "required = certain if", "required = _NOTHING if"),),
+        kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
+    ),
+    Mutant(
+        name="salvage is removed early",
+        breaks="the entries after a corrupt one are deleted before the log has them again",
+        edits=(Edit(rebuild.__name__, "Rebuild._remove_superseded", "salvage.plan.possible", "salvage.plan.base"),),
+        kills=(Scenario(only_good_copy_is_down, ("S4",)),),
+    ),
+    Mutant(
+        name="corrupt last entry is forgotten",
+        breaks="the former log is taken to end at its last intact entry",
+        edits=(Edit(survey.__name__, "Survey._ends", "end_index = seen + count if", "end_index = seen if"),),
+        kills=(Scenario(last_entry_is_corrupt, ("S14",)),),
+    ),
+    Mutant(
+        name="repair matches entries by index",
+        breaks="a hole is filled with a peer's entries, without proof that they are of the same log",
+        edits=(
+            Edit(donor.__name__, "Donor.find", "lineage.shared_with(wanted)", "max(lineage.entries(0))"),
+            Edit(inquiry.__name__, "Inquiry.accept", "lineage.shared_with(reply.lineage)", "reply.last"),
+            Edit(rebuild.__name__, "Rebuild._continues", "salvage.lineage.has(self._core.last_entry)", "True"),
+        ),
+        kills=(Scenario(peer_has_other_entries_at_those_indexes, ("S3",)),),
+    ),
+    Mutant(
+        name="split log trusts its applied mark",
+        breaks="a node serves the state at its mark, although the corrupt rest of its log was served too",
+        edits=(Edit(data_directory.__name__, "DiskStorage.__init__", "not mark.is_final", "False"),),
+        kills=(Scenario(log_is_split_at_the_applied_mark, ("S18",)),),
+    ),
+)

@@ -1,0 +1,266 @@
+"""A node that finds corruption at its start repairs it from the other members."""
+
+import asyncio
+import copy
+import itertools
+import re
+from contextlib import suppress
+
+import pytest
+
+from replog.config import NodeConfig
+from replog.errors import Unavailable, WalDamaged
+from replog.replica.replica import ReplicaConfig
+from replog.testing.disks.virtual import PowerCut, open_virtual_storage
+from replog.testing.shell import VirtualCluster, run
+from replog.testing.simulator.corruption import intact_entries
+from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, scene_with, until
+
+
+@pytest.mark.parametrize("corrupt", CORRUPTIONS.values(), ids=CORRUPTIONS)
+def test_different_holes_on_all_nodes_are_repaired_without_a_leader(corrupt):
+    async def main():
+        async with scene_with(commands=160) as scene:
+            await scene.cluster.stop()
+            for name, number in zip(scene.cluster.names, (10, 50, 90), strict=True):
+                corrupt(scene, name, *scene.find(name, number))
+
+            await scene.cluster.start()
+
+            await scene.check_everything_is_served()
+            for name in scene.cluster.names:
+                assert scene.cluster.nodes[name].status().repair_counts == {"log_corrupt": 1, "log_repaired": 1}
+
+    run(main())
+
+
+def test_only_the_missing_entry_is_transferred_and_its_bytes_are_kept():
+    async def main():
+        async with scene_with() as scene:
+            _, follower, _ = await scene.roles()
+            await scene.cluster.stop(follower)
+            scene.flip(follower, 10)
+
+            await scene.cluster.start(follower)
+
+            await scene.check_everything_is_served()
+            said = scene.said(follower, "log_repaired")
+            assert re.search(r"\b1 entry from n\d", said), said
+            assert "109 entries from this disk" in said
+            (kept,) = scene.paths(follower, "corrupt/")
+            assert b"<command 0010>" in scene.read(follower, kept)
+
+    run(main())
+
+
+@pytest.mark.parametrize("lost", [slice(-1, None), slice(None)], ids=["last segment", "whole log"])
+@pytest.mark.parametrize("count", [2, 3])
+def test_a_log_whose_end_is_unknown_is_refilled(lost, count):
+    async def main():
+        async with scene_with(count=count) as scene:
+            follower = (await scene.roles())[1]
+            scene.cluster.kill(follower)
+            scene.remove(follower, *scene.paths(follower, ".wal")[lost])
+
+            await scene.cluster.start(follower)
+
+            await until(lambda: scene.said(follower, "log_repaired"), 60)
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+def test_zeroed_sectors_that_pass_for_torn_writes_on_all_nodes_lose_nothing():
+    async def main():
+        async with scene_with(commands=1, segment_bytes_max=1 << 20) as scene:
+            await scene.write(60)  # the hard states have recorded an earlier end
+            for name, number in zip(scene.cluster.names, (10, 25, 40), strict=True):
+                scene.cluster.kill(name)
+                scene.remove(name, "data/applied")
+                CORRUPTIONS["zeroed block"](scene, name, *scene.find(name, number))
+
+            await scene.cluster.start()
+
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+@pytest.mark.parametrize("number", [50, 119], ids=["in the middle", "the last command"])
+def test_without_a_good_copy_the_cluster_names_the_entry_and_waits_for_one(number):
+    async def main():
+        async with scene_with() as scene:
+            cluster = scene.cluster
+            index = cluster.nodes["n1"].status().last_index - 119 + number
+            for name in cluster.names:
+                cluster.kill(name)
+            for name in cluster.names:
+                scene.flip(name, number)
+
+            await cluster.start()
+            await asyncio.sleep(30)
+
+            assert not cluster.leaders()
+            assert cluster.nodes["n1"].status().corruption == (
+                f"cannot repair entry {index} of the log: no good copy on n2, n3"
+            )
+            with pytest.raises(Unavailable, match=f"entry {index} "):
+                await cluster.nodes["n1"].query(b"", "stale")
+
+            # Nothing was truncated: one good copy is enough, even if it turns up in a salvage.
+            await cluster.stop("n3")
+            for path in scene.paths("n3", "salvage"):
+                if (at := scene.read("n3", path).find(b"<command %04d>" % number)) >= 0:
+                    cluster.disks["n3"].rot(path, at + 20, 1)
+            await cluster.start("n3")
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+def test_a_node_does_not_help_a_lagging_one_to_lose_what_only_a_stopped_one_has():
+    async def main():
+        async with scene_with(commands=10) as scene:
+            cluster = scene.cluster
+            leader, corrupt, lagging = await scene.roles()
+            await cluster.stop(lagging)
+            await scene.write(10)
+            cluster.kill(leader)
+            cluster.kill(corrupt)
+            scene.flip(corrupt, 10)
+
+            await cluster.start(corrupt, lagging)
+            await asyncio.sleep(30)
+
+            assert not cluster.leaders()
+            assert f"no answer from {leader}" in cluster.nodes[corrupt].not_ready_reason()
+            await cluster.start(leader)
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+def test_a_corrupt_entry_that_was_never_committed_is_overwritten():
+    async def main():
+        async with scene_with(commands=10) as scene:
+            cluster = scene.cluster
+            old = await cluster.leader()
+            cluster.cut(old)
+            doomed = cluster.nodes[old].submit(b"never committed")
+            await asyncio.sleep(0.1)
+            cluster.kill(old)
+            doomed.exception()
+            path = scene.paths(old, ".wal")[-1]
+            cluster.disks[old].rot(path, scene.read(old, path).index(b"never committed"), 1)
+            cluster.heal()
+
+            await cluster.start(old)
+
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+def test_entries_that_the_peers_have_compacted_come_as_a_snapshot_even_without_a_leader():
+    async def main():
+        async with scene_with() as scene:
+            cluster = scene.cluster
+            leader, donor, gone = await scene.roles()
+            await cluster.nodes[donor].take_snapshot()
+            await cluster.stop(donor, gone)
+            cluster.nodes[leader].submit(b"").add_done_callback(asyncio.Future.exception)
+            await asyncio.sleep(0.1)  # now its log is the longest, so the donor cannot lead
+            cluster.kill(leader)
+            scene.flip(leader, 10)
+
+            await cluster.start(leader, donor)
+
+            await scene.check_everything_is_served()
+            assert cluster.nodes[leader].status().snapshot_index
+
+    run(main())
+
+
+@pytest.mark.parametrize("victims", [("n1",), ("n1", "n2")])
+def test_a_corrupt_snapshot_without_a_fallback_is_replaced(victims):
+    async def main():
+        async with scene_with() as scene:
+            for node in scene.cluster.nodes.values():
+                await node.take_snapshot()
+            await scene.write(5)
+            await scene.cluster.stop()
+            for name in victims:
+                scene.flip_snapshot(name)
+
+            await scene.cluster.start()
+
+            await scene.check_everything_is_served()
+            assert all(scene.said(name, "snapshot_replaced") for name in victims)
+
+    run(main())
+
+
+def test_a_single_node_repairs_what_its_snapshot_covers_and_refuses_the_rest_unchanged():
+    async def main():
+        async with scene_with(count=1, trailing_entries=1000) as scene:
+            cluster, disk = scene.cluster, scene.cluster.disks["n1"]
+            await cluster.nodes["n1"].take_snapshot()
+            await scene.write(5)
+            await cluster.stop()
+            scene.flip("n1", 10)
+            await cluster.start()
+            await scene.check_everything_is_served()
+
+            await cluster.stop()
+            scene.flip("n1", 122)
+            before = {path: scene.read("n1", path) for path in disk.paths()}
+            with pytest.raises(WalDamaged, match="nothing was changed"):
+                await cluster.start()
+            assert {path: scene.read("n1", path) for path in disk.paths()} == before
+
+    run(main())
+
+
+def test_before_cluster_version_4_a_corrupt_log_is_refused():
+    async def main():
+        async with VirtualCluster(Commands, node_options=OPTIONS | {"cluster_version_max": 3}) as cluster:
+            scene = Scene(cluster)
+            await scene.write(20)
+            await cluster.stop("n1")
+            scene.flip("n1", 10)
+            with pytest.raises(WalDamaged):
+                await cluster.start("n1")
+
+    run(main())
+
+
+@pytest.mark.parametrize("corrupt", ["flipped bit", "segment header"])
+def test_a_power_cut_at_every_step_of_the_split_loses_no_entry(corrupt):
+    async def main():
+        async with scene_with() as scene:
+            await scene.cluster.stop()
+            CORRUPTIONS[corrupt](scene, "n1", *scene.find("n1", 5))
+            return scene.cluster.disks["n1"], scene.cluster.config
+
+    def readable(disk):
+        files = [path for path in disk.paths() if re.search(r"wal/(salvage-\d+-)?\d{20}(\.wal)?$", path)]
+        return {entry for path in files for entry in intact_entries(bytes(disk.inodes[path].content))}
+
+    original, cluster = run(main())
+    config = ReplicaConfig(cluster=cluster, node=NodeConfig(node_id="n1", data_dir="data", **OPTIONS))
+    entries = readable(original)
+    for fuse in itertools.count():
+        disk = copy.deepcopy(original)
+        disk.random.seed(fuse)
+        disk.fuse = fuse
+        with suppress(PowerCut):
+            open_virtual_storage(disk, config)
+            break
+        disk.power_cut(0.5)
+
+        storage = open_virtual_storage(disk, config)
+
+        assert storage.recovered.salvaged_upto == max(entries).index
+        assert len(storage.mender.salvages) == 1
+        assert readable(disk) == entries
+    assert fuse > 15
