@@ -56,6 +56,7 @@ from replog.errors import (
     NotLeader,
     OutcomeUnknown,
     ReplogError,
+    StateCorrupt,
     Unavailable,
     UpgradePending,
 )
@@ -73,7 +74,14 @@ if TYPE_CHECKING:
     from replog.objects.replicated import Replicated, command, query
     from replog.objects.scalars import register_type
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
-    from replog.statemachine import BytesSnapshot, CommandError, SnapshotWriter, StateMachine
+    from replog.statemachine import (
+        BytesSnapshot,
+        Checkpoint,
+        CommandError,
+        DiskStateMachine,
+        SnapshotWriter,
+        StateMachine,
+    )
     from replog.types import Entry, EntryId, EntryKind, Member, Membership, Role, SnapshotMeta
 else:
     __getattr__, __dir__ = lazy(
@@ -90,7 +98,14 @@ else:
             "objects.replicated": ["Replicated", "command", "query"],
             "objects.scalars": ["register_type"],
             "raft.rules.membership": ["AddLearner", "AddVoter", "RemoveNode", "UpdateMember"],
-            "statemachine": ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine"],
+            "statemachine": [
+                "BytesSnapshot",
+                "Checkpoint",
+                "CommandError",
+                "DiskStateMachine",
+                "SnapshotWriter",
+                "StateMachine",
+            ],
             "types": ["Entry", "EntryId", "EntryKind", "Member", "Membership", "Role", "SnapshotMeta"],
         },
     )
@@ -102,11 +117,13 @@ __all__ = [
     "BytesSnapshot",
     "CertificateFiles",
     "Change",
+    "Checkpoint",
     "ClusterConfig",
     "CommandError",
     "CommandFailed",
     "ConfigError",
     "DiskFull",
+    "DiskStateMachine",
     "Entry",
     "EntryId",
     "EntryKind",
@@ -129,6 +146,7 @@ __all__ = [
     "Role",
     "SnapshotMeta",
     "SnapshotWriter",
+    "StateCorrupt",
     "StateMachine",
     "ThreadedNode",
     "Unavailable",

@@ -8,11 +8,20 @@ from typing import BinaryIO, Protocol
 
 from replog.compat import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
+from replog.system.directories import move_contents
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time
 
-__all__ = ["BytesSnapshot", "CommandError", "SnapshotWriter", "StateMachine", "beyond_loss"]
+__all__ = [
+    "BytesSnapshot",
+    "Checkpoint",
+    "CommandError",
+    "DiskStateMachine",
+    "SnapshotWriter",
+    "StateMachine",
+    "beyond_loss",
+]
 
 
 class BytesSnapshot:
@@ -228,7 +237,7 @@ class StateMachine(ABC):
 
         After a restart, replay begins after this index. Store the state and the index in one
         transaction, or a crash could apply a command twice or skip it. The default is 0, for
-        in-memory state.
+        in-memory state. `DiskStateMachine` also avoids periodic snapshots, and does not use this.
         """
         return 0
 
@@ -238,6 +247,74 @@ class StateMachine(ABC):
     def _query_waiters(self, caller_bytes_max: int) -> QueryWaiters | None:  # noqa: ARG002 - for subclasses
         """Called when a node starts. None: queries are answered immediately."""
         return None
+
+
+class Checkpoint(Protocol):
+    """The node's part of the state at one index, which a `DiskStateMachine` stores with its own."""
+
+    @property
+    def index(self) -> Index:
+        """The last applied index."""
+        ...
+
+    def encode(self) -> bytes:
+        """The opaque record to store. It may be large, so call this in the flush.
+
+        It holds the index, the cluster time and version, and the results of recent commands.
+        """
+        ...
+
+
+class DiskStateMachine(StateMachine):
+    """Base class of a state machine that keeps its state in its own files.
+
+    Implement `open` and `checkpoint` in addition to `apply`, `snapshot` and `restore`. The Raft log
+    is the write-ahead log, so `apply` need not sync: it buffers its changes, and the durable state
+    advances only in `checkpoint`. After a restart the node replays the log from there.
+
+    The node compacts its log after a checkpoint. It calls `snapshot` only when a follower or a
+    backup needs the whole state, and always directly after `checkpoint`. `restore` must durably
+    remove the stored record before it changes any file; a checkpoint follows it.
+
+    Raise `LocalFailure` if the disk fails, and `StateCorrupt` if the files are corrupt.
+    """
+
+    @abstractmethod
+    def open(self, directory: str) -> bytes | None:
+        """Load the last checkpoint from `directory`, and return its record.
+
+        Without one, return `None` and start empty. It is called in a worker thread before any other
+        method, and again after `close` and `discard` if the node cannot use the files. The
+        directory exists, and belongs to the state machine.
+        """
+
+    @abstractmethod
+    def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
+        """Freeze the buffered changes, and return a function that flushes them.
+
+        This blocks the node, so return quickly. The function runs in a worker thread while later
+        commands are applied. It must store the frozen state and `checkpoint.encode()` atomically,
+        and return only when both are durable. One flush runs at a time.
+
+        `LocalFailure` from either stops the node. After another exception the checkpoint is retried
+        later, and must then include these changes.
+        """
+
+    def needs_checkpoint(self) -> bool:
+        """Whether to take a checkpoint now, as when the write buffer is large. `False` by default.
+
+        Checkpoints are also taken at the thresholds `snapshot_entries` and `snapshot_bytes`, and
+        when the node stops. This is polled on every tick, so it is also the place to raise a
+        `LocalFailure` that a query has met.
+        """
+        return False
+
+    def discard(self, directory: str) -> None:
+        """Empty `directory`, whose files are corrupt or outdated. Called after `close`.
+
+        By default they are moved to a directory with the suffix `.discarded`, replacing its files.
+        """
+        move_contents(directory, f"{directory}.discarded")
 
 
 class BuiltInStateMachine(StateMachine):

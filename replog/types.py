@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import BinaryIO, Final, NamedTuple, Protocol
 
-from replog.cluster_version import VERSION_2
+from replog.cluster_version import VERSION_2, VERSION_4
 from replog.compat import attributes
 from replog.errors import LocalFailure
 from replog.text.escaping import readable
@@ -229,6 +229,11 @@ class SnapshotMeta:
     """Size of the body: the session table followed by the state machine's data."""
     cluster_version: int = VERSION_2
     """The cluster version in effect at `index`."""
+
+    @property
+    def is_checkpoint(self) -> bool:
+        """Whether it has no body, because the files of a `DiskStateMachine` hold the state."""
+        return self.size_bytes == 0 and self.cluster_version >= VERSION_4
 
 
 class SnapshotWriter(Protocol):

@@ -6,7 +6,7 @@
       OutcomeUnknown, LeaseLost, SessionExpired, HistoryCompacted, IndexUnknown
       CallerError       ConfigError, ProposalTooLarge, MembershipRefused, CommandFailed, ...
       PeerError         MalformedMessage, PeerRefused
-      OperatorError     PortTaken, ApplicationOutdated, LocalFailure
+      OperatorError     PortTaken, ApplicationOutdated, LocalFailure, StateCorrupt
         BackupError     BackupCorrupt, BackupNotFound, BackupStoreFailed
         StorageError    DirectoryLocked, DiskFull, CommittedEntriesLost, ...
           WalError      WalDamaged, WalFailed, ...
@@ -32,6 +32,7 @@ from replog.errors.operators import (
     OperatorError,
     PortTaken,
     SnapshotDamaged,
+    StateCorrupt,
     StorageError,
     StorageFailed,
 )
@@ -132,6 +133,7 @@ __all__ = [
     "ReplogError",
     "SessionExpired",
     "SnapshotDamaged",
+    "StateCorrupt",
     "StateMachineFailed",
     "StorageError",
     "StorageFailed",

@@ -51,6 +51,14 @@ class LocalFailure(OperatorError):
     """
 
 
+class StateCorrupt(LocalFailure):
+    """Raise this from a `DiskStateMachine` whose own files are corrupt. The node stops.
+
+    Check the disk and restart the node. It then discards the files, and rebuilds the state from its
+    own snapshot and log, or from another member. A cluster's only member may need a backup.
+    """
+
+
 class StorageError(OperatorError):
     """Base class of errors of the data directory or its disk. The message names the path."""
 

@@ -1,0 +1,21 @@
+"""Operations on whole directory trees."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+
+def move_contents(directory: str, target: str) -> None:
+    """Empty `directory`, which may be a mount point, into `target`. Raises `OSError`.
+
+    `target` is replaced, unless there is nothing to move.
+    """
+    paths = [path for path in sorted(Path(directory).iterdir()) if path.name != "lost+found"]
+    if not paths:
+        return
+    if Path(target).exists():
+        shutil.rmtree(target)
+    Path(target).mkdir(mode=0o700)
+    for path in paths:
+        shutil.move(path, Path(target, path.name))
