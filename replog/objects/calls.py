@@ -35,6 +35,7 @@ from replog.objects.annotations import (
     method_types,
     type_variables,
 )
+from replog.objects.conversion import result_upgrader
 from replog.objects.converters import MAPPINGS, ORDERED, UNORDERED
 from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
 from replog.objects.shapes import Command, shape_of
@@ -125,6 +126,7 @@ class Method:
         result = hints.get("return", Any)
         self._result = Codec(f"{where}: the result", result, "result" if noted.kind == "command" else "response")
         known = self.result_info = self._result.info
+        self._upgrade_result = result_upgrader(shape_of(known, with_declarations=True))
         self._encode_plain_result: Callable[[Any], bytes] = encode if self._result.is_native else self._result.encode
         if noted.kind == "command" and self._result.is_native and (has_sets(known) or has_floats(known)):
             # A command's result must encode identically on all nodes, which compare them.
@@ -286,7 +288,7 @@ class Method:
     def decode_result(self, answer: bytes) -> Any:
         """Raises `TypeError` if the result does not match the method's return annotation."""
         try:
-            return self._result.decode(answer)
+            return self._result.decode(answer if self._upgrade_result is None else self._upgrade_result(answer))
         except msgspec.DecodeError as error:
             raise TypeError(
                 f"{self.name} was applied, but its result does not match its annotation: {error}"

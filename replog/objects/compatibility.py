@@ -77,6 +77,8 @@ class Code:
             found = differences(parameters, generation.schema_of(method).parameters, f"{name}()")
             reasons = [remedies.of_parameters(each) for each in found if each.is_fatal or each.kind == "narrowed"]
             reason = reasons[0] if reasons else "keep the old command, and give the changed one a new name"
+            if recorded is None:
+                reason += ". It predates the recorded parameter names; if you only moved one, restart this node"
             raise IncompatibleSchema([f"the log has a call of {name} with other parameters: {reason}"])
         return call
 
@@ -301,7 +303,7 @@ class Code:
         elif result is not None:
             changes = differences(bare(successor.result), bare(result), "")
             if any(each.kind != "missing" for each in changes):
-                yield Finding(f"the result of {name} changed; callers with the old code may misread it", False)
+                yield Finding(f"the result of {name} changed; callers that run the old code may misread it", False)
 
 
 def decode_call(payload: bytes, *, knows_exact: bool = True) -> tuple[Tag | None, list[Any]]:

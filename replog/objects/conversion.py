@@ -5,7 +5,8 @@ Only the names of fields change. Everything else is moved as raw msgpack, so no 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -50,6 +51,29 @@ def upgrade_large(raw: Raw, shape: Shape, path: str) -> Raw:
     return raw
 
 
+def result_upgrader(shape: Shape) -> Callable[[bytes], bytes] | None:
+    """Renames the fields of a result from a node with older code; None if `shape` renames none."""
+    former = [_encode(name) for each in _within(shape) for name in each[1].get("renamed", ())]
+    if not former:
+        return None
+    convert = upgrader(shape, "")
+
+    def upgrade(result: bytes) -> bytes:
+        with suppress(UnknownField, msgspec.DecodeError):  # the decoder reports what matters
+            return bytes(convert(Raw(result))) if any(name in result for name in former) else result
+        return result
+
+    return upgrade
+
+
+def _within(shape: Shape) -> Iterator[Shape]:
+    """`shape` and all shapes inside it."""
+    word, _, *parts = shape
+    yield shape
+    for each in parts if word not in ("Literal", "Same") else ():
+        yield from _within(each[2] if word in RECORDS else each)
+
+
 def _strict(shape: Shape) -> Shape:
     """`shape`, rejecting unknown fields. A recursive reference rejects everything but None."""
     word, limits, *parts = shape
@@ -89,9 +113,7 @@ def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert
 
 def _is_recursive(shape: Shape) -> bool:
     """Whether `shape` refers to an enclosing record, which may have changed."""
-    word, _, *parts = shape
-    inside = [each[2] for each in parts] if word in RECORDS else [] if word == "Literal" else parts
-    return word == "Same" or any(map(_is_recursive, inside))
+    return any(each[0] == "Same" for each in _within(shape))
 
 
 def _is_instance(raw: Raw, shape: Shape) -> bool:

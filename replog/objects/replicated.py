@@ -122,11 +122,9 @@ class Replicated:
 def _check_method(kind: str, function: object) -> None:
     if not isfunction(function):
         name = getattr(function, "__name__", type(function).__name__)
-        raise WrongClass(
-            f"{name}: found a {type(function).__name__}, allowed: @{kind} right above the `def` of a method"
-        )
+        raise WrongClass(f"{name} is a {type(function).__name__}; put @{kind} right above the `def` of a method")
     if hasattr(function, MARK):
-        raise WrongClass(f"{function.__name__}: found two decorators, allowed: one, @command or @query")
+        raise WrongClass(f"{function.__name__}: found two decorators; use either @command or @query")
 
 
 def _may_annotate(value: object) -> bool:
@@ -150,7 +148,7 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True) -> An
     changes nothing before it raises.
     """
     if type(since) is not int or since < 1:
-        raise WrongClass(f"@command(since={since!r}): a version is a whole number from 1 on")
+        raise WrongClass(f"@command(since={since!r}): the version must be a positive integer")
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         _check_method("command", function)
@@ -161,7 +159,7 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True) -> An
             if binding is not None and binding.applying != get_ident():
                 name = function.__name__
                 raise RuntimeError(
-                    f"{binding.name}.{name} would change the state of this node alone; "
+                    f"{binding.name}.{name} would change only this node's state; "
                     f"use `await node.call({binding.name.lower()}.{name}, ...)`"
                 )
             return function(self, *args, **kwargs)

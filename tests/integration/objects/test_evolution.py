@@ -2,9 +2,12 @@
 
 import enum
 import functools
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
+from datetime import datetime, timedelta, timezone
 from random import Random
 
+import attrs
+import pydantic
 import pytest
 
 import replog
@@ -417,3 +420,44 @@ async def test_an_old_call_may_contain_any_combination_of_flags():
         await fleet.deploy(named_as("Rights", NotedRights))
 
         assert await fleet.state() == {"Rights": {"granted": [Right.READ | Right.WRITE, Right(0)]}}
+
+
+def as_dataclass(**fields):
+    return make_dataclass("Item", list(fields.items()))
+
+
+def as_model(**fields):
+    return pydantic.create_model("Item", **{name: (hint, ...) for name, hint in fields.items()})
+
+
+def as_attrs(**fields):
+    return attrs.make_class("Item", {name: attrs.field(type=hint) for name, hint in fields.items()})
+
+
+@pytest.mark.parametrize("record", [as_dataclass, as_model, as_attrs])
+@virtual
+async def test_a_renamed_field_is_converted_in_state_arguments_and_results(record):
+    def shelf(item):
+        class Shelf(replog.Replicated):
+            def __init__(self) -> None:
+                self.items: list[item] = []
+
+            @replog.command
+            def add(self, one: item) -> item:
+                self.items.append(one)
+                return one
+
+        return Shelf
+
+    when = datetime(2026, 3, 1, 1, tzinfo=timezone(timedelta(hours=9)))
+    old, new = record(at=datetime), replog.renamed_from(since="at")(record(since=datetime))
+    async with Fleet(shelf(old), count=2) as fleet:
+        await fleet.advance(1)
+        await fleet.nodes["n1"].call(shelf(old)().add, old(at=when))
+        await fleet.nodes["n1"].take_snapshot()
+        await fleet.deploy(shelf(new), "n1")
+        assert await fleet.leader() == "n2"
+        assert await fleet.nodes["n1"].call(shelf(new)().add, new(since=when)) == new(since=when)
+        await fleet.deploy(shelf(new), "n2")
+
+        assert [each.since.isoformat() for each in (await fleet.state())["Shelf"]["items"]] == [when.isoformat()] * 2
