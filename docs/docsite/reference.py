@@ -29,10 +29,12 @@ from prometheus_client.metrics_core import Metric
 import replog
 from replog.cli.main import make_app
 from replog.compat import settings as deprecated_settings
+from replog.kv import EtcdApi, KeyValueStore
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
 from replog.server import config_file
 from replog.testing import command as testing_cli
+from replog.testing.shell import VirtualCluster, run
 from replog.wal.metrics import WalMetrics
 
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -44,6 +46,7 @@ PACKAGES: Final = (
     "replog.client",
     "replog.backup",
     "replog.restore",
+    "replog.tracing",
     "replog.testing",
     "replog.wal",
     "replog.raft",
@@ -136,8 +139,16 @@ def node_metrics() -> Iterator[str]:
         backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0)
         status = dataclasses.replace(node.status(), certificate_seconds_left=1, backup=backup)
     counts = Counts(**{field.name: 0 for field in dataclasses.fields(Counts)})
-    NodeCollector(registry := CollectorRegistry(), lambda: (status, counts))
+    NodeCollector(registry := CollectorRegistry(), lambda: (status, counts), lambda: run(_service_metrics(), seed=1))
     yield metrics_of(registry)
+
+
+async def _service_metrics() -> list[Metric]:
+    async with VirtualCluster(KeyValueStore, count=1, services=EtcdApi) as cluster:
+        node = cluster.nodes[await cluster.leader()]
+        await node.read_barrier()
+        assert node._host is not None
+        return [*node._host._service_metrics()]
 
 
 def wal_metrics() -> Iterator[str]:

@@ -9,13 +9,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from replog import tracing
 from replog.client.retry import final_error
 from replog.errors import DeadlineExceeded, OutcomeUnknown, ReplogError, Unavailable
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import error_of
 from replog.rpc.methods import FOLLOW_VERSION
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import Span
 
 OnFailure = Callable[["Call", ReplogError], None]
 Due = list[Any]
@@ -28,6 +32,8 @@ class Call:
     """Base class of all requests. `on_failure` decides what follows a failed attempt."""
 
     what = "request"
+    is_traced = True
+    """Whether requests of this type get a span while tracing is on."""
 
     # Class-level defaults make construction cheaper; most calls never change them.
     open = True
@@ -55,12 +61,17 @@ class Call:
     size_bytes = 0
     due: Due | None = None
     """The call's entry in `Deadlines`."""
+    _trace: tuple[tracing.Tracing, Span] | None = None
 
     def __init__(self, *, timeout: float, on_failure: OnFailure) -> None:
         loop = self._loop = asyncio.get_running_loop()
         self.timeout = timeout
         self.deadline = loop.time() + timeout
         self._on_failure = on_failure
+        if tracing.active is not None and self.is_traced:
+            self.open = False  # other callers belong to other traces
+            if (span := tracing.active.client_span(self.what)) is not None:
+                self._trace = tracing.active, span
 
     # -- for the connection -----------------------------------------------------------------------
 
@@ -79,6 +90,8 @@ class Call:
         self.open = False
         self.in_flight = True
         self.fill(request)
+        if self._trace is not None:
+            request.traceparent = self._trace[0].traceparent(self._trace[1])
 
     def answered(self, reply: pb.Reply) -> bool:
         """Handle a reply. Returns True if it was the last one."""
@@ -122,7 +135,10 @@ class Call:
         if self.is_read and isinstance(error, OutcomeUnknown):
             error = Unavailable(str(error))
         maybe_appended = self.maybe_appended and not self.is_read
-        self.reject(final_error(error, maybe_appended=maybe_appended, what=self.what, reads=self.is_read))
+        error = final_error(error, maybe_appended=maybe_appended, what=self.what, reads=self.is_read)
+        self.reject(error)
+        if self._trace is not None:
+            self._end_trace(type(error).__name__)
         self._finish()
 
     @property
@@ -137,10 +153,17 @@ class Call:
     def _finish(self) -> None:
         self.over = True
         self.open = False
+        if self._trace is not None:
+            self._end_trace()
         if self.due is not None:
             self.due[2] = None
         if self.retrying is not None and self.retrying is not asyncio.current_task():
             self.retrying.cancel()
+
+    def _end_trace(self, error: str = "") -> None:
+        assert self._trace is not None
+        (tracer, span), self._trace = self._trace, None
+        tracer.end(span, error)
 
     def time_is_up(self) -> None:
         self.give_up(f"no answer within {self.timeout:.3f} s", DeadlineExceeded)

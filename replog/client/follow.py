@@ -28,6 +28,7 @@ class FollowCall(Call):
     """A request for the next page of changes. `timeout` is the time allowed to reach a node."""
 
     what = "changes"
+    is_traced = False
 
     def __init__(self, since: Index, objects: Sequence[str], *, timeout: float, on_failure: OnFailure) -> None:
         super().__init__(timeout=timeout + WAIT_SECONDS, on_failure=on_failure)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from prometheus_client import CollectorRegistry
+from prometheus_client.metrics_core import Metric
 
 from replog.compat import format_1_peers, http_address
 from replog.config import ClusterConfig, NodeConfig, first_difference
@@ -21,11 +22,13 @@ from replog.node.driver.ticker import Ticker
 from replog.node.event_log import RepairLog
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
+from replog.node.metrics.requests import request_metrics
 from replog.node.pages import Pages
 from replog.node.services.admin import AdminService
 from replog.node.services.health import CHECK, WATCH, HealthService
 from replog.node.services.interfaces import MoreServices, ServedNode
 from replog.node.services.log import ClientService
+from replog.node.services.reflection import REFLECTION, ReflectionService
 from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page import StatusPage
@@ -160,6 +163,7 @@ class Host:
             roles=roles,
             services=services,
         )
+        reflection = ReflectionService(services.service_files if services is not None else tuple)
         methods = GrpcMethods(
             {
                 **self._admin_service.methods,
@@ -170,6 +174,7 @@ class Host:
                 SESSION: self._client_service.converse,
                 format_1_peers.DELIVER: format_1_peers.refuse,
                 WATCH: self._health_service.watch,
+                **dict.fromkeys(REFLECTION, reflection.converse),
                 **(services.streaming if services is not None else {}),
             },
             pages.answer,
@@ -203,7 +208,7 @@ class Host:
         )
         self.bound_http_address: str | None = None
         self._registry = registry
-        self.collector: NodeCollector = NodeCollector(registry, self._read)
+        self.collector: NodeCollector = NodeCollector(registry, self._read, self._service_metrics)
         self._health: asyncio.Task[None] | None = None
         self._owner: Owner | None = None
         self.bound_address = ""
@@ -339,6 +344,13 @@ class Host:
         failure = self._node.failure
         return f"failed: {failure}" if failure is not None else ""
 
+    def _service_metrics(self) -> Iterator[Metric]:
+        services = self._services
+        more = services.requests if services is not None else {}
+        yield from request_metrics({"native": self._client_service.requests, **more})
+        if services is not None:
+            yield from services.metrics()
+
     def _read(self) -> tuple[NodeStatus, Counts]:
         node, replica, counters, owner = self._node, self._replica, self.transport.counters, self._owner
         if owner is None:
@@ -381,6 +393,7 @@ class Host:
             deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,
             status_pages=self._status_page.watchers,
             divergences=replica.state_repair.divergences,
+            peers_with_other_settings=len(replica.peer_settings.differing),
             commands_refused_for_disk=replica.space.refused,
             state_repairs=replica.state_repair.repaired,
             scrubs=replica.corruption.scrubs,

@@ -374,6 +374,10 @@ class Node(ObjectAccess):
         """
         return await lease_read(self._group, timeout)
 
+    def _apply_seconds(self) -> float:
+        """The time since this node began to apply its latest batch, for traces."""
+        return self._group.started().replica.application.turn_seconds
+
     def _has_newest_state(self) -> bool:
         """Whether this is the leader, its lease is valid, and every committed entry is applied.
 

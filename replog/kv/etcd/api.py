@@ -7,17 +7,23 @@ on the same address.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from prometheus_client.metrics_core import Metric
 
 from replog.kv.commands import Alarm, for_admins
 from replog.kv.etcd.backend import POLL_SECONDS, Backend
 from replog.kv.etcd.batcher import RequestBatcher
+from replog.kv.etcd.descriptors import service_files
+from replog.kv.etcd.metrics import store_metrics
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
 from replog.kv.etcd.services.registry import methods_of
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
+from replog.node.metrics.requests import RequestCounts
 from replog.node.node import Node
 from replog.node.services.roles import in_session
 from replog.rpc.etcd import api_pb2 as pb
@@ -34,7 +40,7 @@ class EtcdApi(Backend):
         """`on_lone_read` is called when an unbatched read has started. It must not raise."""
         super().__init__(node, options if options is not None else EtcdOptions())
         self._is_raising_alarm = False
-        methods = methods_of(self)
+        methods = self._methods = methods_of(self)
         self.unary: dict[str, Answer] = {}
         self.streaming: dict[str, Converse] = {}
         self.needs: dict[str, Role | str] = {}
@@ -72,6 +78,19 @@ class EtcdApi(Backend):
     async def page(self, request: Request) -> Response | None:
         """Serve an HTTP request, or return None if it is not for this API."""
         return await self._pages.answer(request)
+
+    @property
+    def requests(self) -> Mapping[str, RequestCounts]:
+        """The completed calls, for metrics."""
+        return {"etcd": self.calls}
+
+    def metrics(self) -> Iterator[Metric]:
+        """The store's Prometheus metrics."""
+        return store_metrics(self)
+
+    def service_files(self) -> list[FileDescriptorProto]:
+        """The descriptors for server reflection."""
+        return service_files(self._methods)
 
     @property
     def refused_for_room(self) -> int:

@@ -7,10 +7,12 @@ from collections.abc import Coroutine, Generator
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import cache, cached_property, partial
+from time import perf_counter
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
+from replog import tracing
 from replog.errors import Busy, ReplogError, Unavailable
 from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command
 from replog.kv.commands import Answer as StoreAnswer
@@ -27,10 +29,12 @@ from replog.kv.transactions import copied_bytes_max
 from replog.kv.watch import WatchHub
 from replog.net import streams
 from replog.net.grpc import UnaryCall, seconds_of
+from replog.net.grpc.status import status_name
 from replog.net.quotas import Quota, RequestQuota, bytes_for
 from replog.net.scheduling import TaskBudget
 from replog.net.streams import Refused, Stream
 from replog.node.gate import Gate
+from replog.node.metrics.requests import RequestCounts
 from replog.node.node import Node
 from replog.node.services.roles import missing_role
 from replog.rpc.etcd import api_pb2 as pb
@@ -75,6 +79,7 @@ class Backend:
         self.hub = node._query_waiters
         self.member_number = number_of(node.config.node_id)
         self.request_seconds_max = 5.0 + 2 * node.cluster.election_timeout_ticks_max * node.cluster.tick_ms / 1000
+        self.calls = RequestCounts()
         self.query_time = TaskBudget()
         self.answers = Quota("responses being assembled", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
@@ -170,7 +175,11 @@ class Backend:
     async def propose(self, command: bytes) -> bytes:
         if len(command) > self.options.request_bytes_max:
             raise Refused(*errors.TOO_LARGE)
-        return await self.node.propose(command, timeout=self.request_seconds_max)
+        began = perf_counter()
+        result = await self.node.propose(command, timeout=self.request_seconds_max)
+        if tracing.active is not None and self.node.is_leader:
+            tracing.active.applied(perf_counter() - began, self.node._apply_seconds())
+        return result
 
     async def ask(self, command: Command, *, needs_room: bool = False) -> StoreAnswer:
         """Propose a command and wait until this node has applied it."""
@@ -238,23 +247,29 @@ class Backend:
 
     def answer(self, method: Method, call: UnaryCall, data: bytes) -> None:
         if len(data) > self._message_bytes_max:
-            call.fail(*errors.TOO_LARGE)
+            self._reject(method, call, *errors.TOO_LARGE)
             return
         try:
             request = method.request.FromString(data)
         except DecodeError:
-            call.fail(streams.INTERNAL, f"{len(data)} bytes do not parse as {method.request.DESCRIPTOR.name}")
+            self._reject(
+                method, call, streams.INTERNAL, f"{len(data)} bytes do not parse as {method.request.DESCRIPTOR.name}"
+            )
             return
         about = Call(call.stream.head.fields, call.stream.caller, call.stream.peer)
         room, client, size_bytes = self.rooms[method.waits], about.client, len(data)
         try:
             room.take(client, size_bytes)
         except Busy:
-            call.fail(*errors.TOO_MANY_REQUESTS)
+            self._reject(method, call, *errors.TOO_MANY_REQUESTS)
             return
         task = self.spawn(self._work(method, call, request, about))
         task.add_done_callback(lambda _: room.give_back(client, size_bytes))
         call.on_cancelled = partial(_cancel, task)
+
+    def _reject(self, method: Method, call: UnaryCall, status: int, text: str) -> None:
+        call.fail(status, text)
+        self.calls[method.path].record(None, 1, status_name(status))
 
     async def _work(self, method: Method, call: UnaryCall, request: Message, about: Call) -> None:
         try:
@@ -271,7 +286,28 @@ class Backend:
     async def run(
         self, method: Method, request: Message, call: Call, seconds: float | None = None
     ) -> Message | Encoded:
-        """Serve a unary request. Raises only `Refused`."""
+        """Serve a unary request, and record it in metrics and traces. Raises only `Refused`."""
+        began, code, tracer, span = perf_counter(), "", tracing.active, None
+        try:
+            if tracer is not None:
+                parent = call.metadata.get(tracing.TRACEPARENT, "")
+                if method.is_sampled or tracer.samples(parent):
+                    span = tracer.server_span(f"{method.package}.{method.path}", parent, self.node.config.node_id)
+                    with tracer.current(span):
+                        return await self._audited(method, request, call, seconds)
+            return await self._audited(method, request, call, seconds)
+        except Refused as refused:
+            code = status_name(refused.status)
+            raise
+        except asyncio.CancelledError:
+            code = status_name(streams.CANCELLED)
+            raise
+        finally:
+            self.calls[method.path].record(None if method.waits else began, 1, code)
+            if tracer is not None and span is not None:
+                tracer.end(span, code)
+
+    async def _audited(self, method: Method, request: Message, call: Call, seconds: float | None) -> Message | Encoded:
         if method.role_for is not None:
             method = self._authorized(method, method.role_for(request), call)
         try:
@@ -339,6 +375,16 @@ class Backend:
 
     async def converse(self, method: Method, stream: Stream, call: Call) -> None:
         """Serve a streaming method until it ends. Raises `Refused`."""
+        code = ""
+        try:
+            await self._run_stream(method, stream, call)
+        except Refused as refused:
+            code = status_name(refused.status)
+            raise
+        finally:
+            self.calls[method.path].record(None, 1, code)
+
+    async def _run_stream(self, method: Method, stream: Stream, call: Call) -> None:
         assert method.converse is not None
         self._audit_call(method, call, "begun")
         if call.needs_leader and not self.has_leader:

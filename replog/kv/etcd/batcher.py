@@ -13,17 +13,22 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import replace
 from itertools import compress
+from time import perf_counter
 from typing import Any, Final
 
 from msgspec import Struct
 
+from replog import tracing
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import NEEDS_LEADER, Method
 from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
 from replog.net.grpc import UnaryCall
+from replog.net.grpc.status import status_name
 from replog.net.quotas import bytes_for
+from replog.node.metrics.requests import OperationCounts
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
 from replog.text.loggers import named_logger
@@ -44,6 +49,8 @@ class RequestBatcher:
         self._put_method = put
         self._range_method = read
         self._on_lone_read = on_lone_read
+        self._put_counts = api.calls[put.path]
+        self._range_counts = api.calls[read.path]
         self._putting: list[UnaryCall] = []
         self._requests: list[bytes] = []
         """Parallel to `_putting`."""
@@ -90,6 +97,8 @@ class RequestBatcher:
 
     def put(self, call: UnaryCall, data: bytes) -> None:
         """The handler of `KV/Put`."""
+        if tracing.active is not None and self._is_traced(tracing.active, self._put_method, call, data):
+            return
         if NEEDS_LEADER in call.head.fields or len(data) >= self._plain_bytes_max:
             self._api.answer(self._put_method, call, data)
             return
@@ -100,6 +109,12 @@ class RequestBatcher:
                 self._send_puts()
             else:
                 self._loop.call_soon(self._send_puts)
+
+    def _is_traced(self, tracer: tracing.Tracing, method: Method, call: UnaryCall, data: bytes) -> bool:
+        """Pass a sampled call to the general path, which has spans. Returns whether it did."""
+        if is_sampled := tracer.samples(call.head.fields.get(tracing.TRACEPARENT, "")):
+            self._api.answer(replace(method, is_sampled=True), call, data)
+        return is_sampled
 
     def _is_open(self) -> bool:
         """Whether calls need no individual checks: authentication is off and no alarm is raised."""
@@ -126,71 +141,76 @@ class RequestBatcher:
             if not calls:
                 return
         self._waiting_bytes += size_bytes
+        batch = _Puts(self, self._put_counts, perf_counter(), calls, commands, size_bytes)
         if not api.node.is_leader:
-            api.spawn(self._write(calls, api.node.propose_many(commands), size_bytes))
+            api.spawn(self._write(batch, api.node.propose_many(commands)))
             return
-        batch = _Puts(self, calls, commands, size_bytes)
         self._begin(batch)
         api.node._propose_for(batch, commands, None)
         self._wait_if_answered()
 
     def written(self, batch: _Puts, results: Sequence[Result]) -> None:
         self._waiting_bytes -= batch.size_bytes
-        self._answer_puts(batch.calls, results)
+        self._answer_puts(batch, results)
 
     def not_written(self, batch: _Puts, error: BaseException) -> None:
-        node, calls, commands, size_bytes = self._api.node, batch.calls, batch.asked, batch.size_bytes
+        node, commands = self._api.node, batch.asked
         if isinstance(error, (NotLeader, Busy)):  # nothing was appended
-            self._api.spawn(self._write(calls, node.propose_many(commands), size_bytes))
+            self._api.spawn(self._write(batch, node.propose_many(commands)))
         elif isinstance(error, Interrupted):
             again = node._propose_again(commands, error, batch)
-            self._api.spawn(self._write(calls, again, size_bytes))
+            self._api.spawn(self._write(batch, again))
         else:
-            self._waiting_bytes -= size_bytes
-            self.fail(calls, error)
+            self._waiting_bytes -= batch.size_bytes
+            self.fail(batch, error)
 
-    async def _write(
-        self, calls: Sequence[UnaryCall], work: Coroutine[Any, Any, Sequence[Result]], size_bytes: int
-    ) -> None:
+    async def _write(self, batch: _Puts, work: Coroutine[Any, Any, Sequence[Result]]) -> None:
         """`work` proposes the commands, forwarding them to the leader if necessary."""
         api = self._api
         try:
             async with asyncio.timeout(api.request_seconds_max):
                 results = await work
         except Exception as error:  # noqa: BLE001 - every error is reported to the callers
-            self.fail(calls, error)
+            self.fail(batch, error)
             return
         finally:
-            self._waiting_bytes -= size_bytes
+            self._waiting_bytes -= batch.size_bytes
         await api.until_known(max((_revision_of(result) for result in results), default=0))
-        self._answer_puts(calls, results)
+        self._answer_puts(batch, results)
 
-    def _answer_puts(self, calls: Sequence[UnaryCall], results: Sequence[Result]) -> None:
-        answer, term = self._headers.answer, self._api.node.term
+    def _answer_puts(self, batch: _Puts, results: Sequence[Result]) -> None:
+        calls, answer, term = batch.calls, self._headers.answer, self._api.node.term
         if len(results) > 1:
             first = _revision_of(results[0])
             if results == list(map(_pack_revision, range(first, first + len(results)))):  # the common case
                 for call, message in zip(calls, self._headers.answers(first, len(results), term), strict=True):
                     call.reply(message)
+                batch.counts.record(batch.began, len(calls))
                 return
         for call, result in zip(calls, results, strict=True):
             if type(result) is bytes:
                 call.reply(answer(int.from_bytes(result, "little"), term))
             else:
                 assert isinstance(result, CommandError)
-                self.fail([call], CommandFailed(result.kind, result.message))
+                refused = self._api.refused(CommandFailed(result.kind, result.message))
+                call.fail(refused.status, refused.text)
+                batch.counts.errors[status_name(refused.status)] += 1
+        batch.counts.record(batch.began, len(calls))
 
-    def fail(self, calls: Sequence[UnaryCall], error: BaseException) -> None:
-        """Fail all `calls` with `error`."""
+    def fail(self, batch: _Batch, error: BaseException) -> None:
+        """Fail all calls of `batch` with `error`."""
         assert isinstance(error, Exception)
         refused = self._api.refused(error)
-        for call in calls:
+        for call in batch.calls:
             call.fail(refused.status, refused.text)
+        batch.counts.record(batch.began, len(batch.calls), status_name(refused.status))
 
     # -- reads ------------------------------------------------------------------------------------
 
     def range(self, call: UnaryCall, data: bytes) -> None:
         """The handler of `KV/Range`."""
+        if tracing.active is not None and self._is_traced(tracing.active, self._range_method, call, data):
+            return
         key, guard = key_of(data), self._api.guard
         is_early = not guard.knows_rights and guard.is_early_for(call.stream.caller)
         if is_early or not key or NEEDS_LEADER in call.head.fields or not self._is_open():
@@ -206,7 +226,7 @@ class RequestBatcher:
                 self._loop.call_soon(self._send_reads)
 
     def _send_reads(self) -> None:
-        batch, api = _Reads(self, self._reading, self._keys), self._api
+        batch, api = _Reads(self, self._range_counts, perf_counter(), self._reading, self._keys), self._api
         self._reading, self._keys = [], []
         if api.has_newest_state():
             self._last_count = len(batch.calls)
@@ -226,7 +246,7 @@ class RequestBatcher:
             async with asyncio.timeout(self._api.request_seconds_max):
                 await self._api.read()
         except Exception as error:  # noqa: BLE001 - as above
-            self.fail(batch.calls, error)
+            self.fail(batch, error)
         else:
             self.answer_reads(batch)
 
@@ -234,7 +254,7 @@ class RequestBatcher:
         if isinstance(error, Unavailable):  # as when there is no leader
             self._api.spawn(self._read_later(batch))
         else:
-            self.fail(batch.calls, error)
+            self.fail(batch, error)
 
     def answer_reads(self, batch: _Reads) -> None:
         """Respond. The caller has passed the read barrier and the gate."""
@@ -260,6 +280,9 @@ class _Batch(Struct, eq=False):
     """
 
     batcher: RequestBatcher
+    counts: OperationCounts
+    began: float
+    """A `perf_counter` time."""
     calls: Sequence[UnaryCall]
     asked: Sequence[bytes]
     """The command of each call, or the key that it reads."""
@@ -312,6 +335,7 @@ class _Reads(_Batch):
     def reply(self, answers: dict[bytes, bytes]) -> None:
         for position, call in enumerate(self.calls):
             call.reply(answers[self.asked[position]])
+        self.counts.record(self.began, len(self.calls))
 
     def fail(self, error: BaseException) -> None:
         self.batcher.not_read(self, error)

@@ -76,6 +76,8 @@ class Method:
     converse: Converse | None = None
     """The handler of a streaming method, set instead of `answer`."""
     package: str = "etcdserverpb"
+    is_sampled: bool = False
+    """The fast path has already decided to trace this call."""
     waits: bool = False
     """The call may block indefinitely, so the server's request timeout does not apply."""
 

@@ -20,6 +20,7 @@ from replog.errors import Busy
 from replog.kv.commands import OPERATIONS_MAX
 from replog.kv.etcd import errors, json_codec
 from replog.kv.etcd.backend import Backend
+from replog.kv.etcd.descriptors import TAKE_MANY
 from replog.kv.etcd.methods import Call, Encoded, Method
 from replog.kv.etcd.options import VERSION
 from replog.net import streams
@@ -38,8 +39,6 @@ _ALIASES: Final = {
 _JSON: Final = "application/json"
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """JSON values per request, counted as commas and brackets, which base64 does not contain."""
-_TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
-"""Streams that take several requests. The others take one."""
 _WHOLE_BYTES_MAX: Final = 1024 * 1024
 """A larger response is sent while it is being encoded."""
 SOON_SECONDS: Final = 0.5
@@ -99,7 +98,7 @@ class JsonPages:
         except Busy:
             return _failure(Refused(*errors.TOO_MANY_REQUESTS))
         try:
-            decoding = json_codec.decode(request.body, method.request, many=method.path in _TAKE_MANY)
+            decoding = json_codec.decode(request.body, method.request, many=method.path in TAKE_MANY)
             await self._api.query_time.wait()
             messages = await self._api.query_time.finish(decoding)
         except json_codec.UNREADABLE as error:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -21,7 +21,14 @@ _SYNC_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.0
 class NodeCollector(Collector):
     """Reads the node on each scrape. `close` unregisters it."""
 
-    def __init__(self, registry: CollectorRegistry, read: Callable[[], tuple[NodeStatus, Counts]]) -> None:
+    def __init__(
+        self,
+        registry: CollectorRegistry,
+        read: Callable[[], tuple[NodeStatus, Counts]],
+        more: Callable[[], Iterable[Metric]] = tuple,
+    ) -> None:
+        """`more` yields the metrics of the node's services."""
+        self._more = more
         self._registry = registry
         self._read = read
         self._persists = [0] * (len(_SYNC_BUCKETS) + 1)
@@ -60,6 +67,7 @@ class NodeCollector(Collector):
         info.add_metric([status.node_id, status.cluster_id, status.role], 1)
         yield info
         yield self._persist_durations()
+        yield from self._more()
         for row in METRICS:
             family = GaugeMetricFamily if row.kind == "gauge" else CounterMetricFamily
             yield family(row.name, row.help, value=float(row.value(status, counts)))

@@ -49,6 +49,7 @@ class Counts:
     divergences: int
     state_repairs: int
     commands_refused_for_disk: int = 0
+    peers_with_other_settings: int = 0
     scrubs: int = 0
 
 
@@ -96,6 +97,12 @@ METRICS: tuple[Metric, ...] = (
         "gauge",
         "Newest cluster version that this node supports",
         lambda s, _: s.cluster_version_max,
+    ),
+    Metric(
+        "replog_peers_with_other_settings",
+        "gauge",
+        "Members whose cluster settings differ from this node's, as during a rolling change",
+        lambda _, c: c.peers_with_other_settings,
     ),
     Metric("replog_pending_proposals", "gauge", "Proposals in flight", lambda _, c: c.pending_proposals),
     Metric(

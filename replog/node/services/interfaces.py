@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol, TypeVar
+
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from prometheus_client.metrics_core import Metric
 
 from replog.backup.create import Export
 from replog.config import ClusterConfig, NodeConfig
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
 from replog.node.event_log import Observations
+from replog.node.metrics.requests import RequestCounts
 from replog.node.scrubber import ScrubReport
 from replog.raft.rules.membership import MembershipChange
 from replog.security.audit import AuditLog
@@ -78,6 +82,8 @@ class ServedForClients(Served, Protocol):
     async def lease_read(self, *, timeout: float | None = None) -> Index: ...
 
     def staleness_seconds(self) -> float: ...
+
+    def _apply_seconds(self) -> float: ...
 
     @property
     def _gate(self) -> ReadGate: ...
@@ -170,6 +176,17 @@ class MoreServices(Protocol):
     @property
     def missing_rights(self) -> Callable[[str, bool], str]:
         """Returns why the named client may not query (False) or propose (True); empty if it may."""
+        ...
+
+    @property
+    def requests(self) -> Mapping[str, RequestCounts]:
+        """The completed requests, by the name of the API."""
+        ...
+
+    def metrics(self) -> Iterable[Metric]: ...
+
+    def service_files(self) -> Sequence[FileDescriptorProto]:
+        """The descriptors for server reflection, each after its dependencies."""
         ...
 
     async def page(self, request: Request) -> Response | None:

@@ -51,6 +51,7 @@ class ClientService:
         self._sessions_refused = 0
         self.message_bytes_max = WireLimits.of(node.cluster).envelope_bytes_max
         self._shared = Shared(node, roles if roles is not None else Roles(), self.proposals, self.answers)
+        self.requests = self._shared.requests
         self._sessions: dict[Session, None] = {}
         """The oldest first."""
         self._tasks: set[asyncio.Task[None]] = set()

@@ -14,6 +14,7 @@ from replog.errors import Busy, ReplogError
 from replog.net.quotas import Quota
 from replog.net.streams import FrameStream, Stream
 from replog.node.services import replies
+from replog.node.services.open_requests import OpenRequests
 from replog.node.services.replies import REPLIES_BYTES_TARGET, ErrorClass, Fill, Results
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import failure_of
@@ -39,7 +40,16 @@ class ReplyWriter:
     not been written.
     """
 
-    def __init__(self, stream: Stream, client: str, answers: Quota, *, reply_bytes_max: int, node_id: NodeId) -> None:
+    def __init__(
+        self,
+        stream: Stream,
+        client: str,
+        answers: Quota,
+        requests: OpenRequests,
+        *,
+        reply_bytes_max: int,
+        node_id: NodeId,
+    ) -> None:
         """The bytes of responses are charged to `client` in `answers`."""
         self.requests_open = 0
         self.bytes_open = 0
@@ -51,6 +61,7 @@ class ReplyWriter:
         self._frames = stream if isinstance(stream, FrameStream) else None
         self._client = client
         self._answers = answers
+        self._requests = requests
         self._answers_bytes = 0
         """The part of `bytes_open` that is answers."""
         self._reply_bytes_max = reply_bytes_max
@@ -81,6 +92,7 @@ class ReplyWriter:
         """Stop writing, and release the quota of unsent responses."""
         self.ended = True
         self._is_over = True
+        self._requests.close()
         self._answers.add(self._client, -self._answers_bytes)
 
     # -- replies ----------------------------------------------------------------------------------
@@ -96,7 +108,9 @@ class ReplyWriter:
             self._answers.requests_refused += 1
         elif not isinstance(error, ReplogError):
             logger.error("%s: request %d: %r", self._node_id, request_id, error)
-        self.reply(request_id, partial(replies.fill_failure, failure_of(error)), request_bytes)
+        failure = failure_of(error)
+        self._requests.end(request_id, pb.Failure.Code.Name(failure.code))
+        self.reply(request_id, partial(replies.fill_failure, failure), request_bytes)
 
     def reply(
         self, request_id: int, fill: Fill, freed_bytes: int, *, answer_bytes: int = 0, more: bool = False
@@ -110,14 +124,16 @@ class ReplyWriter:
         self._outgoing.append((request_id, fill, freed_bytes, answer_bytes, not more))
         waiter = self._waiter
         if waiter is None or waiter.done():
-            return  # the writer is busy, and will take it next
-        if self.requests_open == 1 and not self.ended and self._frames is not None and self._frames.is_free:
+            pass  # the writer is busy, and will take it next
+        elif self.requests_open == 1 and not self.ended and self._frames is not None and self._frames.is_free:
             # Nothing else is in flight that could be batched with this reply.
             data, leaving = self._take()
             self._frames.write_at_once(data)
             self._written(leaving)
         else:
             waiter.set_result(None)
+        if not more:
+            self._requests.end(request_id)
 
     def reply_results(
         self,
@@ -137,6 +153,9 @@ class ReplyWriter:
         if self._is_over:
             return
         self.count_answers(sum([part.size_bytes for part in parts]))
+        for part in parts:
+            if part.errors:
+                self._requests.items_failed(request_id, part.errors)
         last = parts.pop()
         for part in parts:
             self.reply(

@@ -15,6 +15,7 @@ from replog.config import is_loopback
 from replog.net.http1 import Request, Response, Upgrade
 from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.node.services.health import CHECK, WATCH
+from replog.node.services.reflection import REFLECTION
 from replog.rpc import methods
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION, admin_method
 from replog.security.audit import AuditLog
@@ -51,6 +52,7 @@ NEEDS: Final[Mapping[str, Need]] = {
     in_session("propose"): Role.WRITER,
     CHECK: Role.READER,
     WATCH: Role.READER,
+    **dict.fromkeys(REFLECTION, Role.READER),
     admin_method(methods.STATUS): Role.READER,
     admin_method(methods.HEALTH): Role.READER,
     admin_method(methods.CHANGE_MEMBERSHIP): Role.ADMIN,

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
+from replog import tracing
 from replog.config import KIB, MIB
 from replog.errors import (
     Busy,
@@ -23,10 +24,12 @@ from replog.errors import (
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream
+from replog.node.metrics.requests import RequestCounts
 from replog.node.services import replies
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.following import WAITING_BYTES_MAX, Followers
 from replog.node.services.interfaces import ServedForClients
+from replog.node.services.open_requests import OpenRequests
 from replog.node.services.proposals import Proposals
 from replog.node.services.queries import GATE_SECONDS_MAX, Queries
 from replog.node.services.replies import REPLIES_BYTES_TARGET
@@ -77,6 +80,7 @@ class Shared:
         self.roles = roles
         self.proposals = proposals
         self.answers = answers
+        self.requests = RequestCounts()
         self.query_time = TaskBudget()
         self.reading_time = TaskBudget()
         bytes_max = node.config.caller_bytes_max
@@ -101,8 +105,14 @@ class Session:
         self._node = shared.node
         self._stream = stream
         self._client = stream.caller.counted_as(stream.peer)
+        self._requests = OpenRequests(shared.node, shared.requests)
         self._replies = ReplyWriter(
-            stream, self._client, shared.answers, reply_bytes_max=shared.reply_bytes_max, node_id=shared.node_id
+            stream,
+            self._client,
+            shared.answers,
+            self._requests,
+            reply_bytes_max=shared.reply_bytes_max,
+            node_id=shared.node_id,
         )
         self._proposals = Proposals(shared.node, shared.proposals, shared.roles, stream, self._replies)
         self._queries = Queries(shared.node, shared.query_time, self._until_bytes_free)
@@ -288,6 +298,7 @@ class Session:
     def _begin(self, request: pb.Request, size: int = 0) -> None:
         """Start one request of about `size` bytes; nothing here waits."""
         content, caller = request.WhichOneof("content"), self._stream.caller
+        span = self._requests.begin(request, content) if content is not None and content != "hello" else None
         if content is not None and content not in self._always_allowed:
             refusal = self._shared.roles.refusal(caller, self._stream.peer, in_session(content))
             if self._is_bound and not refusal and content == "propose":
@@ -305,7 +316,11 @@ class Session:
                 count = len(request.propose.commands)
                 if count > REQUEST_ITEMS_MAX:
                     raise MalformedMessage(f"propose.commands: found {count}, allowed: at most {REQUEST_ITEMS_MAX}")
-                self._proposals.begin(request.id, request.propose)
+                if span is None or tracing.active is None:
+                    self._proposals.begin(request.id, request.propose)
+                else:
+                    with tracing.active.current(span):  # forwarding to the leader continues the trace
+                        self._proposals.begin(request.id, request.propose)
             case "query":
                 count = _count(request.query.requests, "query.requests")
                 if request.query.wait_ms and count == 1 and len(request.query.requests[0]) <= WAITING_BYTES_MAX:

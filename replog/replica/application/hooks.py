@@ -74,6 +74,11 @@ class Application:
         self._turn_ends = self._seconds() + _TURN_SECONDS
 
     @property
+    def turn_seconds(self) -> float:
+        """The time since `begin_turn`."""
+        return self._seconds() - self._turn_ends + _TURN_SECONDS
+
+    @property
     def is_turn_over(self) -> bool:
         return self._seconds() > self._turn_ends
 

@@ -298,7 +298,7 @@ EXEMPT = {
         Auth/RoleRevokePermission Node.propose Node.propose_many Node.submit Node.call
     """,
     "it is made of commands and of `wait_for`, as `Node.lock`; or it is a step of `Node.changes`": """
-        Node.barrier Node.double_barrier Node.election Node.job Node.semaphore Node.follow
+        Node.barrier Node.double_barrier Node.election Node.job Node.semaphore Node.follow Node.read_write_lock
     """,
     "it operates the node or the cluster, which must work on a node that does not serve": """
         Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberUpdate Cluster/MemberPromote Maintenance/Defragment
@@ -310,7 +310,7 @@ EXEMPT = {
     "it describes the node, and has none of the application's state": """
         / /livez /metrics /version Maintenance/Status Admin/Status Node.status Node.failure Node.applied_index
         Node.bound_address Node.cluster_time Node.is_leader Node.leader_hint Node.other_addresses Node.term
-        Node.staleness_seconds
+        Node.staleness_seconds ServerReflection/ServerReflectionInfo
     """,
     "it continues, or begins like, `Admin/BackupBegin`": "Admin/BackupRead Admin/BackupEnd Node.create_backup",
     "it opens a connection": "hello Client/Session replog-client replog-peer",

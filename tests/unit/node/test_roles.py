@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry
 from replog.net.http1 import Request
 from replog.node.pages import Pages
 from replog.node.services.admin import AdminService
+from replog.node.services.reflection import REFLECTION
 from replog.node.services.roles import NEEDS, Roles, in_session, is_here
 from replog.rpc.methods import ADMIN_SERVICE
 from replog.security.callers import STRANGER, TRUSTED, Caller
@@ -46,6 +47,7 @@ replog-client                               trusted          reader writer admin
 /replog.admin.v1.Admin/ReplaceMember        trusted                        admin member
 /replog.admin.v1.Admin/TransferLeadership   trusted                        admin member
 /replog.admin.v1.Admin/SnapshotTake         trusted                        admin member
+/replog.admin.v1.Admin/Scrub                trusted                        admin member
 /replog.admin.v1.Admin/BackupBegin          trusted                        admin member
 /replog.admin.v1.Admin/BackupRead           trusted                        admin member
 /replog.admin.v1.Admin/BackupEnd            trusted                        admin member
@@ -74,6 +76,8 @@ def test_only_what_cannot_change_is_judged_once_for_a_session() -> None:
 def test_each_caller_may_do_what_the_table_says() -> None:
     roles = Roles(is_member=lambda node: node == "n1")
     rows = {line[:44].strip(): line[44:].split() for line in ALLOWED.strip().splitlines()}
+
+    rows |= dict.fromkeys(REFLECTION, rows["/grpc.health.v1.Health/Check"])
 
     found = {
         method: [name for name, caller in CALLERS.items() if not roles.refusal(caller, "10.0.0.1:1", method)]
