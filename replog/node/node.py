@@ -262,7 +262,7 @@ class Node(ObjectAccess):
         Raises:
 
         - `CommandFailed`: the command was committed, and `apply` raised.
-        - `ProposalTooLarge`, `Busy`, `Unavailable`: nothing was appended.
+        - `ProposalTooLarge`, `Busy`, `Unavailable`, `DiskFull`: nothing was appended.
         - `OutcomeUnknown`: the command may or may not be committed, as after a timeout.
         - `NodeStopped`: this node is not serving.
         """

@@ -73,6 +73,7 @@ class Method:
         hints = method_types(cls, function, variables)
         self.kind, self.since, self.undo = noted.kind, noted.since, noted.undo
         self.needs_version_4 = hasattr(function, NEEDS_VERSION_4)
+        self.frees_space = noted.frees_space
         self.name = name
         self.scope = ChainMap(dict(cls._replog_names), function.__globals__)
         """The names that the method's code can use."""

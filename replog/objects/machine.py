@@ -16,7 +16,15 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from replog.cluster_version import VERSION_2, VERSION_4
-from replog.errors import IncompatibleSchema, QueryFailed, ReplogError, UnknownCall, UpgradePending, WrongClass
+from replog.errors import (
+    IncompatibleSchema,
+    LocalFailure,
+    QueryFailed,
+    ReplogError,
+    UnknownCall,
+    UpgradePending,
+    WrongClass,
+)
 from replog.objects.announcements import Announcements, advertisement
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import EXACT, CallDecoder, Method, encode, is_exact, is_of_result, tag_of
@@ -144,7 +152,7 @@ class ObjectMachine(VersionedStateMachine):
         time: Time,  # noqa: ARG002 - the objects know it from `advance`
         payloads: Sequence[bytes],
     ) -> list[bytes | CommandError]:
-        """Raises only `ApplicationOutdated`; a command's exception becomes its result."""
+        """Raises only `ApplicationOutdated` and `LocalFailure`; other errors become results."""
         self.thread = get_ident()
         try:
             results = self._apply(payloads)
@@ -185,6 +193,8 @@ class ObjectMachine(VersionedStateMachine):
 
     def _failed(self, payload: bytes, call: msgspec.Struct | None, error: BaseException) -> bytes | CommandError:
         """The result of a call that left the fast path: undecodable, not admitted, or raising."""
+        if isinstance(error, LocalFailure):
+            raise error
         if call is None or type(call) not in self._runners:
             exact = self.cluster_version >= VERSION_4 and is_exact(payload)
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
@@ -255,6 +265,13 @@ class ObjectMachine(VersionedStateMachine):
             self._results_may_differ = True
             return Declined(UnknownCall.__name__, f"the object {object_of(tag)} was removed")
         return call
+
+    def frees_space(self, command: bytes) -> bool:
+        """See `StateMachine.frees_space`."""
+        try:
+            return self._newest_methods[type(self._decode_newest(command))][1].frees_space
+        except msgspec.DecodeError:
+            return False
 
     def in_older_words(self, payload: bytes) -> bytes | None:
         """Re-encode a call for nodes that run an older application version.
@@ -368,7 +385,7 @@ class ObjectMachine(VersionedStateMachine):
                     try:
                         each.advance(time)
                     except BaseException as error:  # noqa: BLE001 - raised below
-                        failure = error
+                        failure = failure if isinstance(failure, LocalFailure) else error
         finally:
             self.thread = 0
         self._applied(_STEP_BYTES)

@@ -48,6 +48,7 @@ class Exported:
     """The undecorated function, without the check against direct calls."""
     since: int = 1
     undo: bool = True
+    frees_space: bool = False
 
 
 class Binding(Protocol):
@@ -134,8 +135,8 @@ def _may_annotate(value: object) -> bool:
 @overload
 def command(function: _F, /) -> _F: ...
 @overload
-def command(*, since: int = 1, undo: bool = True) -> Callable[[_F], _F]: ...
-def command(function: Any = None, /, *, since: int = 1, undo: bool = True) -> Any:
+def command(*, since: int = 1, undo: bool = True, frees_space: bool = False) -> Callable[[_F], _F]: ...
+def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees_space: bool = False) -> Any:
     """Mark a method that changes the state. It runs on every node, in the same order.
 
     The method must be deterministic: no clocks, randomness, set iteration order or external input.
@@ -146,6 +147,9 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True) -> An
 
     `undo=False` disables rollback, which is faster for a large state. Use it only if the method
     changes nothing before it raises.
+
+    `frees_space=True` marks a command that shrinks the state. It is accepted even while the disks
+    are nearly full, when other commands fail with `DiskFull`.
     """
     if type(since) is not int or since < 1:
         raise WrongClass(f"@command(since={since!r}): the version must be a positive integer")
@@ -164,7 +168,7 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True) -> An
                 )
             return function(self, *args, **kwargs)
 
-        setattr(run, MARK, Exported("command", function, since, undo))
+        setattr(run, MARK, Exported("command", function, since, undo, frees_space))
         return run
 
     return decorate if function is None else decorate(function)

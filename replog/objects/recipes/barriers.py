@@ -60,7 +60,7 @@ class Barriers(Replicated):
         self.closed[name] = None
         return was_open
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def remove(self, name: str) -> bool:
         """Open the barrier. Returns whether it was closed."""
         was_closed = name in self.closed
@@ -98,7 +98,7 @@ class Barriers(Replicated):
         self.expiries.settle(self._end_of)
         return meeting.number if meeting.open else 0
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def leave(self, name: str, owner: str) -> None:
         """Leave the round. It ends when all participants have left."""
         meeting = self.meetings.get(name)

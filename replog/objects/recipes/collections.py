@@ -89,12 +89,12 @@ class Dict(Replicated, Generic[_K, _V]):
         """Set all items of `other` atomically."""
         self.data.update(other)
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def pop(self, key: _K, default: _V | None = None) -> _V | None:
         """Remove `key` and return its value, or `default` if it is absent."""
         return self.data.pop(key, default)
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def clear(self) -> None:
         """Remove all items."""
         self.data.clear()
@@ -174,13 +174,13 @@ class Set(Replicated, Generic[_T]):
         """Add all `items` atomically."""
         self.data.update(dict.fromkeys(_in_order(items)))
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def remove(self, item: _T) -> None:
         """Remove `item`. Raises `KeyError` if it is absent."""
         del self.data[item]
         self._oldest().pop(item, None)
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def discard(self, item: _T) -> bool:
         """Remove `item` and return whether it was present."""
         was_there = item in self.data
@@ -188,7 +188,7 @@ class Set(Replicated, Generic[_T]):
         self._oldest().pop(item, None)
         return was_there
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def pop(self) -> _T:
         """Remove the oldest item and return it. Raises `KeyError` if there is none."""
         if not self.data:
@@ -203,7 +203,7 @@ class Set(Replicated, Generic[_T]):
         del self.data[item]
         return item
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def clear(self) -> None:
         """Remove all items."""
         self.data.clear()

@@ -107,7 +107,7 @@ class Locks(Replicated):
         self.expiries.settle(self._end_of)
         return place.token
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def renew(self, name: str, owner: str, ttl_ms: int) -> bool:
         """Extend a held lock to `ttl_ms` from now. Returns False if `owner` does not hold it."""
         queue = self.queues.get(name)
@@ -117,7 +117,7 @@ class Locks(Replicated):
         self.enter(name, owner, ttl_ms, queue.limit)
         return True
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def leave(self, name: str, owner: str) -> bool:
         """Leave the queue. Returns whether `owner` was in it."""
         queue = self.queues.get(name)

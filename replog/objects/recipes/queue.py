@@ -115,7 +115,7 @@ class Queue(Replicated, Generic[_T]):
         self.expiries.settle(self._end_of)
         return True
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def get(self, ttl_ms: int = 30_000) -> Job[_T] | None:
         """Claim the next job for `ttl_ms` milliseconds. Returns None if no job is ready."""
         if not 0 < ttl_ms <= TTL_MS_MAX:
@@ -128,7 +128,7 @@ class Queue(Replicated, Generic[_T]):
         self._extend(number, ttl_ms)
         return job
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def extend(self, number: int, attempt: int, ttl_ms: int) -> bool:
         """Extend a claim to `ttl_ms` from now. Returns False if this attempt no longer holds it."""
         if not 0 < ttl_ms <= TTL_MS_MAX:
@@ -138,7 +138,7 @@ class Queue(Replicated, Generic[_T]):
         self._extend(number, ttl_ms)
         return True
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def consume(self, number: int, attempt: int) -> bool:
         """Acknowledge a job as done. Returns False if this attempt no longer holds it."""
         if not self._is_held(number, attempt):
@@ -147,7 +147,7 @@ class Queue(Replicated, Generic[_T]):
         self.expiries.settle(self._end_of)
         return True
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def release(self, number: int, attempt: int, failed: bool = False) -> bool:
         """Return an unfinished job to the queue. Returns False if this attempt no longer holds it.
 
@@ -176,7 +176,7 @@ class Queue(Replicated, Generic[_T]):
         self._give_back(number)
         return True
 
-    @command(undo=False)
+    @command(undo=False, frees_space=True)
     def discard(self, number: int) -> bool:
         """Delete a job that was set aside. Returns False if there is no such job."""
         return self.set_aside.pop(number, None) is not None

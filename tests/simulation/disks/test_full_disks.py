@@ -89,6 +89,30 @@ async def test_a_node_that_waits_for_space_can_be_stopped():
             await pending
 
 
+class Files(replog.Replicated):
+    def __init__(self) -> None:
+        self.contents: list[bytes] = []
+
+    @replog.command
+    def add(self, content: bytes) -> None:
+        self.contents.append(content)
+
+    @replog.command(frees_space=True)
+    def clear(self) -> None:
+        self.contents.clear()
+
+
+@virtual
+async def test_a_replicated_object_says_which_commands_free_space():
+    files = Files()
+    async with small(cluster_of(lambda: files, count=1)) as cluster:
+        await whole(cluster)
+        node = cluster.nodes["n1"]
+        await fill(lambda _: node.call(files.add, VALUE))
+        await node.call(files.clear)
+        await accepted(lambda: node.call(files.add, VALUE))
+
+
 @virtual
 async def test_a_small_state_is_compacted_early_and_never_fills_a_small_disk():
     async with small(cluster_of(count=1)) as cluster:
