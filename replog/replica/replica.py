@@ -66,6 +66,7 @@ from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.relocation import Relocation
 from replog.replica.repair.coordinator import CorruptionRepair
+from replog.replica.repair.durable_state import resume_state
 from replog.replica.repair_journal import RepairJournal
 from replog.replica.requests import take_requests
 from replog.replica.snapshots.policy import Snapshots
@@ -135,6 +136,8 @@ class Replica:
         self.state_repair = StateRepair(config.node.node_id, self.core, digests)
         self._pending_reads = PendingReads()
         self.quarantine = Quarantine(config.node.node_id, self.core, self.state_repair, self._pending_reads)
+        if (held := self.application.durable_index()) > found.last_index:
+            self.quarantine.state_ahead = held
         self.snapshots = Snapshots(
             config.node,
             self.core,
@@ -523,6 +526,11 @@ class Replica:
 
     def _apply_some(self) -> Iterator[Effect]:
         applier = self._applier
+        if self.quarantine.state_ahead:
+            resume_state(self.core, self._entries, self.application, applier, self.quarantine)
+            if self.quarantine.state_ahead:
+                applier.is_stalled = True
+                return
         yield from applier.apply_some()
         self.core.applied(max(applier.applied_index, self.core.applied_index))
         if applier.new_failures:

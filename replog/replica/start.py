@@ -29,11 +29,14 @@ class DurableIndex(Protocol):
 def initial_applied_index(storage: Storage, state_machine: DurableIndex) -> Index:
     """The index after which replay starts: the snapshot's, or a durable state machine's.
 
-    Raises `CommittedEntriesLost` if the state machine is ahead of the log.
+    Raises `CommittedEntriesLost` if the state machine is ahead of the log, unless that is being
+    rebuilt (`replog.replica.repair.durable_state`).
     """
     found = storage.recovered
     held = state_machine.durable_index()
-    if held > found.last_index:
+    if found.last_index < held <= found.salvaged_upto:
+        held = 0
+    elif held > found.last_index:
         raise CommittedEntriesLost(
             f"the state machine holds everything up to index {held}, but the log ends at {found.last_index}"
         )
@@ -53,9 +56,10 @@ def restore_state(storage: Storage, application: Application) -> None:
         index = found.snapshot.index
         with storage.open_snapshot(found.snapshot) as body:
             version = found.snapshot.cluster_version
-            application.restore(index, body, cluster_version=version, sessions_only=applied > index)
+            is_beyond = application.durable_index() > index
+            application.restore(index, body, cluster_version=version, sessions_only=is_beyond)
     if applied > index:
-        _recall_sessions(storage, application, index, applied)
+        recall_sessions(_Log(storage), application, index, applied)
     if isinstance(application.state_machine, VersionedStateMachine):
         preview_log(application.state_machine, _Log(storage), index + 1, found.last_index)
 
@@ -79,14 +83,14 @@ def preview_log(machine: VersionedStateMachine, log: Log, first: Index, last: In
     machine.preview([(index, each[len(VERSIONS) :]) for index, each in system if each.startswith(VERSIONS)], commands)
 
 
-def _recall_sessions(storage: Storage, application: Application, index: Index, applied: Index) -> None:
+def recall_sessions(log: Log, application: Application, index: Index, applied: Index) -> None:
     """Rebuild the sessions for the commands that a durable state machine has after the snapshot.
 
     Their results are lost. The state machine is then given the cluster version at that index.
     """
     nothing = Application.quiet(_NullMachine())
     nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
-    applier = Applier(nothing, _Log(storage), StateDigests("", index, interval_entries=0), index, Membership())
+    applier = Applier(nothing, log, StateDigests("", index, interval_entries=0), index, Membership())
     applier.add(index + 1, applied)
     while applier:
         for _ in applier.apply_some():

@@ -50,6 +50,7 @@ from replog.errors import (
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
 from replog.storage import moved_addresses
+from replog.storage.corruption import salvage
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
@@ -58,7 +59,7 @@ from replog.storage.opening import RECOVERY_ENTRIES, SNAPSHOT_DIRECTORY, WAL_DIR
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import newest_usable
 from replog.text.escaping import escape, quote
-from replog.types import EntryKind, HardState, Index, Member, Membership, NodeId, SnapshotMeta, Term
+from replog.types import INDEX_MAX, EntryKind, HardState, Index, Member, Membership, NodeId, SnapshotMeta, Term
 
 _FLOOR_MIN: Final = 1_700_000_000_000_000
 """In place of the time in microseconds, on a machine whose clock has not been set."""
@@ -160,6 +161,8 @@ class _Survey:
     cluster: ClusterConfig
     moved: Mapping[NodeId, str]
     snapshot_alone: bool
+    salvaged_upto: Index
+    """How far the log had reached before corruption split it, as far as that is known; or 0."""
 
 
 def plan_lost_quorum_recovery(
@@ -212,6 +215,10 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
         after = codec.encode(index + 1, plan.term, EntryKind.SYSTEM, marks, time)
         storage.persist(Write(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after)))
         storage.persist(Write(is_move_complete=True))
+        for given_up in storage.mender.salvages:
+            given_up.abandon()
+    except OSError as error:
+        raise storage_error(error, f"{plan.directory}: setting aside the rest of the corrupt log") from error
     finally:
         storage.close()
     return LostQuorumRecovery(index=index, term=plan.term, membership=membership)
@@ -292,7 +299,7 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
     if address is not None:
         check_address("address", address)
     address = address or survey.moved.get(node_id)
-    promised = max(stored.maybe_promised, stored.durable_index)
+    promised = max(stored.maybe_promised, stored.durable_index, survey.salvaged_upto)
     return LostQuorumPlan(
         directory=directory,
         cluster_id=stored.cluster_id,
@@ -366,6 +373,7 @@ def _survey(fs: FileSystem, directory: str, *, with_moves: bool = True) -> _Surv
         cluster=cluster,
         moved=moved_addresses.load(fs, directory) if with_moves else {},
         snapshot_alone=snapshot_alone,
+        salvaged_upto=max([0, *({each.possible.index for each in salvage.plans(fs, path)} - {INDEX_MAX})]),
     )
 
 

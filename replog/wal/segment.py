@@ -325,7 +325,7 @@ def last_nonzero_end(file: File, start: int, stop: int) -> int:
     while stop > start:
         low = max(start, stop - BLOCK_BYTES)
         block = file.pread(stop - low, low)
-        kept = len(block.rstrip(b"\0"))
+        kept = 0 if block == ZEROS[: len(block)] else len(block.rstrip(b"\0"))  # comparing is much faster
         if kept:
             return low + kept
         stop = low

@@ -15,7 +15,7 @@ from replog.raft.core import RaftCore
 from replog.replica.effects import Fail
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.pending.reads import PendingReads
-from replog.types import NodeId
+from replog.types import Index, NodeId
 
 _RETRY_TICKS: Final = 50
 """The initial delay of the exponential backoff after a failed restore."""
@@ -26,6 +26,8 @@ class Quarantine:
     def __init__(self, node_id: NodeId, core: RaftCore, state_repair: StateRepair, reads: PendingReads) -> None:
         self.restore_error: Exception | None = None
         """Why the state machine could not restore the last snapshot that it was given."""
+        self.state_ahead: Index = 0
+        """The index of a durable state machine that waits for its log to be rebuilt, or 0."""
         self._node_id = node_id
         self._core = core
         self._state_repair = state_repair
@@ -38,6 +40,8 @@ class Quarantine:
         """Why the state here must not be used; None while it may be."""
         if self.restore_error is not None:
             return Unavailable(f"{self._node_id}: {self.restore_error}; the restore will be retried, use another node")
+        if self.state_ahead:
+            return Unavailable(f"{self._node_id} is repairing its log up to index {self.state_ahead}; use another node")
         wrong_since = self._state_repair.wrong_since
         if wrong_since is not None:
             return Unavailable(
@@ -55,7 +59,7 @@ class Quarantine:
     def restore_ended(self) -> Iterator[Fail]:
         """The state machine has restored a snapshot, or `restore_error` says why not."""
         self._failures = self._failures + 1 if self.restore_error is not None else 0
-        self._retry_tick = None
+        self._retry_tick, self.state_ahead = None, 0
         yield from self.stop_reads()
 
     def is_restore_due(self, now_ticks: int) -> bool:

@@ -21,7 +21,7 @@ from replog.storage.snapshots.files import is_medium_error
 from replog.types import EntryId, Index, Membership
 from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, MAGIC, VERSION, Header, decode_header
-from replog.wal.segment import BLOCK_BYTES
+from replog.wal.segment import BLOCK_BYTES, last_nonzero_end
 from replog.wal.segment_set import Frames
 
 FRAME_BYTES_MIN: Final = 1 + ENTRY_HEAD_BYTES + 4
@@ -80,15 +80,27 @@ def read_around_errors(file: File, start: int, stop: int) -> bytes:
     return b"".join(pieces)
 
 
-def read_range(fs: FileSystem, path: str, start: int = 0, stop: int | None = None) -> bytes:
-    """As `read_around_errors`, by default for the whole file. Raises `OSError`."""
+def read_range(fs: FileSystem, path: str, start: int, stop: int) -> bytes:
+    """As `read_around_errors`, up to the end of the file. Raises `OSError`."""
     with closing(fs.open(path)) as file:
-        return read_around_errors(file, start, file.size() if stop is None else min(stop, file.size()))
+        return read_around_errors(file, start, min(stop, file.size()))
+
+
+def read_written(fs: FileSystem, path: str) -> bytes:
+    """A segment without its preallocated zeros. Raises `OSError`."""
+    with closing(fs.open(path)) as file:
+        stop = file.size()
+        try:
+            stop = min(stop, last_nonzero_end(file, 0, stop) + HEADER_BYTES)  # a checksum may end in zeros
+        except OSError as error:
+            if not is_medium_error(error):
+                raise
+        return read_around_errors(file, 0, stop)
 
 
 def scan_file(fs: FileSystem, path: str, first: Index, entries: EntryFrameCodec) -> SegmentContents:
     """Scan the segment at `path`, which should begin with the entry `first`. Raises `OSError`."""
-    data = read_range(fs, path)
+    data, size_bytes = read_written(fs, path), fs.size(path)
     written_bytes = len(data.rstrip(b"\0"))
     header = decode_header(data)
     has_header = isinstance(header, Header) and header.first_sequence == first
@@ -100,7 +112,7 @@ def scan_file(fs: FileSystem, path: str, first: Index, entries: EntryFrameCodec)
         # The header has no checksum, and one flipped bit can name another valid encoding.
         codec, has_header = entries.codec, False
         blocks = find_blocks(data, HEADER_BYTES, first, codec, entries)
-    return SegmentContents(path, first, codec, has_header, looks_newer(data), blocks, written_bytes, len(data))
+    return SegmentContents(path, first, codec, has_header, looks_newer(data), blocks, written_bytes, size_bytes)
 
 
 def looks_newer(data: bytes) -> bool:

@@ -95,7 +95,7 @@ class Mender:
 
     @property
     def skipped_snapshot_index(self) -> Index:
-        """The highest index of a snapshot that could not be used at the start, or 0."""
+        """The highest index of a snapshot that was corrupt at the start, or 0."""
         return self._snapshots.skipped_index
 
     def has_snapshot(self, meta: SnapshotMeta) -> bool:

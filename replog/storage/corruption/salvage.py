@@ -29,7 +29,7 @@ from typing import Final, NamedTuple
 
 from replog.errors import MalformedMessage
 from replog.filesystem import FileSystem, join, write_all
-from replog.storage.corruption.blocks import Block, SegmentContents, frames_in, read_range, scan_file
+from replog.storage.corruption.blocks import Block, SegmentContents, frames_in, read_range, read_written, scan_file
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryFrames, EntryId, Index
@@ -127,6 +127,14 @@ class Salvage:
         self._scan()  # the file has changed since the last scan
         return None
 
+    def abandon(self) -> None:
+        """Give up its entries, but keep its files as `broken-salvage-*`. Raises `OSError`."""
+        for name in self._fs.list(self._directory):
+            if (match := _FILE.fullmatch(name)) and int(match[1]) == self.number:
+                self._fs.rename(join(self._directory, name), join(self._directory, f"broken-{name}"))
+        self._fs.sync_dir(self._directory)
+        self.remove()
+
     def remove(self) -> None:
         """Delete it. Raises `OSError`."""
         self._fs.remove(_marker(self._directory, self.number, self.plan, "open"))
@@ -186,11 +194,11 @@ def plans(fs: FileSystem, directory: str) -> list[Plan]:
 
 
 def _copy(fs: FileSystem, directory: str, source: str, target: str) -> None:
-    data, temporary = read_range(fs, source), target + ".tmp"
+    data, temporary = read_written(fs, source), target + ".tmp"
     if fs.exists(temporary):
         fs.remove(temporary)
     with closing(fs.create(temporary)) as file:
-        write_all(file, data[: len(data.rstrip(b"\0")) + 8], 0)  # the last checksum may end in zeros
+        write_all(file, data, 0)
         file.sync()
     fs.rename(temporary, target)
     fs.sync_dir(directory)

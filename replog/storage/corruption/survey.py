@@ -41,6 +41,7 @@ from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
 from replog.storage.snapshots.files import is_medium_error
 from replog.types import INDEX_MAX, EntryId, Index, Membership, SnapshotMeta
+from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.format.header import HEADER_BYTES
 from replog.wal.recovery.decisions import ROWS, Action, Found, Location
 from replog.wal.recovery.inspect import classify_end
@@ -155,7 +156,9 @@ class Survey:
         """What the log's own recovery would take `gap` for; None if it is unreadable."""
         try:
             with closing(self._fs.open(file.path)) as opened:
-                rest = opened.pread(file.size_bytes - gap.start, gap.start)
+                head = opened.pread(FRAME_OVERHEAD_BYTES_MAX, gap.start)
+                needed = min(file.codec.scan(head, 0, len(head), []).needed, file.size_bytes - gap.start)
+                rest = opened.pread(max(len(head), needed), gap.start)
                 ends: list[int] = []
                 stop = file.codec.scan(rest, 0, len(rest), ends).stop
                 if ends:

@@ -60,7 +60,7 @@ class SnapshotStore:
         self.passed_over: list[SnapshotDamaged | StorageFailed] = []
         """The errors of skipped snapshots, which were corrupt or unreadable."""
         self.skipped_index: Index = 0
-        """The highest index of those snapshots."""
+        """The highest index of a snapshot that was corrupt at the start."""
         self._fs = fs
         self._retained = retained
         self._arrivals = arrivals
@@ -96,7 +96,6 @@ class SnapshotStore:
         for key in sorted((key for name in names if (key := parse_snapshot_name(name)) is not None), reverse=True):
             header = self._inspect(key, read_header if found_newest else verify)
             if header is None:
-                self.skipped_index = max(self.skipped_index, key[0])
                 continue
             self._headers[key] = header
             if not found_newest:
@@ -116,6 +115,7 @@ class SnapshotStore:
             finally:
                 file.close()
         except SnapshotDamaged as error:
+            self.skipped_index = max(self.skipped_index, key[0])
             self._fs.rename(path, path + DAMAGED_SUFFIX)
             self._fs.sync_dir(self.directory)
             self.passed_over.append(SnapshotDamaged(f"{error}; renamed to {path}{DAMAGED_SUFFIX}"))

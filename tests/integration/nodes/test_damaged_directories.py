@@ -26,6 +26,7 @@ from replog.errors import ReplogError
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem
 from replog.node.node import Node
 from replog.storage.data_directory import DiskStorage
+from replog.storage.quorum_recovery import plan_lost_quorum_recovery
 from tests.fault.operations.operating import replog
 from tests.integration.cluster_of_nodes import NodeCluster, until
 
@@ -110,6 +111,8 @@ def lose_the_end(data: Path) -> None:
 REFUSED: dict[str, tuple[Callable[[Path], None], str]] = {
     "hard state rotted": (lambda data: (data / "hard_state").write_bytes(b"x" * 200), "hard_state: magic is"),
     "hard state lost": (lambda data: (data / "hard_state").unlink(), "hard_state: missing"),
+}
+REPAIRED: dict[str, tuple[Callable[[Path], None], str]] = {
     "entry rotted": (lambda data: flip(segments(data)[1], 200), "damaged entry"),
     "segment lost": (lambda data: segments(data)[1].unlink(), "the previous segment, .* ends at sequence"),
     "end of the log lost": (lose_the_end, "was durable"),
@@ -138,19 +141,59 @@ async def test_a_node_that_refuses_its_directory_says_the_way_back_and_that_way_
             ways.add(way_back(said))
         assert len(ways) == 1, "the directory is put aside, so it does not matter what is wrong with it"
 
-        # An operator may try this first. It takes entries out, and the node still knows that it
-        # had them.
-        shutil.rmtree(data)
-        shutil.copytree(whole, data)
-        REFUSED["entry rotted"][0](data)
-        await replog("wal", "repair", str(data / "wal"), "--yes")
-        assert way_back(await said_at_start(cluster, "n3")) in ways
-
         await replog(*shlex.split(ways.pop()))
         await cluster.start("n3")
         done = await replog("member", "readmit", "n3", "-e", cluster.endpoints)
         assert done.out == "n3 is a voter, with its current data directory\n"
         await cluster.write(10)
+
+
+async def test_a_node_repairs_its_log_and_says_what_was_wrong(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        for damage, expected in REPAIRED.values():
+            await cluster.nodes.pop("n3").stop()
+            damage(cluster.directory("n3"))
+
+            node = await cluster.start("n3")
+
+            await until(lambda node=node: "log_repaired" in node.status().repair_counts)
+            assert re.search(expected, node.status().repairs[0].text)
+            await cluster.write(1)
+
+
+async def test_scrub_repairs_a_running_node_and_the_status_shows_it(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        segment = segments(cluster.directory("n2"))[1]
+        intact = segment.read_bytes()
+        flip(segment, 200)
+
+        lines = (await replog("scrub", "-e", cluster.endpoints)).out.splitlines()
+
+        assert ["no corruption" in line for line in lines] == [True, False, True]
+        assert segment.read_bytes() == intact
+        assert "n2: repaired entry" in " ".join((await replog("status", "-e", cluster.endpoints)).out.split())
+
+
+async def test_recover_gives_up_an_entry_that_no_member_has_and_keeps_the_later_bytes(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        last_index = cluster.nodes["n1"].status().last_index
+        await cluster.stop()
+        for name in cluster.names:
+            flip(segments(cluster.directory(name))[1], 200)
+            await cluster.start(name)
+        await until(lambda: "no good copy on n2, n3" in cluster.nodes["n1"].status().corruption)
+        assert "n1: cannot repair entry" in (await replog("status", "-e", cluster.endpoints, code=1)).out
+        await cluster.stop()
+        cluster.nodes.clear()
+        data = cluster.directory("n1")
+
+        assert plan_lost_quorum_recovery(str(data)).maybe_promised >= last_index
+        await replog("recover", str(data), "--yes")
+
+        node = await cluster.start("n1")
+        await cluster.write(1)
+        assert not node.status().repairs
+        assert list((data / "wal").glob("broken-salvage-*"))
 
 
 def way_back(said: str) -> str:

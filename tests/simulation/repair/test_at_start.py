@@ -13,6 +13,7 @@ from replog.errors import Unavailable, WalDamaged
 from replog.replica.replica import ReplicaConfig
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.shell import VirtualCluster, run
+from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.corruption import intact_entries
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, scene_with, until
 
@@ -264,3 +265,39 @@ def test_a_power_cut_at_every_step_of_the_split_loses_no_entry(corrupt):
         assert len(storage.mender.salvages) == 1
         assert readable(disk) == entries
     assert fuse > 15
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_a_durable_state_machine_waits_for_the_log_and_applies_nothing_twice(has_snapshot):
+    kept = {}
+
+    class Durable(Commands):
+        def __init__(self):
+            self.name = HOST.get().name
+            self.applied, self.index = kept.get(self.name, (b"", 0))
+
+        def apply(self, entry):
+            kept[self.name] = (self.applied + entry.payload, entry.index)
+            self.applied, self.index = kept[self.name]
+            return b""
+
+        def durable_index(self):
+            return self.index
+
+    async def main():
+        async with VirtualCluster(Durable, node_options=OPTIONS) as cluster:
+            scene = Scene(cluster)
+            await scene.write(5)
+            for node in cluster.nodes.values() if has_snapshot else ():
+                await node.take_snapshot()
+            await scene.write(50)
+            await cluster.stop()
+            for name, number in zip(cluster.names, (10, 20, 30), strict=True):
+                scene.flip(name, number)
+
+            await cluster.start()
+
+            await until(lambda: not any(node.not_ready_reason() for node in cluster.nodes.values()))
+            await scene.check_everything_is_served()
+
+    run(main())
