@@ -163,7 +163,7 @@ def check_no_cache(where: str, hint: types.Type) -> None:
     Snapshots do not include the cached value, so it would differ between nodes.
     """
     for part in parts(hint):
-        cls: Any = part.cls if isinstance(part, types.DataclassType) else None
+        cls: Any = (get_origin(part.cls) or part.cls) if isinstance(part, types.DataclassType) else None
         if cls is None or is_frozen(cls):
             continue
         for name in dir(cls):

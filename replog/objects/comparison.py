@@ -80,7 +80,8 @@ def _have_no_aliases(cls: type, live: list[Any], shadow: list[Any], unshared: in
 def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int]) -> bool:
     if cls in MAPPINGS or cls in (list, deque, set) or issubclass(cls, tuple):
         option = {"deque": "maxlen", "defaultdict": "default_factory"}.get(cls.__name__)
-        for key in (len, *([attrgetter(option)] if option else [])):
+        keys: list[Any] = [len, attrgetter(option)] if option else [len]
+        for key in keys:
             if list(map(key, live)) != list(map(key, shadow)):
                 return False
         views = (iter, cls.values) if cls in MAPPINGS else (iter,)

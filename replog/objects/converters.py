@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain
 from operator import attrgetter
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, get_origin
 
 import msgspec
 from msgspec import inspect as types
@@ -29,6 +29,7 @@ _FACTORIES: Final[dict[Any, Any]] = {None: None} | {
     cls.__name__: cls for cls in (bool, int, float, str, bytes, *_CONTAINERS.values())
 }
 """The default factories that a `defaultdict` may have."""
+_FEW: Final = 16
 Role = Literal["argument", "result", "response", "state"]
 """A result is that of a command, and a response that of a query."""
 
@@ -72,6 +73,16 @@ class Converter(ABC):
         This takes all values of one path together, which keeps the loops in C.
         """
         return self.unchecked.issuperset(map(type, values))
+
+    def fits_one(self, value: Any) -> bool:
+        """`fits` for a single value. Overrides make a typical call three times cheaper."""
+        return self.fits([value])
+
+    def fits_each(self, values: Collection[Any]) -> bool:
+        """`fits` for the items of one container, by whichever way is faster."""
+        if self.unchecked.issuperset(map(type, values)):
+            return True
+        return all(map(self.fits_one, values)) if len(values) < _FEW else self.fits(list(values))
 
     @abstractmethod
     def encode(self, value: Any) -> Any:
@@ -168,7 +179,8 @@ class Choice(Converter):
             raise Mismatch(f"Invalid enum value {value!r:.80}")
         return value
 
-    decode = encode
+    def decode(self, tree: Any) -> Any:
+        return self.encode(tree)
 
 
 class Text(Converter):
@@ -207,7 +219,7 @@ class Registered(Converter):
             raise self.expected(value)
         stored = _attempt(self._custom.encode, value)
         again = _attempt(self._custom.decode, stored)
-        has_equality = type(value).__eq__ is not object.__eq__
+        has_equality = any("__eq__" in vars(base) for base in type(value).__mro__[:-1])
         pair = (again, value) if has_equality else (_attempt(self._custom.encode, again), stored)
         if type(again) is not type(value) or _differs(*pair):
             raise Mismatch(f"{value!r:.80} would arrive as {again!r:.80}; check the functions registered for it")
@@ -240,6 +252,10 @@ class Items(Converter):
         if self._cls in UNORDERED and self._options.sorts_sets and max(map(len, values)) > 1:
             return False
         return self._item.fits(list(chain.from_iterable(values)))
+
+    def fits_one(self, value: Any) -> bool:
+        is_ordered = type(value) is self._cls and self._cls in (list, tuple)
+        return self._item.fits_each(value) if is_ordered else self.fits([value])
 
     def encode(self, value: Any) -> Any:
         cls = type(value)
@@ -331,6 +347,13 @@ class Map(Converter):
             and self._value.fits(list(chain.from_iterable(map(dict.values, values))))
         )
 
+    def fits_one(self, value: Any) -> bool:
+        return (
+            type(value) is dict is self.classes[0]
+            and self._key.fits_each(value)
+            and self._value.fits_each(value.values())
+        )
+
     def encode(self, value: Any) -> Any:
         cls = type(value)
         if cls not in MAPPINGS:
@@ -366,8 +389,9 @@ class Map(Converter):
 class Record(Converter):
     """A class with fields (`replog.objects.records`), a `NamedTuple` or a `TypedDict`."""
 
-    def __init__(self, cls: Any, options: Options) -> None:
+    def __init__(self, hint: Any, options: Options) -> None:
         """`set_fields` completes it, because a field may refer to the class itself."""
+        cls = get_origin(hint) or hint
         self.name, self.classes = cls.__name__, (dict if records.is_typed_dict(cls) else cls,)
         self._cls, self._options = cls, options
         self._fields: list[tuple[records.Field, Converter]] = []
@@ -379,11 +403,11 @@ class Record(Converter):
             config = cls.__struct_config__
             self._tag, self._tag_field = config.tag, config.tag_field
             self._is_array, self._forbids_unknown = config.array_like, config.forbid_unknown_fields
-            self.info = types.StructType(cls, (), self._tag_field, self._tag, self._is_array, self._forbids_unknown)
+            self.info = types.StructType(hint, (), self._tag_field, self._tag, self._is_array, self._forbids_unknown)
         elif records.is_typed_dict(cls):
-            self.info = types.TypedDictType(cls, ())
+            self.info = types.TypedDictType(hint, ())
         else:
-            self.info = (types.NamedTupleType if self._is_array else types.DataclassType)(cls, ())
+            self.info = (types.NamedTupleType if self._is_array else types.DataclassType)(hint, ())
         self.encodings = frozenset([list if self._is_array else dict])
         self.tag = None if self._tag is None else (self._tag_field, self._tag)
 
@@ -421,6 +445,15 @@ class Record(Converter):
             return all(converter.fits([*map(attrgetter(field.name), values)]) for field, converter in self._fields)
         except AttributeError:
             return False
+
+    def fits_one(self, value: Any) -> bool:
+        if type(value) is not self._cls or not self._may_fit:
+            return self.fits([value])
+        for field, converter in self._fields:
+            part = getattr(value, field.name, msgspec.UNSET)
+            if type(part) not in converter.unchecked and not converter.fits_one(part):
+                return False
+        return not self._checks_attributes or self._by_name.keys() >= value.__dict__.keys()
 
     def encode(self, value: Any) -> Any:
         if type(value) not in self.classes:
@@ -484,7 +517,8 @@ class Alternatives(Converter):
                     self._labels[each] = each.name + f"#{seen[each.name]}" * (seen[each.name] > 1)
         self._by_label = {label: each for each, label in self._labels.items()}
         bare = [each for each in members if each not in self._labels]
-        self.unchecked = frozenset().union(*(each.unchecked for each in bare))
+        self._by_class = {cls: each for each in bare for cls in each.classes}
+        self.unchecked = frozenset[type]().union(*(each.unchecked for each in bare))
         self.encodings = frozenset([list] * is_labelled).union(*(each.encodings for each in bare))
         self.info = types.UnionType(tuple(map(self._info_of, members)))
 
@@ -501,6 +535,10 @@ class Alternatives(Converter):
             if self._labels or not any(cls in each.classes and each.fits(same) for each in self._members):
                 return False
         return True
+
+    def fits_one(self, value: Any) -> bool:
+        member = self._by_class.get(type(value))
+        return self.fits([value]) if member is None else member.fits_one(value)
 
     def encode(self, value: Any) -> Any:
         failure = None
@@ -550,6 +588,9 @@ class Anything(Converter):
             and self._items.fits([each for each in values if type(each) is list])
             and self._map.fits([each for each in values if type(each) is dict])
         )
+
+    def fits_one(self, value: Any) -> bool:
+        return type(value) in PLAIN or (self._map if type(value) is dict else self._items).fits_one(value)
 
     def encode(self, value: Any) -> Any:
         cls = type(value)

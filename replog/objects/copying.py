@@ -10,7 +10,6 @@ import copy
 from collections import deque
 from collections.abc import Callable, Iterable
 from enum import Enum
-from functools import lru_cache
 from operator import is_
 from typing import Any, Final
 
@@ -132,7 +131,7 @@ def _are_immutable(values: Iterable[Any]) -> bool:
     return IMMUTABLE.issuperset(map(type, values))
 
 
-@lru_cache(maxsize=1_000)
+@records.cached_per_class
 def _method_for(cls: Any) -> Callable[[Copier, Any], Any]:
     if cls in IMMUTABLE or issubclass(cls, Enum):
         return Copier._shared

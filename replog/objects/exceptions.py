@@ -16,7 +16,6 @@ import sys
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from functools import lru_cache
 from types import ModuleType
 from typing import Any, Final
 
@@ -24,7 +23,7 @@ import msgspec
 from msgspec import Raw
 
 from replog.errors import CommandFailed, QueryFailed, ReplogError, UnknownCall, UpgradePending, WrongClass
-from replog.objects.records import field_names
+from replog.objects.records import cached_per_class, field_names
 from replog.objects.values import Codec
 from replog.text.escaping import readable
 
@@ -136,7 +135,7 @@ def _pack(value: Any, scope: Scope) -> _Value | _List | _Exception:
     return _Value(Raw(_codec(cls).encode(value)), _class_of(cls, scope))
 
 
-@lru_cache(maxsize=100)
+@cached_per_class
 def _codec(cls: Any) -> Codec:
     return Codec("an exception", cls, "result")
 
@@ -216,8 +215,8 @@ def _loaded_class(wanted: _Class, scope: Scope) -> type:
     return found  # type: ignore[no-any-return]  # checked in the loop
 
 
-def _subclasses(cls: type) -> Iterator[type]:
-    for each in type.__subclasses__(cls):
+def _subclasses(cls: type[Exception]) -> Iterator[type]:
+    for each in cls.__subclasses__():
         yield each
         yield from _subclasses(each)
 

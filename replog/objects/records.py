@@ -8,12 +8,13 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from replog.objects.generics import class_variables, substitute
 
+_R = TypeVar("_R")
 UNSET_KEY: Final = "__unset__"
 EXTRA_KEY: Final = "__extra__"
 PRIVATE_KEY: Final = "__private__"
@@ -25,6 +26,10 @@ class Field(NamedTuple):
     hint: Any
     is_required: bool
     encoded_name: str
+
+
+def cached_per_class(function: Callable[[Any], _R]) -> Callable[[Any], _R]:
+    return lru_cache(maxsize=1_000)(function)
 
 
 def is_model(cls: type) -> bool:
@@ -49,7 +54,7 @@ def is_record(cls: type) -> bool:
     )
 
 
-@lru_cache(maxsize=1_000)
+@cached_per_class
 def field_names(cls: Any) -> tuple[str, ...]:
     """The field names of a record class; empty for any other type."""
     if issubclass(cls, msgspec.Struct):
@@ -61,7 +66,7 @@ def field_names(cls: Any) -> tuple[str, ...]:
     return tuple(field.name for field in getattr(cls, "__attrs_attrs__", ()))
 
 
-@lru_cache(maxsize=1_000)
+@cached_per_class
 def is_frozen(cls: Any) -> bool:
     """Whether the record class `cls` forbids assignment to its fields."""
     if issubclass(cls, msgspec.Struct):
@@ -106,13 +111,13 @@ def _is_required_key(cls: Any, name: str, hint: Any) -> bool:
     return marker == "Required" or (marker != "NotRequired" and name in cls.__required_keys__)
 
 
-@lru_cache(maxsize=1_000)
+@cached_per_class
 def _defaults(cls: Any) -> dict[str, Callable[[Any], Any]]:
     """For each optional field of a dataclass or attrs class, its default given the instance."""
     found: dict[str, Callable[[Any], Any]] = {}
     for field in getattr(cls, "__attrs_attrs__", None) or dataclasses.fields(cls):
         default = field.default
-        factory = getattr(field, "default_factory", None) or getattr(default, "factory", dataclasses.MISSING)
+        factory: Any = getattr(field, "default_factory", None) or getattr(default, "factory", dataclasses.MISSING)
         if getattr(default, "takes_self", False):
             found[field.name] = factory
         elif factory is not dataclasses.MISSING:

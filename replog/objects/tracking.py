@@ -135,7 +135,7 @@ class _View(Copier):
                 sys.settrace(former)
         except BaseException as again:  # noqa: BLE001 - whatever a command raises is its result
             pass_on_ctrl_c(again)
-            return self._is_reliable and type(again) is type(error) and _origin(again) == _origin(error)
+            return type(again) is type(error) and _origin(again) == _origin(error) and self._is_reliable
         return False
 
     def _trace_call(self, frame: FrameType, _event: str, _argument: Any) -> Any:

@@ -90,8 +90,11 @@ class ShadowCopy:
             state = _copy_state(self.instance)
         set_state(self._original, state)
 
-    def _run_step(self, step: Step, instance: Replicated) -> object:
-        return instance.advance(step) if isinstance(step, int) else self._run(instance, step)
+    def _run_step(self, step: Step, instance: Replicated) -> None:
+        if isinstance(step, int):
+            instance.advance(step)
+        else:
+            self._run(instance, step)
 
     def undo_all(self) -> None:
         """Give the original a copy of the whole state."""

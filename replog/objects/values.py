@@ -95,7 +95,7 @@ class Codec:
 
         The `ValueError` is usually a `Mismatch`, which has the path to the offending part.
         """
-        if type(value) in self._unchecked and not self._verifies:
+        if type(value) in self._unchecked:
             return _encode_known(value)
         try:
             data = self._encode(value)
@@ -110,7 +110,7 @@ class Codec:
             data = _encode_known(value)  # first, because `fits` would not end on a cycle
         except (AttributeError, TypeError, ValueError, OverflowError):  # a converter may do better
             data = None
-        return data if data is not None and self._root.fits([value]) else tags.write(self._root.encode(value))
+        return data if data is not None and self._root.fits_one(value) else tags.write(self._root.encode(value))
 
     def decode(self, data: bytes | msgspec.Raw) -> Any:
         """Decode tagged or untagged data. Raises `msgspec.DecodeError`."""
@@ -133,7 +133,7 @@ def decode_extension(code: int, data: memoryview) -> Any:
 _ANYTHING: Final = Anything(Options("argument", sorts_sets=False))
 
 
-def describe(error: Exception, where: str = "$") -> str:
+def describe(error: BaseException, where: str = "$") -> str:
     """The message of an error from `Codec`, with the path to the offending part of the value."""
     path = getattr(error, "path", "")
     return f"{error} - in `{where}{path}`" if path or where != "$" else str(error)
@@ -193,6 +193,9 @@ class _Compiler:
         bare, constraints = _unwrap(hint)
         self.has_constraints |= bool(constraints)
         cls, arguments = get_origin(bare) or bare, get_args(bare)
+        self.has_extensions |= cls in (object, deque, *MAPPINGS[1:]) or (
+            isinstance(cls, type) and records.is_model(cls)
+        )
         if cls is Any or cls is object:
             return Anything(self.options)
         if cls is Literal:
@@ -245,7 +248,7 @@ class _Compiler:
 
     def _record(self, hint: Any, cls: type) -> Record:
         if hint not in self._records:
-            record = self._records[hint] = Record(cls, self.options)
+            record = self._records[hint] = Record(hint, self.options)
             self.has_post_init |= records.post_init(cls) is not None
             record.set_fields([(field, self.compile(field.hint)) for field in records.fields_of(hint)])
         return self._records[hint]
@@ -311,5 +314,6 @@ def _pydantic_type(cls: Any, arguments: tuple[Any, ...]) -> scalars.Custom | Non
 @cache
 def _named_type(name: str) -> types.Type:
     """A description with a shape of its own, since not every string is a valid address."""
-    made: types.Type = type(types.Type)(f"{name}Type", (types.Type,), {})()
+    metaclass: Any = type(types.Type)
+    made: types.Type = metaclass(f"{name}Type", (types.Type,), {})()
     return made

@@ -8,11 +8,20 @@ depends on all steps before it.
 
 import hashlib
 import io
+from collections import OrderedDict, defaultdict, deque
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from ipaddress import IPv4Address
+from pathlib import PurePosixPath
+from typing import Any
+from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 
 from replog import named
 from replog.kv.store import KeyValueStore
+from replog.objects.binding import method_of
 from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.collections import Counter, Dict, Set
@@ -183,6 +192,51 @@ def _outcome(results):
     return " | ".join(texts) if len(texts) <= 20 else _short("".join(texts).encode())
 
 
+def exact_objects():
+    return {
+        "any": Dict[str, Any](),
+        "typed": Dict[PurePosixPath, deque[float] | IPv4Address | str](),
+        "jobs": Queue[str](),
+    }
+
+
+def exact_machine():
+    machine = ObjectMachine(exact_objects(), announced=True)
+    machine.announce(machine.announcement(["n1"], {"n1": machine.known_commands()}))
+    return machine
+
+
+def exact_log():
+    """The type tags and the commands of cluster version 4."""
+    anything, typed, jobs = (named(name, each) for name, each in exact_objects().items())
+    locks, path = named(LOCKS_NAME, Locks()), PurePosixPath("a/b")
+
+    def calls(method, *arguments):
+        return method.__qualname__, [method_of(method).encode_exact(*each) for each in arguments]
+
+    for value in (
+        (1, [2.0], {3, 1}, frozenset("a"), bytearray(b"b"), deque([1], 2)),
+        {(1, 2): defaultdict(list), "b": OrderedDict(a=1)},
+        datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),
+        datetime(2026, 1, 1, tzinfo=timezone(timedelta(seconds=90), "odd")),
+        [date(2026, 1, 1), timedelta(1), Decimal("1.10"), UUID(int=1), path, IPv4Address(1)],
+    ):
+        yield calls(anything.set, ["key", value])
+        yield calls(anything.pop, ["key"])
+    for value in (deque([1, 2.0]), IPv4Address(1), "0.0.0.1"):
+        yield calls(typed.set, [path, value])
+        yield calls(typed.pop, [path])
+    yield calls(jobs.put_later, ["later", 500], ["cancelled", 100], ["never", -1])
+    yield calls(jobs.cancel_delayed, [2], [2])
+    yield "the delay is over", 500
+    yield calls(jobs.get, [1000], [1000])
+    yield calls(locks.enter_as_reader, ["l", "a", 2000], ["l", "b", 2000])
+    yield calls(locks.enter, ["l", "c", 2000])
+    yield calls(locks.enter_as_reader, ["l", "d", 2000])
+    yield calls(locks.leave, ["l", "c"])
+    yield calls(locks.enter_as_reader, ["l", "d", 2000])
+
+
 def replay(make, log, state, version, *, restores=False):
     """One line for each step. `restores`: continue from a snapshot now and then."""
 
@@ -221,10 +275,15 @@ def outcomes(version, *, restores=False):
 
     # The other limits of the sessions only say when a leader writes an entry.
     limits = {name: value for name, value in Limits()._asdict().items() if not name.startswith("untold_")}
-    return {
+    found = {
         "key-value": replay(KeyValueStore, key_value_log(), key_value_state, version, restores=restores),
         "objects": replay(
             object_machine, object_log(), lambda machine: f"wakes at {machine.wakes_at()}", version, restores=restores
         ),
         "sessions": limits,
     }
+    if version >= 4:
+        found["exact calls"] = replay(
+            exact_machine, exact_log(), lambda machine: f"wakes at {machine.wakes_at()}", version, restores=restores
+        )
+    return found

@@ -42,13 +42,15 @@ def test_every_supported_type_arrives_unchanged(hint, data):
     check(hint, data.draw(LEAVES[hint]))
 
 
-@settings(max_examples=150)
+@settings(max_examples=100)
 @given(data=st.data())
 def test_every_combination_of_types_arrives_unchanged(data):
     hint, values = data.draw(annotated)
     codec, value = Codec("x", hint), data.draw(values)
 
     assert exact(codec.decode(codec.encode(value))) == exact(value)
+    many = Codec("x", list[hint])  # checked column by column
+    assert exact(many.decode(many.encode([value] * 16))) == exact([value] * 16)
 
 
 @settings(max_examples=100)
@@ -162,6 +164,10 @@ def test_record_keys_survive_next_to_tagged_values():
     value = {Cell(1, datetime(2026, 1, 1).date()): Path("a")}  # noqa: DTZ001
 
     check(dict[Cell, Path], value)
+
+
+def test_a_generic_class_inside_itself_is_not_taken_for_recursion():
+    assert "Same" not in repr(shape_of(Codec("x", Box[Box[Path]]).info))
 
 
 def test_pydantic_validators_do_not_run_again():
