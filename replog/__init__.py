@@ -32,6 +32,7 @@ The public API is what `__all__` lists here and in these packages. All other mod
 `replog.client`     the asyncio client and the admin client
 `replog.backup`     listing, verifying and reading backups
 `replog.restore`    restoring a new cluster from a backup
+`replog.tracing`    OpenTelemetry spans for requests
 `replog.errors`     the exceptions
 `replog.testing`    test clusters, state machine checks, linearizability
 `replog.wal`        the write-ahead log, usable alone
@@ -62,7 +63,7 @@ from replog.errors import (
 )
 
 if TYPE_CHECKING:
-    from replog import backup, blocking, client, errors, kv, objects, raft, restore, testing, wal
+    from replog import backup, blocking, client, errors, kv, objects, raft, restore, testing, tracing, wal
     from replog.blocking.threaded_node import ThreadedNode
     from replog.client.client import ReplogClient
     from replog.config import CertificateFiles, ClusterConfig, NodeConfig
@@ -168,6 +169,7 @@ __all__ = [
     "renamed_from",
     "restore",
     "testing",
+    "tracing",
     "wal",
 ]
 

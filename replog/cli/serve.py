@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from replog.cli import values
-from replog.server.config_file import load
+from replog.server.config_file import Configuration, load
 from replog.server.process import run
 from replog.server.state_machine import MACHINE_HELP, check_machine
 from replog.system.ownership import keeping_owner
@@ -68,7 +68,7 @@ def serve(
         ),
     ] = False,
 ) -> None:
-    """Run one node until SIGTERM or Ctrl-C.
+    """Run one node until SIGTERM or Ctrl-C. SIGHUP reloads the configuration file.
 
     Exits with 0 after a clean shutdown, 1 after a failure at run time, and 2 if the node could not
     start, in which case nothing was changed.
@@ -82,8 +82,12 @@ def serve(
         "REPLOG_INSECURE": "true" if insecure else None,
         "REPLOG_INSECURE_ANYWHERE": "true" if insecure_anywhere else None,
     }
-    configuration = load(config, {**os.environ, **{name: value for name, value in given.items() if value is not None}})
-    if app is not None:
-        configuration = replace(configuration, process=replace(configuration.process, app=app))
+    environment = {**os.environ, **{name: value for name, value in given.items() if value is not None}}
+
+    def read() -> Configuration:
+        loaded = load(config, environment)
+        return loaded if app is None else replace(loaded, process=replace(loaded.process, app=app))
+
+    configuration = read()
     with keeping_owner(configuration.node.directory):
-        raise typer.Exit(run(configuration))
+        raise typer.Exit(run(configuration, reload=read))

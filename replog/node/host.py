@@ -229,6 +229,10 @@ class Host:
         return {node: error for node in self._replica.core.peers if (error := self.transport.peer_error(node))}
 
     @property
+    def services(self) -> MoreServices | None:
+        return self._services
+
+    @property
     def revocation_error(self) -> str:
         """As in `NodeStatus`."""
         return self._certificates.revocation_error if self._certificates is not None else ""

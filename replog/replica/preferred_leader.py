@@ -53,6 +53,11 @@ class PreferredLeader:
         self._transfers = 0
         """Transfers started in this term. If this node still leads, they have failed."""
 
+    def reconfigure(self, config: NodeConfig) -> None:
+        """Adopt a new `leader_priority`."""
+        self._config = config
+        self.is_active |= config.leader_priority > 0
+
     def receive(self, request: LeadershipRequest) -> None:
         core = self._core
         self._follow_term()

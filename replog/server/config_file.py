@@ -43,6 +43,7 @@ from dataclasses import MISSING, dataclass, fields, replace
 from functools import partial
 from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
+from urllib.parse import urlsplit
 
 from replog.compat import settings as old_settings
 from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_whole
@@ -65,11 +66,20 @@ class ProcessConfig:
     """State machine: kv (the key-value store), or module:Class of yours."""
     log_level: str = "info"
     """Minimum level logged to stderr: debug, info, warning or error."""
+    log_format: str = "text"
+    """Format of the log on stderr: text, or json for one object per line."""
     audit_file: str = ""
     """Path of the audit log, which records sessions, rejected requests and admin calls.
 
     Empty means ``audit.log`` in the data directory; ``-`` means standard error.
     """
+    otlp_endpoint: str = ""
+    """URL of an OTLP/HTTP collector for traces, such as `http://localhost:4318`. Empty: no traces.
+
+    It needs the extra `otel`. A URL without a path gets `/v1/traces`.
+    """
+    trace_sample_percent: int = 1
+    """Share of the requests without a trace context that are traced. Others follow their caller."""
     poll_us: int = 1_000
     """Busy-poll window in microseconds; 0 disables it.
 
@@ -89,8 +99,20 @@ class ProcessConfig:
     def __post_init__(self) -> None:
         check_machine("app", self.app)
         check_choice("log_level", self.log_level, parsing.LOG_LEVELS)
+        check_choice("log_format", self.log_format, ("text", "json"))
+        if self.otlp_endpoint and not _is_http_url(self.otlp_endpoint):
+            raise ConfigError("otlp_endpoint", self.otlp_endpoint, "a URL such as http://localhost:4318")
+        check_whole("trace_sample_percent", self.trace_sample_percent, 0, 100)
         check_whole("poll_us", self.poll_us, 0, 10_000)
         check_flag("insecure", self.insecure)
+
+
+def _is_http_url(text: str) -> bool:
+    try:
+        url = urlsplit(text)
+        return url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0 and not re.search(r"\s", text)
+    except ValueError:
+        return False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,7 +155,7 @@ def _keyword(source: str, value: object) -> str:
 _PARSERS: Final[Mapping[str, _Parser]] = {
     "app": _app,
     "log_level": parsing.log_level,
-    "length_encoding|checksum_type|sync_mode": _keyword,
+    "length_encoding|checksum_type|sync_mode|log_format": _keyword,
     "data_dir|certificates|tls_.*|.*_file": parsing.path,
     "advertise_address": parsing.address,
     ".*_address": partial(parsing.address, default_host=parsing.ALL_INTERFACES),

@@ -6,7 +6,8 @@ Exit codes::
     1    the node failed at run time
     2    startup failed because of the configuration, address or directory
 
-For 1 and 2, one line that starts with ``replog:`` is written to stderr.
+For 1 and 2, one line that starts with ``replog:`` is written to stderr, or a JSON record if
+`log_format` asks for that.
 """
 
 from __future__ import annotations
@@ -41,15 +42,16 @@ from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import Configuration, unknown_variables
 from replog.server.local_files import write_atomically
+from replog.server.logs import log_to_stderr, print_always
+from replog.server.reload import Reloader
 from replog.server.state_machine import make_machine
 from replog.server.systemd import notify
-from replog.text.escaping import escape
-from replog.text.loggers import escaped, named_logger
+from replog.server.traces import check_installed, exporting_traces
+from replog.text.loggers import named_logger
 
 EXIT_FAILED = 1
 EXIT_REFUSED = 2
 _DESCRIPTORS_MAX: Final = 100_000
-_LINE_CHARACTERS_MAX: Final = 10_000
 _ALONE: Final = (
     "not a member of a cluster yet: add it with `replog member add-learner`. To bootstrap a new cluster"
     " instead, stop it and list all nodes in REPLOG_INITIAL_MEMBERS, even if there is only this one"
@@ -60,6 +62,9 @@ logger = named_logger("replog.server")
 
 Control = Callable[[Node, str], Awaitable[None]]
 """What to do with a line that a launcher writes to the node's standard input."""
+
+Load = Callable[[], Configuration]
+"""Reads the configuration again. Raises `ConfigError`."""
 
 MakeNode = Callable[[Configuration], Node]
 """Makes the node that the process runs. What it raises is a refusal to start."""
@@ -82,27 +87,36 @@ def check(configuration: Configuration, *, reads_certificates: bool = True) -> N
     make_machine(configuration.process.app)
     configuration.check_plain_text()
     node.check_plain_text()
+    check_installed(configuration)
     if node.backup_to:
         parse_location("backup_to", node.backup_to)
     if reads_certificates and node.certificate_files is not None:
         Certificates(node.certificate_files, node=node.node_id)
 
 
-def run(configuration: Configuration, make: MakeNode = make_node, *, control: Control | None = None) -> int:
+def run(
+    configuration: Configuration,
+    make: MakeNode = make_node,
+    *,
+    control: Control | None = None,
+    reload: Load | None = None,
+) -> int:
     """Run the node that `make` makes until SIGTERM, SIGINT or its failure. Returns the exit code.
 
-    With `stop_with_stdin` configured, the end of standard input stops it too.
+    With `stop_with_stdin` configured, the end of standard input stops it too. With `reload`, SIGHUP
+    reloads the configuration.
     """
-    _log_to_stderr(configuration.process.log_level)
+    log_to_stderr(configuration)
     _allow_descriptors()
     for variable in unknown_variables(os.environ):
         logger.warning("ignoring unknown environment variable %s", variable)
     for notice in old_settings.notices(configuration.node, configuration.process.app):
-        print(f"warning: {escape(notice)}", file=sys.stderr, flush=True)  # at every log level
+        print_always(logging.WARNING, "warning", notice)
     audit_file = configuration.process.audit_file or join(configuration.node.directory, "audit.log")
     with audit_to(audit_file), asyncio.Runner(loop_factory=loop_factory()) as runner:
         try:
-            return runner.run(_serve(configuration, make, control))
+            with exporting_traces(configuration):
+                return runner.run(_serve(configuration, make, control, reload))
         except (CallerError, OperatorError, OSError) as error:
             print_error(error)
             return EXIT_REFUSED
@@ -110,7 +124,7 @@ def run(configuration: Configuration, make: MakeNode = make_node, *, control: Co
 
 def print_error(error: Exception) -> None:
     """One line on stderr, whatever the error's text looks like."""
-    print(f"replog: {escaped(' '.join(str(error).split()), _LINE_CHARACTERS_MAX)}", file=sys.stderr, flush=True)
+    print_always(logging.ERROR, "replog", " ".join(str(error).split()))
 
 
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -123,11 +137,13 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return factory
 
 
-async def _serve(configuration: Configuration, make: MakeNode, control: Control | None) -> int:
-    stop = asyncio.Event()
+async def _serve(configuration: Configuration, make: MakeNode, control: Control | None, reload: Load | None) -> int:
+    stop, hangup = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
+    if reload is not None:
+        loop.add_signal_handler(signal.SIGHUP, hangup.set)
     node = make(configuration)
     configuration.check_plain_text()
     async with node:
@@ -140,6 +156,8 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
         tasks = [loop.create_task(stop.wait()), loop.create_task(node.wait_stopped())]
         if configuration.process.stop_with_stdin and _has_launcher():
             tasks.append(loop.create_task(_read_stdin(node, control)))
+        if reload is not None:
+            tasks.append(loop.create_task(Reloader(node, configuration, reload).run(hangup)))
         _, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         notify("STOPPING=1")
         for task in pending:
@@ -211,18 +229,3 @@ def _allow_descriptors() -> None:
     wanted = _DESCRIPTORS_MAX if allowed == resource.RLIM_INFINITY else min(allowed, _DESCRIPTORS_MAX)
     if now != resource.RLIM_INFINITY and now < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, allowed))
-
-
-def _log_to_stderr(level: str) -> None:
-    formatter = _OneLine("%(asctime)s.%(msecs)03dZ %(levelname)s %(message)s", "%Y-%m-%dT%H:%M:%S")
-    formatter.converter = time.gmtime
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(formatter)
-    logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
-
-
-class _OneLine(logging.Formatter):
-    """For the messages of libraries and of the application, which do not escape what they log."""
-
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - logging's interface
-        return escaped(super().formatMessage(record), _LINE_CHARACTERS_MAX)

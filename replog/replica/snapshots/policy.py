@@ -92,6 +92,10 @@ class Snapshots:
         """The file of `meta` is corrupt, so a snapshot at the same index is useful again."""
         self._lost = self.meta
 
+    def reconfigure(self, config: NodeConfig) -> None:
+        """Adopt new values of `trailing_*` and `snapshot_bytes_per_second`."""
+        self._config = self.streams._config = config
+
     def observe_time(self, now_ticks: int) -> None:
         self._now_ticks = self.streams.now_ticks = now_ticks
 

@@ -1,0 +1,73 @@
+"""Reloads the configuration of a running node, on SIGHUP."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from replog.errors import ConfigError
+from replog.kv.etcd.api import EtcdApi
+from replog.node.node import Node
+from replog.server.config_file import Configuration, effective_values
+from replog.server.logs import log_to_stderr
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog.server")
+
+RELOADABLE: Final[Mapping[str, tuple[str, ...]]] = {
+    "node": ("leader_priority", "snapshot_bytes_per_second", "trailing_entries", "trailing_bytes"),
+    "process": ("log_level", "log_format"),
+    "etcd": ("quota_bytes", "operations_max", "progress_seconds", "lease_reads"),
+}
+"""By section, the settings that are read each time they are used."""
+
+
+class Reloader:
+    """Applies what may change in a running node, and names the rest."""
+
+    def __init__(self, node: Node, running: Configuration, load: Callable[[], Configuration]) -> None:
+        """`load` reads the configuration from the same sources as at startup."""
+        self._node = node
+        self._running = running
+        self._load = load
+
+    async def run(self, requested: asyncio.Event) -> None:
+        """Reload whenever `requested` is set, until cancelled."""
+        while True:
+            await requested.wait()
+            requested.clear()
+            try:
+                self._apply(await asyncio.to_thread(self._load))
+            except ConfigError as error:
+                logger.error("%s: reload failed, nothing was changed: %s", self._running.node.node_id, error)  # noqa: TRY400
+            except Exception:
+                logger.exception("%s: reload failed", self._running.node.node_id)
+
+    def _apply(self, loaded: Configuration) -> None:
+        running, before = self._running, effective_values(self._running)
+        applied, deferred = [], []
+        for section, values in effective_values(loaded).items():
+            changes: dict[str, Any] = {}
+            for name, value in values.items():
+                if value == before[section][name]:
+                    continue
+                if name in RELOADABLE.get(section, ()):
+                    changes[name] = value
+                    applied.append(f"{section}.{name} = {value}")
+                else:
+                    deferred.append(f"{section}.{name}")
+            if changes:
+                running = replace(running, **{section: replace(getattr(running, section), **changes)})
+        self._running = running
+        log_to_stderr(running)
+        replica = self._node._group.started().replica
+        replica.snapshots.reconfigure(running.node)
+        replica._preferred_leader.reconfigure(running.node)
+        if self._node._host is not None and isinstance(api := self._node._host.services, EtcdApi):
+            api.options = running.etcd
+        node_id = running.node.node_id
+        logger.info("%s: reloaded the configuration: %s", node_id, ", ".join(applied) or "nothing to apply")
+        if deferred:
+            logger.warning("%s: these changes need a restart: %s", node_id, ", ".join(deferred))
