@@ -49,7 +49,9 @@ MET: dict[str, tuple[str, ...]] = {
     "lost-tails": ("blackouts", "partitions", "conflicts truncated"),
     "failing-disks": ("syncs failed", "storage failures", "crashes inside a write"),
     "full-disks": ("disks filled", "full disks", "snapshots failed", "snapshots installed"),
-    "rotting-disks": ("rot", "starts refused on damage"),
+    "rotting-disks": ("rot", "logs split"),
+    "corruption": ("files corrupted", "files corrupted during a repair", "logs split", "settled"),
+    "fatal-corruption": ("files corrupted", "logs split"),
     "changing-members": (
         "membership changes",
         "membership changes asked",

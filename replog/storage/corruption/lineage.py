@@ -36,7 +36,8 @@ class Lineage:
 
     def allows(self, entry: EntryId) -> bool:
         """Whether `entry` fits, given that terms never decrease in a log."""
-        return all(term == entry.term or (term < entry.term) == (last < entry.index) for term, last in self.entries())
+        others = [each for each in self.entries() if each.term != entry.term]
+        return all(last < entry.index if term < entry.term else last > entry.index for term, last in others)
 
     def shared_with(self, entries: Iterable[EntryId]) -> EntryId:
         """The last entry that this log is known to share with a log that has `entries`."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+import errno
 import itertools
 import re
 from contextlib import suppress
@@ -11,20 +12,22 @@ import pytest
 from replog.config import NodeConfig
 from replog.errors import Unavailable, WalDamaged
 from replog.replica.replica import ReplicaConfig
+from replog.testing.disks.memory_files import MemoryFile
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.corruption import intact_entries
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, scene_with, until
+from tests.sweeps import sweep
 
 
-@pytest.mark.parametrize("corrupt", CORRUPTIONS.values(), ids=CORRUPTIONS)
-def test_different_holes_on_all_nodes_are_repaired_without_a_leader(corrupt):
+@pytest.mark.parametrize("how", sweep(CORRUPTIONS, always=["flipped bit", "missing segment"]))
+def test_different_holes_on_all_nodes_are_repaired_without_a_leader(how):
     async def main():
         async with scene_with(commands=160) as scene:
             await scene.cluster.stop()
             for name, number in zip(scene.cluster.names, (10, 50, 90), strict=True):
-                corrupt(scene, name, *scene.find(name, number))
+                CORRUPTIONS[how](scene, name, *scene.find(name, number))
 
             await scene.cluster.start()
 
@@ -55,7 +58,7 @@ def test_only_the_missing_entry_is_transferred_and_its_bytes_are_kept():
 
 
 @pytest.mark.parametrize("lost", [slice(-1, None), slice(None)], ids=["last segment", "whole log"])
-@pytest.mark.parametrize("count", [2, 3])
+@pytest.mark.parametrize("count", sweep([3, 2]))
 def test_a_log_whose_end_is_unknown_is_refilled(lost, count):
     async def main():
         async with scene_with(count=count) as scene:
@@ -87,7 +90,7 @@ def test_zeroed_sectors_that_pass_for_torn_writes_on_all_nodes_lose_nothing():
     run(main())
 
 
-@pytest.mark.parametrize("number", [50, 119], ids=["in the middle", "the last command"])
+@pytest.mark.parametrize("number", sweep([50, 119]))
 def test_without_a_good_copy_the_cluster_names_the_entry_and_waits_for_one(number):
     async def main():
         async with scene_with() as scene:
@@ -299,5 +302,33 @@ def test_a_durable_state_machine_waits_for_the_log_and_applies_nothing_twice(has
 
             await until(lambda: not any(node.not_ready_reason() for node in cluster.nodes.values()))
             await scene.check_everything_is_served()
+
+    run(main())
+
+
+def test_an_unreadable_sector_counts_as_corrupt(monkeypatch):
+    async def main():
+        async with scene_with(segment_bytes_max=1 << 20) as scene:
+            await scene.cluster.stop("n1")
+            path, at = scene.find("n1", 60)
+            bad_inode, pread, truncate = scene.cluster.disks["n1"].inodes[path], MemoryFile.pread, MemoryFile.truncate
+
+            def failing_pread(file, length, offset):
+                if file.inode is bad_inode and offset <= at < offset + length:
+                    raise OSError(errno.EIO, "Input/output error")
+                return pread(file, length, offset)
+
+            def freeing_truncate(file, size):
+                nonlocal bad_inode
+                bad_inode = None if file.inode is bad_inode and size <= at else bad_inode
+                truncate(file, size)
+
+            monkeypatch.setattr(MemoryFile, "pread", failing_pread)
+            monkeypatch.setattr(MemoryFile, "truncate", freeing_truncate)
+
+            await scene.cluster.start("n1")
+
+            await scene.check_everything_is_served()
+            assert "Input/output error" in scene.said("n1", "log_corrupt")
 
     run(main())

@@ -8,17 +8,18 @@ import pytest
 from replog.config import KIB
 from replog.testing.shell import run
 from tests.simulation.repair.scene import CORRUPTIONS, UNCACHED, scene_with, until
+from tests.sweeps import sweep
 
 
-@pytest.mark.parametrize("corrupt", CORRUPTIONS.values(), ids=CORRUPTIONS)
-def test_a_scrub_repairs_every_node_in_place_without_an_election(corrupt):
+@pytest.mark.parametrize("how", sweep(CORRUPTIONS, always=["flipped bit", "missing segment"]))
+def test_a_scrub_repairs_every_node_in_place_without_an_election(how):
     async def main():
         async with scene_with(**UNCACHED) as scene:
             nodes = scene.cluster.nodes
             term = nodes["n1"].term
             before = {name: [scene.read(name, path) for path in scene.paths(name, ".wal")] for name in nodes}
             for name, number in zip(nodes, (10, 50, 115), strict=True):
-                corrupt(scene, name, *scene.find(name, number))
+                CORRUPTIONS[how](scene, name, *scene.find(name, number))
 
             reports = await asyncio.gather(*(node.scrub() for node in nodes.values()))
 
@@ -52,7 +53,7 @@ def test_a_leader_repairs_an_entry_that_a_lagging_follower_needs():
     run(main())
 
 
-@pytest.mark.parametrize("corrupt", ["flipped length", "missing segment"])
+@pytest.mark.parametrize("corrupt", sweep(["flipped length", "missing segment"]))
 @pytest.mark.parametrize("number", [10, 115], ids=["sealed", "active"])
 def test_an_applied_entry_without_a_copy_is_replaced_by_a_snapshot(corrupt, number):
     async def main():
