@@ -22,6 +22,7 @@ from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.mutants import Edit, Mutant, log_scenarios, planted
 from replog.testing.simulator import liveness
 from replog.testing.simulator.clients import AdminRequest
+from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.testing.simulator.world.faults import Weather
 from replog.types import HardState
@@ -171,3 +172,10 @@ def test_the_directed_test_passes_and_fails_with_the_bug_put_back(bug: str) -> N
 
     with planted(Mutant(name=bug, breaks=bug, edits=(edit,), kills=())), pytest.raises((AssertionError, WalDamaged)):
         scenario()
+
+
+def test_an_announcement_after_a_slow_sync_does_not_look_like_a_fast_clock() -> None:
+    """A new leader appends it in the turn that has synced its first entry."""
+    weather = Weather(nodes=3, clients=1, operations_per_second=20, sync_us_max=20_000)
+
+    assert run(Plan(seed=2, storm_seconds=0.7, heals=False, weather=weather)).broken is None

@@ -125,6 +125,8 @@ class NodeRecord:
     term: Term = 0
     committed_index: Index = 0
     applied_index: Index = 0
+    turn_began_ms: float | None = None
+    """The real time at which its current or last turn read the clock."""
     incarnation: int = 0
     supported_version: int = VERSION_2
     """The newest cluster version that its last process offered."""

@@ -312,7 +312,7 @@ class SimulatedNode:
         """Pass the replica's effects on to the owner unchanged, and check the properties."""
         world, record = self.world, self.record
         replies = [message for message in inputs.messages if type(message) is AppendEntriesReply]
-        applied_index = record.applied_index
+        applied_index, record.turn_began_ms = record.applied_index, world.ledger.now_ms()
         try:
             for effect in Replica.turn(replica, inputs):
                 if machine.broken is not None:

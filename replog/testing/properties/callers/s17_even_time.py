@@ -40,7 +40,8 @@ class EvenTime(Property):
         self._appended = {key: entry for key, entry in self._appended.items() if key[1] != term}
 
     def on_write(self, record: NodeRecord, replica: Replica, write: Write) -> None:  # noqa: ARG002 - a hook
-        now = self.ledger.now_ms()
+        # A turn reads the clock once, and may append an announcement after an earlier write.
+        now = self.ledger.now_ms() if record.turn_began_ms is None else record.turn_began_ms
         for frames in write.frames:
             terms, origins = dict(frames.terms), {origin.first_index: origin.time for origin in frames.origins}
             term = time = 0
