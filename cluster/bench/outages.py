@@ -265,7 +265,9 @@ async def _restart(nodes: LocalCluster | EtcdCluster, pid: Callable[[str], int],
     cpu = sum(cpu_seconds(pid(name)) for name in names) / len(names)
     everything = pb.RangeRequest(key=_PREFIX, range_end=_PREFIX + b"\xff", count_only=True)
     for name in names:
-        found = (await client.call(name, "KV/Range", everything, pb.RangeResponse, _SECONDS_MAX)).count
+        found = (
+            await asyncio.wait_for(client.until_answered(name, "KV/Range", everything, pb.RangeResponse), _SECONDS_MAX)
+        ).count
         if found != keys:
             raise OperatorError(f"{name} has {found:,} of {keys:,} keys after the restart")
     return f"| {keys:,} | {seconds['put']:.1f} s | {seconds['read']:.1f} s | {cpu:.1f} s |"

@@ -21,11 +21,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Protocol
 
-from replog.errors import NodeStopped, ReplogError
+from replog.errors import NodeStopped, ReplogError, Unavailable
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica
 from replog.types import Index
@@ -57,6 +57,7 @@ class Gate:
         self._owner = owner
         self._replica = owner.replica
         self._is_stopping = False
+        self._is_replaying = False
         self._grace_seconds = cluster.election_timeout_ticks_min * cluster.tick_ms / 1000
         self._election_seconds = 2 * cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
         """The grace period at the start, when there may be no leader yet."""
@@ -77,6 +78,18 @@ class Gate:
         self._is_stopping = True
         self.poll()
 
+    @contextmanager
+    def replaying(self) -> Iterator[None]:
+        """Keep the node behind until the state machine has done the work that it has deferred.
+
+        A read could otherwise force all of that work at once, and block the event loop.
+        """
+        self._is_replaying = True
+        try:
+            yield
+        finally:
+            self._is_replaying = False
+
     # -- for entry points -------------------------------------------------------------------------
 
     def refusal(self) -> ReplogError | None:
@@ -84,7 +97,11 @@ class Gate:
         owner = self._owner
         if owner.has_ended or self._is_stopping or owner.failure is not None:
             return self._stopped()
-        return self._replica.read_refusal()
+        refusal = self._replica.read_refusal()
+        if refusal is None and self._is_replaying:
+            node = self._replica.config.node.node_id
+            return Unavailable(f"{node} is replaying its log; try again, or use another node")
+        return refusal
 
     def check(self) -> None:
         """Raise the `refusal`, if there is one."""

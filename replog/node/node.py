@@ -172,7 +172,8 @@ class Node(ObjectAccess):
         try:
             await self._start()
             self._start_is_over.set()
-            await self._group.until_replayed()
+            with self._gate.replaying():
+                await self._group.until_replayed()
         except BaseException:
             self._start_is_over.set()
             await self.stop()

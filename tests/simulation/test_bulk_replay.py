@@ -1,0 +1,39 @@
+"""A restarted node serves reads only once it has sorted the keys that it has replayed."""
+
+from __future__ import annotations
+
+import asyncio
+
+from replog.kv.commands import encode_put
+from replog.kv.store import KeyValueStore
+from replog.testing.shell import VirtualCluster, run
+from replog.testing.shell.running import virtual_loop
+
+
+def test_the_gate_stays_closed_until_the_deferred_work_is_done():
+    refusals, nodes = [], []
+
+    class Store(KeyValueStore):
+        def _end_replay(self):
+            while nodes[-1]._group.owner.replica.read_refusal() is not None:  # nothing else closes the gate
+                virtual_loop().block(0.02)
+                yield
+            for step in super()._end_replay():
+                refusals.append(nodes[-1]._gate.refusal())
+                yield step
+
+    async def main():
+        async with VirtualCluster(Store, count=1, services=nodes.append) as cluster:
+            node = cluster.nodes[await cluster.leader()]
+            await node.propose_many([encode_put(b"%d" % number, b"") for number in range(10_000)])
+            await asyncio.sleep(2)
+            await cluster.stop()
+            await cluster.start()
+            assert nodes[-1]._gate.refusal() is None
+            assert not nodes[-1].state_machine.versions.fresh
+            assert len(nodes[-1].state_machine) == 10_000
+
+    run(main(), seed=1)
+
+    assert refusals
+    assert all("replaying its log" in str(refusal) for refusal in refusals)
