@@ -1,0 +1,62 @@
+{{- if .Values.tls.existingSecretPrefix }}
+{{- if or .Values.tls.clients .Values.tls.extraHosts }}
+{{- fail "tls.clients and tls.extraHosts need generated certificates; with tls.existingSecretPrefix, use your own CA for them" }}
+{{- end }}
+{{- else }}
+{{- $name := include "replog.name" . }}
+{{- $service := printf "%s.%s.svc" $name .Release.Namespace }}
+{{- $stored := (lookup "v1" "Secret" .Release.Namespace (printf "%s-ca" $name)).data }}
+{{- $ca := dict }}
+{{- if $stored }}
+{{- $ca = buildCustomCert (get $stored "tls.crt") (get $stored "tls.key") }}
+{{- else }}
+{{- $ca = genCA (printf "%s CA" $name) 3650 }}
+{{- end }}
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ $name }}-ca
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "replog.labels" . | nindent 4 }}
+data:
+  tls.crt: {{ b64enc $ca.Cert }}
+  tls.key: {{ b64enc $ca.Key }}
+
+{{- /* The common name and the DNS names, by Secret. */}}
+{{- $wanted := dict }}
+{{- range $ordinal := until (int .Values.replicas) }}
+{{- $pod := printf "%s-%d" $name $ordinal }}
+{{- $hosts := list (printf "%s.node.replog" $pod) "replog" "localhost" (printf "%s.%s" $pod (include "replog.domain" $)) $name (printf "%s.%s" $name $.Release.Namespace) $service (printf "%s.%s" $service $.Values.clusterDomain) }}
+{{- $_ := set $wanted (printf "%s-tls-%d" $name $ordinal) (list $pod (concat $hosts $.Values.tls.extraHosts | uniq)) }}
+{{- end }}
+{{- range $user, $role := .Values.tls.clients }}
+{{- $_ := set $wanted (printf "%s-client-%s" $name $user) (list $user (list (printf "%s.%s.client.replog" $user $role))) }}
+{{- end }}
+
+{{- /* A certificate is kept until its names or the CA change, or its Secret is deleted. */}}
+{{- range $secret, $subject := $wanted }}
+{{- $live := lookup "v1" "Secret" $.Release.Namespace $secret }}
+{{- $checksum := list $subject $ca.Cert $.Values.tls.days | toJson | sha256sum }}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ $secret }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{- include "replog.labels" $ | nindent 4 }}
+  annotations:
+    checksum/subject: {{ quote $checksum }}
+data:
+  ca.crt: {{ b64enc $ca.Cert }}
+  {{- if eq $checksum (dig "metadata" "annotations" "checksum/subject" "" $live) }}
+  tls.crt: {{ get $live.data "tls.crt" }}
+  tls.key: {{ get $live.data "tls.key" }}
+  {{- else }}
+  {{- $issued := genSignedCert (first $subject) nil (last $subject) (int $.Values.tls.days) $ca }}
+  tls.crt: {{ b64enc $issued.Cert }}
+  tls.key: {{ b64enc $issued.Key }}
+  {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,39 @@
+# Validates the settings with the image that will run them, before anything else changes.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "replog.name" . }}-check
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "replog.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      annotations:
+        settings: {{ include "replog.settings" . | toJson }}
+    spec:
+      {{- include "replog.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: check
+          {{- include "replog.container" . | nindent 10 }}
+          args: [config, check, /config/settings.toml, --skip-certificates]
+          env:
+            - {name: REPLOG_NODE_ID, value: {{ include "replog.name" . }}-0}
+            - {name: REPLOG_DATA_DIR, value: /var/lib/replog/data}
+            - {name: REPLOG_CERTIFICATES, value: /certificates}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          volumeMounts:
+            - {name: config, mountPath: /config, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        - name: config
+          downwardAPI:
+            items: [{path: settings.toml, fieldRef: {fieldPath: "metadata.annotations['settings']"}}]

@@ -1,0 +1,69 @@
+# docs/deployment.md is the guide.
+
+image:
+  # Required. Build it from cluster/Dockerfile, and push it to your registry.
+  repository: ""
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The state machine: kv, or module:attribute in your image, as for `replog serve`.
+app: kv
+
+# The number of voters, 1 to 7. Change it with `helm upgrade`, never with `kubectl scale`.
+replicas: 3
+# The size with which the cluster was created. Helm remembers it; set it if you use `helm template`.
+initialReplicas: null
+
+# The configuration file, by section. For example:
+#   node: {snapshot_entries: 100000}
+#   etcd: {quota_bytes: 4GiB}
+config: {}
+
+tls:
+  # Use the Secrets <prefix>-0, <prefix>-1, ..., one per pod, instead of generating certificates.
+  existingSecretPrefix: ""
+  # Client certificates to generate, as user: role. Each gets the Secret <name>-client-<user>.
+  clients: {}
+  # Additional DNS names for generated node certificates.
+  extraHosts: []
+  days: 825
+
+persistence:
+  size: 8Gi
+  # Default: the cluster's default class.
+  storageClass: ""
+
+backup:
+  # s3://BUCKET/PREFIX turns on continuous backup.
+  to: ""
+  # A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, ...
+  existingSecret: ""
+
+# hard: at most one pod per topology domain. soft: preferably. Ignored if `affinity` is set.
+antiAffinity: soft
+topologyKey: kubernetes.io/hostname
+
+resources:
+  requests: {cpu: 250m, memory: 256Mi}
+
+# How long a node may take to open its data.
+startupSeconds: 900
+clusterDomain: cluster.local
+fullnameOverride: ""
+serviceAccountName: ""
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+affinity: {}
+nodeSelector: {}
+tolerations: []
+extraEnv: []
