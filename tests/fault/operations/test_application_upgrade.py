@@ -30,6 +30,7 @@ async def test_a_rename_two_migrations_and_a_new_command_end_in_identical_state(
                 return
             await client.call(put, f"{worker}-{number % 50}", price=float(number))
             sold.append(await client.call(sell, sale(f"{worker}-{number}", "red")))
+            await asyncio.sleep(0.05)  # leaves CPU for the processes that start
 
     async def progress():
         goal = len(sold) + 30

@@ -12,6 +12,8 @@ from replog.testing.shell import run
 from tests.test_doc_samples import sample
 from tests.unit.objects.releases import Fleet
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class Product:
