@@ -19,9 +19,9 @@ from replog.errors import UnknownCall
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
 from replog.replica.guards.state_digest import StateDigests
-from replog.replica.log.entries import EntriesUnreadable
 from replog.replica.pending.proposals import PendingProposals
 from replog.replica.sessions.format import VERSIONS, decode_changes
+from replog.replica.unreadable import EntriesUnreadable
 from replog.types import CommandError, EntryFrames, EntryKind, Index, Membership, Origin, SnapshotMeta, Term, Time
 
 

@@ -154,7 +154,7 @@ REGRESSIONS = {
         snapshot_in_the_turn_that_commits_a_membership,
     ),
     "L1 counts a node whose torn write may have been acknowledged": (
-        Edit("replog.testing.simulator.liveness", "has_quorum", " if core._s.promised == NOTHING", ""),
+        Edit("replog.testing.simulator.liveness", "has_quorum", " if not core.may_have_lost_entries", ""),
         one_node_is_lost_and_another_has_a_torn_write,
     ),
     "S3 remembers the lost term of a single voter": (
