@@ -3,7 +3,7 @@
 #     docker compose up --build --detach                     (the older docker-compose works too)
 #     docker compose exec node1 replog kv put greeting hello
 #     docker compose exec node3 replog kv get greeting
-#     docker compose --profile monitoring up --detach        (Prometheus on http://127.0.0.1:9090)
+#     docker compose --profile monitoring up --detach        (Grafana on http://127.0.0.1:3000, Prometheus on port 9090)
 #     docker compose --profile patroni up --build --detach   (three PostgreSQL servers with failover by Patroni)
 #     docker compose exec postgres1 patronictl list
 #     docker compose exec postgres1 psql
@@ -194,9 +194,30 @@ services:
     volumes:
       - prometheus-certificates:/certificates:ro
       - ./cluster/monitoring/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./cluster/monitoring/alerts.yml:/etc/prometheus/alerts.yml:ro
       - prometheus:/prometheus
     ports:
       - "127.0.0.1:9090:9090"
+
+  grafana:
+    image: ${REPLOG_GRAFANA_IMAGE:-grafana/grafana:11.1.0}
+    profiles: ["monitoring"]
+    restart: unless-stopped
+    depends_on:
+      - prometheus
+    environment:
+      # Read-only without a login, and no administrator with a default password.
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
+      GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
+      GF_ANALYTICS_REPORTING_ENABLED: "false"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/replog.json
+    volumes:
+      - ./cluster/monitoring/grafana/datasources.yml:/etc/grafana/provisioning/datasources/replog.yml:ro
+      - ./cluster/monitoring/grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/replog.yml:ro
+      - ./cluster/monitoring/grafana/replog.json:/etc/grafana/dashboards/replog.json:ro
+    ports:
+      - "127.0.0.1:3000:3000"
 
 volumes:
   node1:

@@ -1,6 +1,9 @@
 # Prometheus of the compose file's profile `monitoring`.
 global:
   scrape_interval: 5s
+  evaluation_interval: 5s
+rule_files:
+  - alerts.yml
 scrape_configs:
   - job_name: replog
     scheme: https

@@ -1,0 +1,331 @@
+# Unit tests of alerts.yml: each alert is silent at first, and then fires with the expected labels.
+rule_files: [alerts.yml]
+tests:
+  - name: "NodeDown: one of two nodes stops"
+    interval: 1m
+    input_series:
+      - series: up{job="replog", instance="n1"}
+        values: 1 1 0 0 0
+      - series: up{job="replog", instance="n2"}
+        values: 1x4
+      - series: up{job="other", instance="n3"}
+        values: 0x4
+    alert_rule_test:
+      - {eval_time: 2m, alertname: ReplogNodeDown}
+      - eval_time: 3m
+        alertname: ReplogNodeDown
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "n1 does not answer scrapes."
+              runbook: docs/monitoring.md#replognodedown
+  - name: "ClusterDown: the second node stops later"
+    interval: 1m
+    input_series:
+      - series: up{job="replog", instance="n1"}
+        values: 0x5
+      - series: up{job="replog", instance="n2"}
+        values: 1 1 1 0 0 0
+    alert_rule_test:
+      - {eval_time: 2m, alertname: ReplogClusterDown}
+      - eval_time: 4m
+        alertname: ReplogClusterDown
+        exp_alerts:
+          - exp_labels: {job: replog, severity: critical}
+            exp_annotations:
+              summary: "No node of replog answers scrapes."
+              runbook: docs/monitoring.md#replogclusterdown
+  - name: "NoLeader: a node that waits to join does not count"
+    interval: 1m
+    input_series:
+      - series: replog_has_leader{job="replog", instance="n1"}
+        values: 1 1 0 0
+      - series: replog_voters{job="replog", instance="n1"}
+        values: 3x3
+      - series: replog_has_leader{job="replog", instance="n2"}
+        values: 0x3
+      - series: replog_voters{job="replog", instance="n2"}
+        values: 0x3
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogNoLeader}
+      - eval_time: 3m
+        alertname: ReplogNoLeader
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: critical}
+            exp_annotations:
+              summary: "n1 has no leader."
+              runbook: docs/monitoring.md#replognoleader
+  - name: "FrequentElections: a rolling restart does not count"
+    interval: 1m
+    input_series:
+      - series: replog_leader_changes_total{job="replog", instance="n1"}
+        values: 0+1x20
+      - series: replog_leader_changes_total{job="replog", instance="n2"}
+        values: 0 1 2 3 4 5x15
+    alert_rule_test:
+      - {eval_time: 5m, alertname: ReplogFrequentElections}
+      - eval_time: 15m
+        alertname: ReplogFrequentElections
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "n1 has seen more than 8 leader changes in 15 minutes."
+              runbook: docs/monitoring.md#replogfrequentelections
+  - name: "FollowerLagging: the replication state may change meanwhile"
+    interval: 1m
+    input_series:
+      - series: replog_peer_lag_entries{job="replog", instance="n1", peer="n2", state="probe"}
+        values: 200000x5 stale
+      - series: replog_peer_lag_entries{job="replog", instance="n1", peer="n2", state="snapshot"}
+        values: _x6 200000x9
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ReplogFollowerLagging}
+      - eval_time: 11m
+        alertname: ReplogFollowerLagging
+        exp_alerts:
+          - exp_labels: {job: replog, peer: n2, severity: warning}
+            exp_annotations:
+              summary: "n2 is more than 100,000 entries behind the leader."
+              runbook: docs/monitoring.md#replogfollowerlagging
+  - name: "RequestErrors: redirects and the clients' own errors do not count"
+    interval: 1m
+    input_series:
+      - series: replog_requests_total{job="replog", instance="n1", api="etcd"}
+        values: 0+100x20
+      - series: replog_request_errors_total{job="replog", instance="n1", api="etcd", code="UNAVAILABLE"}
+        values: 0+10x20
+      - series: replog_requests_total{job="replog", instance="n1", api="native"}
+        values: 0+100x20
+      - series: replog_request_errors_total{job="replog", instance="n1", api="native", code="NOT_LEADER"}
+        values: 0+40x20
+      - series: replog_request_errors_total{job="replog", instance="n1", api="native", code="COMMAND_FAILED"}
+        values: 0+40x20
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ReplogRequestErrors}
+      - eval_time: 10m
+        alertname: ReplogRequestErrors
+        exp_alerts:
+          - exp_labels: {job: replog, api: etcd, severity: critical}
+            exp_annotations:
+              summary: "More than 5% of the etcd requests fail on the server."
+              runbook: docs/monitoring.md#replogrequesterrors
+  - name: "SlowRequests: maintenance calls may be slow"
+    interval: 1m
+    input_series:
+      - series: replog_request_duration_seconds_bucket{job="replog", instance="n1", api="etcd", operation="KV/Put", le="0.5"}
+        values: 0+0x30
+      - series: replog_request_duration_seconds_bucket{job="replog", instance="n1", api="etcd", operation="KV/Put", le="1.0"}
+        values: 0+60x30
+      - series: replog_request_duration_seconds_bucket{job="replog", instance="n1", api="etcd", operation="KV/Put", le="+Inf"}
+        values: 0+60x30
+      - series: replog_request_duration_seconds_bucket{job="replog", instance="n1", api="etcd", operation="KV/Compact", le="0.5"}
+        values: 0+0x30
+      - series: replog_request_duration_seconds_bucket{job="replog", instance="n1", api="etcd", operation="KV/Compact", le="1.0"}
+        values: 0+60x30
+      - series: replog_request_duration_seconds_bucket{job="replog", instance="n1", api="etcd", operation="KV/Compact", le="+Inf"}
+        values: 0+60x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ReplogSlowRequests}
+      - eval_time: 15m
+        alertname: ReplogSlowRequests
+        exp_alerts:
+          - exp_labels: {job: replog, api: etcd, operation: KV/Put, severity: warning}
+            exp_annotations:
+              summary: "The p99 latency of KV/Put is above 500 ms."
+              runbook: docs/monitoring.md#replogslowrequests
+  - name: "SlowDisk: every sync takes over 250 ms"
+    interval: 1m
+    input_series:
+      - series: replog_persist_duration_seconds_bucket{job="replog", instance="n1", le="0.25"}
+        values: 0+0x30
+      - series: replog_persist_duration_seconds_bucket{job="replog", instance="n1", le="1.0"}
+        values: 0+60x30
+      - series: replog_persist_duration_seconds_bucket{job="replog", instance="n1", le="+Inf"}
+        values: 0+60x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ReplogSlowDisk}
+      - eval_time: 15m
+        alertname: ReplogSlowDisk
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "The p99 fsync latency of n1 is above 250 ms."
+              runbook: docs/monitoring.md#replogslowdisk
+  - name: "DiskFillingUp: slow growth does not count"
+    interval: 1m
+    input_series:
+      - series: replog_disk_free_bytes{job="replog", instance="n1"}
+        values: 10000-100x60
+      - series: replog_disk_free_bytes{job="replog", instance="n2"}
+        values: 10000-1x60
+    alert_rule_test:
+      - {eval_time: 20m, alertname: ReplogDiskFillingUp}
+      - eval_time: 50m
+        alertname: ReplogDiskFillingUp
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "The disk of n1 will be full within four hours."
+              runbook: docs/monitoring.md#replogdiskfillingup
+  - name: "DiskFull: writes are refused"
+    interval: 1m
+    input_series:
+      - series: replog_disk_low{job="replog", instance="n1"}
+        values: 0 0 1 1
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogDiskFull}
+      - eval_time: 3m
+        alertname: ReplogDiskFull
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: critical}
+            exp_annotations:
+              summary: "The disk of n1 is too full for writes."
+              runbook: docs/monitoring.md#replogdiskfull
+  - name: "QuotaNearlyFull: the store grows past 80%"
+    interval: 1m
+    input_series:
+      - series: replog_kv_size_bytes{job="replog", instance="n1"}
+        values: 79x9 81x9
+      - series: replog_kv_quota_bytes{job="replog", instance="n1"}
+        values: 100x19
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ReplogQuotaNearlyFull}
+      - eval_time: 16m
+        alertname: ReplogQuotaNearlyFull
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "The store on n1 uses more than 80% of its quota."
+              runbook: docs/monitoring.md#replogquotanearlyfull
+  - name: "StoreAlarm: one alert for all nodes"
+    interval: 1m
+    input_series:
+      - series: replog_kv_alarm{job="replog", instance="n1", alarm="NOSPACE"}
+        values: 0 0 1 1
+      - series: replog_kv_alarm{job="replog", instance="n2", alarm="NOSPACE"}
+        values: 0 0 1 1
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogStoreAlarm}
+      - eval_time: 3m
+        alertname: ReplogStoreAlarm
+        exp_alerts:
+          - exp_labels: {job: replog, alarm: NOSPACE, severity: critical}
+            exp_annotations:
+              summary: "The NOSPACE alarm is raised, so the etcd API refuses writes."
+              runbook: docs/monitoring.md#replogstorealarm
+  - name: "BackupStale: uploads stop"
+    interval: 1m
+    input_series:
+      - series: replog_backup_age_seconds{job="replog", instance="n1"}
+        values: 3+60x10
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ReplogBackupStale}
+      - eval_time: 7m
+        alertname: ReplogBackupStale
+        exp_alerts:
+          - exp_labels: {job: replog, severity: critical}
+            exp_annotations:
+              summary: "The continuous backup is more than five minutes old."
+              runbook: docs/monitoring.md#replogbackupstale
+  - name: "BackupFailing: a short outage does not count"
+    interval: 1m
+    input_series:
+      - series: replog_backup_failing{job="replog", instance="n1"}
+        values: 1x15
+      - series: replog_backup_failing{job="replog", instance="n2"}
+        values: 1 1 0x13
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ReplogBackupFailing}
+      - eval_time: 11m
+        alertname: ReplogBackupFailing
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "Backup uploads or cleanups fail on n1."
+              runbook: docs/monitoring.md#replogbackupfailing
+  - name: "StorageRepaired: a repair at startup, in the first sample"
+    interval: 1m
+    input_series:
+      - series: replog_repairs_total{job="replog", instance="n1", kind="log_repaired"}
+        values: _ _ 1 1
+      - series: replog_repairs_total{job="replog", instance="n1", kind="disk_low"}
+        values: 0 1 2 3
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogStorageRepaired}
+      - eval_time: 3m
+        alertname: ReplogStorageRepaired
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, kind: log_repaired, severity: warning}
+            exp_annotations:
+              summary: "n1 has reported log_repaired."
+              runbook: docs/monitoring.md#replogstoragerepaired
+  - name: "LogUnrepairable: no peer has the entries"
+    interval: 1m
+    input_series:
+      - series: replog_log_unrepairable{job="replog", instance="n1"}
+        values: 1x9
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ReplogLogUnrepairable}
+      - eval_time: 6m
+        alertname: ReplogLogUnrepairable
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: critical}
+            exp_annotations:
+              summary: "n1 has corrupt log entries that no peer can supply."
+              runbook: docs/monitoring.md#reploglogunrepairable
+  - name: "StateDiverged: a digest differs"
+    interval: 1m
+    input_series:
+      - series: replog_state_divergences_total{job="replog", instance="n1"}
+        values: 0 0 1 1
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogStateDiverged}
+      - eval_time: 3m
+        alertname: ReplogStateDiverged
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: critical}
+            exp_annotations:
+              summary: "n1 has found that the nodes' states differ."
+              runbook: docs/monitoring.md#replogstatediverged
+  - name: "StateMachineFailing: the first failure creates the series"
+    interval: 1m
+    input_series:
+      - series: replog_application_failures_total{job="replog", instance="n1", hook="snapshot"}
+        values: _ _ 1 1
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogStateMachineFailing}
+      - eval_time: 3m
+        alertname: ReplogStateMachineFailing
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, hook: snapshot, severity: warning}
+            exp_annotations:
+              summary: "The state machine's snapshot has failed on n1."
+              runbook: docs/monitoring.md#replogstatemachinefailing
+  - name: "CertificateExpiring: less than a week is left"
+    interval: 1m
+    input_series:
+      - series: replog_certificate_seconds_left{job="replog", instance="n1"}
+        values: 604900-60x10
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogCertificateExpiring}
+      - eval_time: 8m
+        alertname: ReplogCertificateExpiring
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "The certificate or CA of n1 expires within a week."
+              runbook: docs/monitoring.md#replogcertificateexpiring
+  - name: "SettingsDiffer: a rolling restart is left unfinished"
+    interval: 1m
+    input_series:
+      - series: replog_peers_with_other_settings{job="replog", instance="n1"}
+        values: 1x70
+    alert_rule_test:
+      - {eval_time: 30m, alertname: ReplogSettingsDiffer}
+      - eval_time: 61m
+        alertname: ReplogSettingsDiffer
+        exp_alerts:
+          - exp_labels: {job: replog, severity: warning}
+            exp_annotations:
+              summary: "The nodes have had different cluster settings for an hour."
+              runbook: docs/monitoring.md#replogsettingsdiffer

@@ -1,0 +1,144 @@
+"""The alerts and the dashboard in `cluster/monitoring`, with a real Prometheus."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+import urllib.error
+import urllib.parse
+import urllib.request
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+import yaml
+
+from replog.errors import CommandFailed
+from replog.kv.commands import encode_get, encode_put
+from replog.server.local_files import free_ports
+from tests.deployment.support import eventually
+
+ROOT = Path(__file__).parents[2]
+MONITORING = ROOT / "cluster" / "monitoring"
+(GROUP,) = yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"]
+RULES = GROUP["rules"]
+PANELS = json.loads((MONITORING / "grafana" / "replog.json").read_text())["panels"]
+needs_prometheus = pytest.mark.skipif(
+    not (shutil.which("prometheus") and shutil.which("promtool")), reason="prometheus or promtool is not installed"
+)
+
+
+def test_every_alert_has_a_runbook_entry_and_a_unit_test():
+    names = [rule["alert"] for rule in RULES]
+    tests = yaml.safe_load((MONITORING / "alerts_test.yml").read_text())["tests"]
+
+    assert re.findall(r"(?m)^### (Replog\w+)$", (ROOT / "docs" / "monitoring.md").read_text()) == names
+    assert [rule["annotations"]["runbook"] for rule in RULES] == [
+        f"docs/monitoring.md#{each.lower()}" for each in names
+    ]
+    assert [each["alertname"] for test in tests for each in test["alert_rule_test"] if "exp_alerts" in each] == names
+
+
+def test_compose_mounts_every_file_that_prometheus_and_grafana_need():
+    services = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
+    sources = [volume.split(":")[0] for name in ("prometheus", "grafana") for volume in services[name]["volumes"]]
+    files = {path for path in MONITORING.rglob("*.*") if path.name != "alerts_test.yml"}
+
+    assert {ROOT / source for source in sources if source.startswith("./")} == files
+
+
+@pytest.mark.long
+@needs_prometheus
+def test_the_rules_pass_their_unit_tests():
+    command = ["promtool", "test", "rules", "alerts_test.yml"]
+    done = subprocess.run(command, cwd=MONITORING, capture_output=True, text=True, timeout=120)
+
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@contextmanager
+def prometheus(directory, cluster):
+    """Scrape `cluster` as Compose does, but more often. Yields a query function."""
+    config = yaml.safe_load((MONITORING / "prometheus.yml").read_text())
+    config["global"] = {"scrape_interval": "2s", "evaluation_interval": "1s"}
+    (job,) = config["scrape_configs"]
+    job["static_configs"] = [{"targets": cluster.addresses}]
+    files = cluster.certificate_files
+    job["tls_config"] = {"ca_file": files.authority, "cert_file": files.certificate, "key_file": files.key}
+    (directory / "prometheus.yml").write_text(yaml.safe_dump(config))
+    # The others keep their duration, or a busy machine would trigger them.
+    quick = {"ReplogNodeDown", "ReplogClusterDown", "ReplogNoLeader"}
+    rules = [rule | {"for": "2s"} if rule["alert"] in quick else rule for rule in RULES]
+    (directory / "alerts.yml").write_text(yaml.safe_dump({"groups": [GROUP | {"rules": rules}]}))
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def query(expression):
+        url = f"http://{address}/api/v1/query?{urllib.parse.urlencode({'query': expression})}"
+        try:
+            with opener.open(url, timeout=60) as response:
+                return json.load(response)["data"]["result"]
+        except urllib.error.HTTPError as error:
+            with error:
+                if error.code != 503:  # it is starting
+                    pytest.fail(f"{expression}: {error.read()}")
+        except urllib.error.URLError:
+            assert process.poll() is None, "Prometheus has ended"
+        return []
+
+    options = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={address}"]
+    with subprocess.Popen(["prometheus", *options, "--log.level=warn"], cwd=directory) as process:
+        try:
+            yield query
+        finally:
+            process.kill()
+
+
+@pytest.mark.long
+@needs_prometheus
+async def test_every_query_has_data_and_stopping_nodes_fires_the_right_alerts(make_cluster, tmp_path):
+    cluster = make_cluster(secure=True, node={"backup_to": str(tmp_path / "backups")})
+    cluster.start_all()
+    await cluster.wait_leader()
+    variables = {"$job": "replog", "$instance": ".*", "$__rate_interval": "30s"}
+    queries = [
+        re.sub(r"\$\w+", lambda name: variables[name[0]], target["expr"])
+        for panel in PANELS
+        for target in panel.get("targets", ())
+    ]
+    queries += set(re.findall(r"\breplog_\w+", " ".join(rule["expr"] for rule in RULES)))
+    queries.remove("replog_application_failures_total")  # it has no series until a state machine fails
+
+    with prometheus(tmp_path, cluster) as query:
+
+        def firing():
+            found = [each["metric"] for each in query('ALERTS{alertstate="firing"}')]
+            return {(labels["alertname"], labels.get("instance")) for labels in found}
+
+        async def have_data():
+            await client.propose(encode_put(b"key", b"value"))
+            await client.query(encode_get(b"key"))
+            with suppress(CommandFailed):
+                await client.propose(b"\xff invalid")
+            queries[:] = [each for each in queries if all(one["value"][1] == "NaN" for one in query(each))]
+            return not queries
+
+        async with cluster.client() as client:
+            with suppress(TimeoutError):
+                await eventually(have_data)
+        assert queries == []
+        for rule in RULES:
+            query(rule["expr"])
+        await eventually(lambda: not firing())
+
+        await cluster.disconnect()
+        first, second, third = cluster.addresses
+        cluster.stop("n1")
+        await eventually(lambda: firing() == {("ReplogNodeDown", first)})
+        cluster.kill("n2")
+        down = {("ReplogNodeDown", first), ("ReplogNodeDown", second)}
+        await eventually(lambda: firing() == {*down, ("ReplogNoLeader", third)})
+        cluster.start_all()
+        await eventually(lambda: not firing())
