@@ -27,6 +27,7 @@ nav:
       - Examples: examples.md
   - Operations:
       - Operating a cluster: operations.md
+      - Monitoring: monitoring.md
       - Corruption and repair: repair.md
       - Backup and restore: backup.md
       - Security: security.md
