@@ -274,10 +274,14 @@ class DiskStateMachine(StateMachine):
 
     The node compacts its log after a checkpoint. It calls `snapshot` only when a follower or a
     backup needs the whole state, and always directly after `checkpoint`. `restore` must durably
-    remove the stored record before it changes any file; a checkpoint follows it.
+    remove the stored record before it changes any file; a checkpoint follows it. `close` must not
+    flush the buffer.
 
     Raise `LocalFailure` if the disk fails, and `StateCorrupt` if the files are corrupt.
     """
+
+    _may_use_threads = True
+    """False in virtual time, where a query must not wait for a thread of the state machine."""
 
     @abstractmethod
     def open(self, directory: str) -> bytes | None:
@@ -296,8 +300,8 @@ class DiskStateMachine(StateMachine):
         commands are applied. It must store the frozen state and `checkpoint.encode()` atomically,
         and return only when both are durable. One flush runs at a time.
 
-        `LocalFailure` from either stops the node. After another exception the checkpoint is retried
-        later, and must then include these changes.
+        `LocalFailure` from either stops the node. After another exception, or if the function is
+        never called, the next checkpoint must include these changes.
         """
 
     def needs_checkpoint(self) -> bool:

@@ -15,7 +15,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator
-from contextlib import closing
+from concurrent.futures import Future
+from contextlib import closing, suppress
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
@@ -139,14 +140,20 @@ class TaskBudget:
                 self._queue.remove(ticket)
 
     async def finish(self, steps: Generator[object, None, _T]) -> _T:
-        """Run a generator of short steps to completion, within the budget."""
+        """Run a generator of short steps to completion, within the budget.
+
+        A step may yield the future of work in another thread. The next step follows its completion.
+        """
         with closing(steps):
             while True:
                 try:
-                    next(steps)
+                    awaited = next(steps)
                 except StopIteration as done:
                     result: _T = done.value
                     return result
+                if awaited is not None and isinstance(awaited, Future):
+                    with suppress(Exception):  # the next step reads the outcome
+                        await asyncio.wrap_future(awaited)
                 if not self.is_left:
                     await self.wait()
 

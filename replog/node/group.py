@@ -23,10 +23,12 @@ from replog.compat import storage as old_storage
 from replog.compat.unversioned_log import check_unversioned_log
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
+    LocalFailure,
     NodeStopped,
     NotLeader,
     ReplogError,
     SnapshotDamaged,
+    StateCorrupt,
     StateMachineFailed,
     StorageError,
     Unavailable,
@@ -43,6 +45,7 @@ from replog.node.reproposals import Reproposer
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.replica.application import Application, Failures, guarded
+from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Result, Waiter
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica, ReplicaConfig
@@ -121,6 +124,9 @@ class Group:
         locked_at = self.clock()
         try:
             await self._in_thread(restore_state, storage, application)
+        except StateCorrupt:
+            invalidate_state(storage)
+            raise
         except SnapshotDamaged as error:
             raise SnapshotDamaged(f"{error}; {self._unreadable_state()}") from error
         except StateMachineFailed as error:
@@ -237,9 +243,17 @@ class Group:
             if self.persister is not None:
                 steps.callback(self.persister.stop)
             if self.owner is not None:
+                steps.push_async_callback(self._write_final_checkpoint, self.owner)
                 steps.push_async_callback(self.owner.snapshots.settle)
             if self.scrubber is not None:
                 steps.push_async_callback(self.scrubber.stop)
+
+    async def _write_final_checkpoint(self, owner: Owner) -> None:
+        """After a clean shutdown a `DiskStateMachine` has nothing to replay."""
+        if owner.failure is None and not owner.snapshots.has_failed_locally:
+            with suppress(StateMachineFailed, LocalFailure):  # the log has the same changes
+                if (flush := owner.replica.final_checkpoint()) is not None:
+                    await self._in_thread(flush)
 
     async def _write_final_mark(self, storage: Storage) -> None:
         """After a clean shutdown the next run can serve stale reads without a quorum."""

@@ -31,6 +31,7 @@ from replog.errors import (
     NotLeader,
     ProposalTooLarge,
     ReplogError,
+    StateCorrupt,
     Unavailable,
 )
 from replog.raft.messages import AppendEntries
@@ -40,6 +41,7 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.clock import Clock, grace_ms
 from replog.replica.disk_space import SpaceGuard
+from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Effect, Fail, Observe, Persist, Send
 from replog.replica.events import Fenced
 from replog.replica.guards.bootstrap import Bootstrap
@@ -138,6 +140,10 @@ class Replica:
         self.quarantine = Quarantine(config.node.node_id, self.core, self.state_repair, self._pending_reads)
         if (held := self.application.durable_index()) > found.last_index:
             self.quarantine.state_ahead = held
+        if problem := self.application.start_problem:
+            self.repairs.report(RepairKind.STATE_REBUILT, f"{problem}.")
+            if self.application.is_state_missing:
+                self.quarantine.await_snapshot(problem)
         self.snapshots = Snapshots(
             config.node,
             self.core,
@@ -327,6 +333,13 @@ class Replica:
         """What to persist once the node has stopped, so that it can serve after its next start."""
         return self._read_floor.final_mark(self.applied_index, is_refusing=self.refusal() is not None)
 
+    def final_checkpoint(self) -> Callable[[], None] | None:
+        """The flush that saves a `DiskStateMachine` the replay after a clean stop, if any."""
+        if self.application.disk_machine is None or self._restorer.is_under_way or self.quarantine.reason():
+            return None
+        term = self.core.term_at(self.applied_index)
+        return self.application.checkpoint(self.applied_index, term) if term else None
+
     def not_leader(self) -> NotLeader:
         """A `NotLeader` error that names the leader, if it is known."""
         return self._proposals.not_leader()
@@ -480,8 +493,8 @@ class Replica:
             self.repairs.report(RepairKind.MEMBER_READMITTED, text)
         yield from self._outcomes.tick(now_ticks)
         yield from self.state_repair.tick(now_ticks, self.snapshots.index)
-        if self.quarantine.is_restore_due(now_ticks) and self.snapshots.meta is not None:
-            yield from self._restorer.restore(self.snapshots.meta)
+        if self.quarantine.is_restore_due(now_ticks) and (meta := self.snapshots.meta) and not meta.is_checkpoint:
+            yield from self._restorer.restore(meta)
         self.corruption.tick()
         self.process_runs.tick(now_ticks)
         if self._preferred_leader.is_active:
@@ -550,6 +563,8 @@ class Replica:
         """Fail all waiters when the node stops. Pending proposals have an unknown outcome."""
         self._outcomes.note_failures()
         self._outcomes.save()
+        if isinstance(error.__cause__, StateCorrupt):
+            invalidate_state(self.storage)
         if isinstance(error.__cause__, LocalFailure):
             self.repairs.report(
                 RepairKind.LOCAL_FAILURE, f"stopped after index {self.applied_index}: {error.__cause__}"

@@ -11,11 +11,12 @@ from replog.raft.config import CoreConfig
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.apply import Applier, Log
+from replog.replica.disk_state import StoredLog, load_disk_state
 from replog.replica.guards.state_digest import StateDigests
 from replog.replica.sessions.format import VERSIONS
 from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.interface import Recovered, Storage
-from replog.types import Entry, EntryFrames, EntryKind, Index, Member, Membership, SnapshotWriter, Time
+from replog.types import Entry, EntryKind, Index, Member, Membership, SnapshotWriter, Time
 
 _PREVIEW_BYTES: Final = 1 << 20
 
@@ -44,24 +45,29 @@ def initial_applied_index(storage: Storage, state_machine: DurableIndex) -> Inde
 
 
 def restore_state(storage: Storage, application: Application) -> None:
-    """Restore the latest snapshot, unless a durable state machine is already beyond it.
+    """Restore the latest snapshot, unless a durable state machine already holds it.
 
     Raises `StorageError`, `StateMachineFailed`, `ApplicationOutdated`, `OSError` or
     `CommittedEntriesLost`.
     """
     found = storage.recovered
+    if application.disk_machine is not None or (found.snapshot is not None and found.snapshot.is_checkpoint):
+        load_disk_state(storage, application)
+        return
     applied = initial_applied_index(storage, application)
     index = 0
     if found.snapshot is not None:
         index = found.snapshot.index
         with storage.open_snapshot(found.snapshot) as body:
             version = found.snapshot.cluster_version
-            is_beyond = application.durable_index() > index
-            application.restore(index, body, cluster_version=version, sessions_only=is_beyond)
+            held = application.durable_index()
+            application.restore(index, body, cluster_version=version, sessions_only=held >= index)
+        if held == index:
+            application.set_cluster_version(version, index)
     if applied > index:
-        recall_sessions(_Log(storage), application, index, applied)
+        recall_sessions(StoredLog(storage), application, index, applied)
     if isinstance(application.state_machine, VersionedStateMachine):
-        preview_log(application.state_machine, _Log(storage), index + 1, found.last_index)
+        preview_log(application.state_machine, StoredLog(storage), index + 1, found.last_index)
 
 
 def preview_log(machine: VersionedStateMachine, log: Log, first: Index, last: Index) -> None:
@@ -110,19 +116,6 @@ class _NullMachine(StateMachine):
 
     def restore(self, source: BinaryIO) -> None:
         raise NotImplementedError
-
-
-class _Log:
-    """Reads entries for an `Applier` directly from storage."""
-
-    def __init__(self, storage: Storage) -> None:
-        self._storage = storage
-
-    def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
-        while first <= last:
-            frames = self._storage.read_frames(first, last, bytes_max)
-            yield frames
-            first = frames.last_index + 1
 
 
 def newest_time(storage: Storage) -> Time:

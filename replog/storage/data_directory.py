@@ -10,6 +10,7 @@
     addresses                               `replog.storage.moved_addresses`; only during a move
     wal/<20 digits>.wal                     `replog.wal`; sequence number = Raft index
     wal/salvage-*                           `replog.storage.corruption.salvage`; during a repair
+    state_machine/                          `replog.storage.state_directory`
     corrupt/                                `replog.storage.corruption.evidence`
     snapshots/<20 digits>-<term>.snap       `replog.storage.snapshots`
 
@@ -72,6 +73,7 @@ from replog.storage.opening import (
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.snapshots.files import storage_error
 from replog.storage.space import DirectorySpace, fitted, make_room_to_start
+from replog.storage.state_directory import StateDirectory
 from replog.storage.suspects import SuspectsFile
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWriter
 
@@ -154,6 +156,7 @@ class DiskStorage:
         self._repairs = (*repairs, *opened.repairs, *log_repairs(self._log.recovery, self.recovered.maybe_promised))
         node = node or NodeConfig(node_id=stored.node_id, data_dir=directory)
         self.space = DirectorySpace(fs, directory, node, self._snapshots, lambda: self._log)
+        self.state_directory = StateDirectory(fs, directory)
         self.suspects = SuspectsFile(fs, directory)
         self._restored = (
             [restored(directory, stored.node_id, stored.copied_from, stored.incarnation)] if stored.copied_from else []

@@ -42,6 +42,7 @@ class RepairKind(Enum):
     DISK_LOW = "disk_low"
     DISK_FULL = "disk_full"
     LOCAL_FAILURE = "local_failure"
+    STATE_REBUILT = "state_rebuilt"
 
 
 @dataclass(frozen=True, slots=True)

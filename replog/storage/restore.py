@@ -42,6 +42,7 @@ from replog.storage.interface import Write
 from replog.storage.opening import lock_directory, wal_options
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
+from replog.storage.state_directory import StateDirectory
 from replog.types import (
     EntryFrames,
     EntryKind,
@@ -132,6 +133,8 @@ def restore_directory(
             check_target(cluster, node, fs, force=force)
             with staging.replacing(fs, directory) as staged:
                 _create(staged, cluster, node, last, replace(snapshot, membership=membership), body)
+                if StateDirectory(fs, directory).exists:
+                    StateDirectory(staged, directory).invalidate()
                 storage = DiskStorage.open(directory, cluster, node, staged, prepare_segments=False)
                 try:
                     codec = EntryFrameCodec.of(cluster)

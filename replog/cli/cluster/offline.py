@@ -178,6 +178,13 @@ def export(
         store = SnapshotStore.open(_FS, snapshots, _KEEP_ALL)
         try:
             meta = _chosen(store, directory, index)
+            if meta.is_checkpoint:
+                raise ConfigError(
+                    "DIR",
+                    directory,
+                    f"a directory with a full snapshot. At index {meta.index} it has only a checkpoint of a state that"
+                    " is kept on disk: run `replog snapshot take` before stopping the node, or use `replog backup`",
+                )
             store.export(meta, file)
         finally:
             store.close()

@@ -102,7 +102,7 @@ class Exporter:
     async def _open_snapshot(self, *, fresh: bool) -> tuple[SnapshotMeta, int, BinaryIO]:
         storage = self._replica.storage
         meta = self._replica.snapshot_meta
-        if fresh or meta is None:
+        if fresh or meta is None or meta.is_checkpoint:
             (meta,) = await self._group.request(
                 list, None, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
             )

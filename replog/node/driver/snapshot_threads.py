@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import Executor
 
-from replog.errors import ReplogError, SnapshotDamaged, StateMachineFailed
+from replog.errors import LocalFailure, ReplogError, SnapshotDamaged, StateMachineFailed
 from replog.node.driver.inbox import Inbox
 from replog.replica.effects import TakeSnapshot
 from replog.replica.replica import Replica
@@ -25,6 +25,8 @@ class SnapshotThreads:
         self._threads = threads
         self._name = replica.config.node.node_id
         self._snapshots: set[asyncio.Task[None]] = set()
+        self.has_failed_locally = False
+        """A flush has raised `LocalFailure`, so no other may follow it."""
 
     def take(self, effect: TakeSnapshot) -> None:
         """Start writing a snapshot. Its outcome is posted to the inbox."""
@@ -34,6 +36,8 @@ class SnapshotThreads:
 
     async def restore(self, meta: SnapshotMeta) -> None:
         """Restore the state from a durable snapshot. A failure is reported to the replica."""
+        if self._replica.application.disk_machine is not None:
+            await self.settle()  # a late flush would write the old state over the new one
         try:
             await asyncio.get_running_loop().run_in_executor(self._threads, self._read_state, meta)
         except (ReplogError, OSError) as error:
@@ -55,7 +59,8 @@ class SnapshotThreads:
             )
         except Exception as error:  # noqa: BLE001 - not fatal: the snapshot is retried later
             failure = error
-            is_logged = isinstance(error, StateMachineFailed)
+            self.has_failed_locally |= isinstance(error, LocalFailure)
+            is_logged = isinstance(error, StateMachineFailed | LocalFailure)
             if self._replica.snapshots.last_error is None and not is_logged:  # once for each streak of failures
                 logger.warning(
                     "%s: the snapshot at %d could not be written and will be retried: %s", self._name, meta.index, error
@@ -76,3 +81,4 @@ class SnapshotThreads:
                 raise SnapshotDamaged(step.reason)
         with self._replica.storage.open_snapshot(meta) as body:
             self._replica.application.restore(meta.index, body, cluster_version=meta.cluster_version)
+        self._replica.application.checkpoint_now(meta.index, meta.term)

@@ -9,14 +9,29 @@ from typing import Any, BinaryIO, Final
 
 from replog.cluster_version import VERSION_2
 from replog.compat import format_1
-from replog.errors import ApplicationOutdated, LocalFailure, MalformedMessage, ReplogError, StateMachineFailed
+from replog.errors import (
+    ApplicationOutdated,
+    LocalFailure,
+    MalformedMessage,
+    ReplogError,
+    StateCorrupt,
+    StateMachineFailed,
+)
+from replog.replica.application.checkpoint_record import FrozenCheckpoint, StoredCheckpoint, decode_record
 from replog.replica.application.failures import Failures, wrong_type
 from replog.replica.application.state_reader import state_reader
 from replog.replica.effects import Result
 from replog.replica.sessions.format import read_table
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.table import Sessions
-from replog.statemachine import BuiltInStateMachine, CommandError, StateMachine, VersionedStateMachine, apply_each
+from replog.statemachine import (
+    BuiltInStateMachine,
+    CommandError,
+    DiskStateMachine,
+    StateMachine,
+    VersionedStateMachine,
+    apply_each,
+)
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 from replog.types import Declined, Index, SnapshotWriter, Term, Time
@@ -32,6 +47,8 @@ _SLOW_SECONDS: Final = 0.25
 _BYTES_ALONE: Final = {bytes}
 _CHANGE_STATE: Final = frozenset({"advance", "begin_term", "set_cluster_version", "after_recovery"})
 """The hooks that apply a log entry, so that the node cannot continue after a `LocalFailure`."""
+_STOP_NODE: Final = _CHANGE_STATE | {"open", "checkpoint", "needs_checkpoint"}
+"""With those of a `DiskStateMachine`, whose durable state is in doubt after one."""
 
 
 def _comes_from_replog(error: BaseException) -> bool:
@@ -57,6 +74,13 @@ class Application:
         """The session table, which is part of the replicated state and its snapshots."""
         self.cluster_version = VERSION_2
         """The cluster version in effect at the applied index."""
+        self.disk_machine = state_machine if isinstance(state_machine, DiskStateMachine) else None
+        self.start_problem = ""
+        """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
+        self.is_state_missing = False
+        """The start could not rebuild the state either, so a peer must send it."""
+        self._resumed_index: Index = 0
+        self._is_open = self.disk_machine is None
 
     @classmethod
     def quiet(cls, state_machine: StateMachine) -> Application:
@@ -255,10 +279,63 @@ class Application:
         self.failures.add("wakes_at", None, wrong_type("it", time, "an int or None"))
         return None
 
+    # -- a state machine with its own files --------------------------------------------------------
+
+    def open(self, directory: str) -> StoredCheckpoint | None:
+        """Raises `StateMachineFailed`, `LocalFailure` or `FormatUnknown`."""
+        machine = self.disk_machine
+        assert machine is not None
+        self._is_open = True
+        record = self._call("open", None, lambda: machine.open(directory))
+        if record is not None and not isinstance(record, bytes):
+            raise self._failed("open", None, wrong_type("it", record, "bytes or None"))
+        return decode_record(record, directory) if record is not None else None
+
+    def resume(self, stored: StoredCheckpoint) -> None:
+        """Continue from the checkpoint that `open` has returned."""
+        self.sessions.restore(BytesIO(stored.sessions), stored.last_index)
+        self.set_cluster_version(stored.cluster_version, stored.last_index)
+        self._resumed_index = stored.last_index
+
+    def discard(self, directory: str) -> None:
+        """Close the state machine, and have it empty `directory`. Raises `StateMachineFailed`."""
+        machine = self.disk_machine
+        assert machine is not None
+        self.close()
+        self._call("discard", None, lambda: machine.discard(directory))
+
+    def needs_checkpoint(self) -> bool:
+        """False if the hook fails. Raises `LocalFailure`."""
+        if self.disk_machine is None:
+            return False
+        try:
+            return bool(self._call("needs_checkpoint", None, self.disk_machine.needs_checkpoint))
+        except StateMachineFailed:
+            return False
+
+    def checkpoint(self, index: Index, term: Term) -> Callable[[], None]:
+        """Returns the flush. Both it and this raise `StateMachineFailed` or `LocalFailure`."""
+        machine = self.disk_machine
+        assert machine is not None
+        frozen = FrozenCheckpoint(
+            index=index, term=term, cluster_version=self.cluster_version, sessions=self.sessions.freeze(index)
+        )
+        flush = self._call("checkpoint", index, lambda: machine.checkpoint(frozen))
+        if not callable(flush):
+            raise self._failed("checkpoint", index, wrong_type("it", flush, "a function"))
+        return lambda: self._call("checkpoint", index, flush)
+
+    def checkpoint_now(self, index: Index, term: Term) -> None:
+        """Take a checkpoint and flush it, if the state machine has files. It blocks."""
+        if self.disk_machine is not None:
+            self.checkpoint(index, term)()
+
     # -- the other hooks --------------------------------------------------------------------------
 
     def durable_index(self) -> Index:
         """Raises `StateMachineFailed`."""
+        if self.disk_machine is not None:
+            return self._resumed_index
         found = self._call("durable_index", None, self.state_machine.durable_index)
         if type(found) is not int or found < 0:
             raise self._failed("durable_index", None, f"it returned {type(found).__name__} {found!r:.40}, not an index")
@@ -327,6 +404,9 @@ class Application:
 
     def close(self) -> None:
         """Never raises. A failure is logged."""
+        if not self._is_open:
+            return
+        self._is_open = self.disk_machine is None
         try:
             self._call("close", None, self.state_machine.close)
         except StateMachineFailed:
@@ -341,7 +421,9 @@ class Application:
             return call()
         except BaseException as error:
             pass_on_ctrl_c(error)
-            if isinstance(error, LocalFailure) and hook in _CHANGE_STATE:
+            if isinstance(error, LocalFailure) and hook in _STOP_NODE:
+                raise
+            if isinstance(error, StateCorrupt) and hook == "snapshot":
                 raise
             if reads_or_writes and isinstance(error, (ReplogError, OSError)) and _comes_from_replog(error):
                 raise

@@ -12,8 +12,10 @@ from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 
 Answer = bytes | Exception
-Steps = Generator[None, None, bytes]
+Steps = Generator[object, None, bytes]
 """A long query: it yields after each short step, and returns its response.
+
+To wait for another thread, it yields a `concurrent.futures.Future`.
 
 It reads the state as of its creation, although commands may be applied between steps.
 """

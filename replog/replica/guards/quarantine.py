@@ -50,6 +50,10 @@ class Quarantine:
             )
         return None
 
+    def await_snapshot(self, problem: str) -> None:
+        """The node has started without its state."""
+        self.restore_error, self._failures = Unavailable(problem), 1
+
     def stop_reads(self) -> Iterator[Fail]:
         """Fail the pending reads if the state must not be used."""
         reason = self.reason()

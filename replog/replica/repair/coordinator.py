@@ -89,6 +89,9 @@ class CorruptionRepair:
         entries.is_corrupt = self._is_corrupt
         if self.mender.skipped_snapshot_index > snapshots.index:
             self._replace_from = self.mender.skipped_snapshot_index
+        if quarantine.restore_error is not None:  # the state of the checkpoint is gone
+            snapshots.lose()
+            self._replace_from = snapshots.index
 
     # -- state --
 

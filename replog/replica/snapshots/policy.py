@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import BinaryIO, Final
 
 from replog.cluster_version import VERSION_4
 from replog.config import MIB, NodeConfig
-from replog.errors import StateMachineFailed, StorageError, Unavailable
+from replog.errors import LocalFailure, StateMachineFailed, StorageError, Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.application import Application
@@ -17,7 +17,7 @@ from replog.replica.guards.quarantine import Quarantine
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import SnapshotStreams
 from replog.storage.interface import Storage
-from replog.types import Index, SnapshotMeta
+from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
 
 RETRY_TICKS: Final = 50
 """The initial delay of the exponential backoff after a failed snapshot, as on a full disk."""
@@ -33,6 +33,9 @@ class Snapshots:
     All nodes apply the same entries, so they would all reach their thresholds, and slow down, at
     the same moment. Instead, each shortens its first interval by a different amount, and stays out
     of phase from then on. It does so again after a snapshot that it has not scheduled itself.
+
+    For a `DiskStateMachine` the periodic snapshots are checkpoints, which have no body. A full
+    snapshot is written only for a caller or a peer.
     """
 
     def __init__(
@@ -77,6 +80,9 @@ class Snapshots:
         self._waiters: list[Waiter] = []
         self._next_waiters: list[Waiter] = []
         """Waiters that arrived during a write, and need the next snapshot."""
+        self._installs: dict[NodeId, InstallSnapshot] = {}
+        self._requests: dict[NodeId, SnapshotRequest] = {}
+        """Both by peer: transfers that wait for a full snapshot, since `meta` is a checkpoint."""
 
     @property
     def index(self) -> Index:
@@ -113,6 +119,8 @@ class Snapshots:
     def is_due(self) -> bool:
         """Whether the log has grown enough since the last snapshot."""
         config, applier = self._config, self._applier
+        if self._application.disk_machine is not None and self._application.needs_checkpoint():
+            return self._now_ticks >= self._not_before_ticks
         grown = (applier.applied_index - self.index) / config.snapshot_entries if config.snapshot_entries else 0
         if config.snapshot_bytes and applier.bytes_since_snapshot > grown * config.snapshot_bytes:
             grown = applier.bytes_since_snapshot / config.snapshot_bytes
@@ -155,7 +163,8 @@ class Snapshots:
             return
         # A joining node has no membership until it applies the first one, and a snapshot must
         # record one.
-        if not self._is_useful(index) or not self._applier.membership.voters:
+        is_full = self._is_full_wanted()
+        if not self._is_useful(index, is_full=is_full) or not self._applier.membership.voters:
             yield from self._answer_waiters(None)
             return
         self.is_writing = True
@@ -169,14 +178,29 @@ class Snapshots:
             cluster_version=self._application.cluster_version,
         )
         try:
-            writer = self._application.snapshot(index)
+            writer = self._writer(meta, is_full=is_full)
         except StateMachineFailed as error:
             yield from self.on_done(meta, error)
         else:
             yield TakeSnapshot(meta, writer)
 
+    def _is_full_wanted(self) -> bool:
+        application = self._application
+        # Earlier releases cannot open a directory with checkpoints.
+        has_checkpoints = application.disk_machine is not None and application.cluster_version >= VERSION_4
+        return not has_checkpoints or bool(self._waiters or self._installs or self._requests)
+
+    def _writer(self, meta: SnapshotMeta, *, is_full: bool) -> SnapshotWriter:
+        application = self._application
+        if application.disk_machine is None:
+            return application.snapshot(meta.index)
+        flush = application.checkpoint(meta.index, meta.term)
+        return _AfterFlush(flush, application.snapshot(meta.index) if is_full else None)
+
     def on_done(self, meta: SnapshotMeta, error: Exception | None) -> Iterator[Effect]:
         """Handle a finished or failed snapshot. On success, compact the log."""
+        if isinstance(error, LocalFailure):
+            raise error
         self.is_writing = False
         self.last_error = error
         if error is None:
@@ -184,12 +208,14 @@ class Snapshots:
         else:
             self._not_before_ticks = self._now_ticks + (RETRY_TICKS << min(self._failures, _RETRY_DOUBLINGS_MAX))
             self._failures += 1
-        if error is None and self._is_useful(meta.index):
+        if error is None and self._is_useful(meta.index, is_full=not meta.is_checkpoint):
             self.meta = meta
             self.taken += 1
             by_entries = self._applier.applied_index - self._config.trailing_entries
             self._compact(meta, max(by_entries, self._storage.trailing_index(self._config.trailing_bytes)))
         yield from self._answer_waiters(error)
+        if self._installs or self._requests:
+            yield from self._resume_transfers()
         if self._next_waiters:
             waiters, self._next_waiters = self._next_waiters, []
             yield from self.request(waiters)
@@ -208,8 +234,12 @@ class Snapshots:
         upto = min(meta.index, upto, self.streams.keep_behind(matches), core.retain_index - 1)
         core.compacted(self._storage.compact(upto), meta)
 
-    def _is_useful(self, index: Index) -> bool:
-        return index > self.index or (index == self.index and self.is_lost)
+    def _is_useful(self, index: Index, *, is_full: bool) -> bool:
+        return index > self.index or (index == self.index and (self.is_lost or (is_full and self._is_checkpoint)))
+
+    @property
+    def _is_checkpoint(self) -> bool:
+        return self.meta is not None and self.meta.is_checkpoint
 
     def _answer_waiters(self, error: Exception | None) -> Iterator[Effect]:
         waiters, self._waiters = self._waiters, []
@@ -225,6 +255,12 @@ class Snapshots:
         """Start sending the latest snapshot to followers that need compacted entries."""
         for install in installs:
             meta = self._storage.newest_snapshot()
+            if meta is not None and meta.is_checkpoint:
+                self._installs[install.target] = install
+                yield from self.take_soon()
+                if not self.is_writing and self._installs.pop(install.target, None) is not None:
+                    self._core.snapshot_failed(install.target)
+                continue
             try:
                 messages = self.streams.begin(install, meta) if meta is not None else None
             except StorageError as error:
@@ -235,8 +271,18 @@ class Snapshots:
             else:
                 yield from _send(messages)
 
+    def _resume_transfers(self) -> Iterator[Effect]:
+        """Begin the waiting transfers now, before the next checkpoint supersedes the snapshot."""
+        core, installs, requests = self._core, self._installs.values(), self._requests.values()
+        self._installs, self._requests = {}, {}
+        yield from self.start([each for each in installs if core.is_leader and each.term == core.term])
+        for request in requests:
+            yield from self.receive(request, committed_index=core.committed_index, arrived=[])
+
     def tick(self) -> Iterator[Effect]:
         core = self._core
+        if self._application.disk_machine is not None and self._quarantine.reason() is None and self.is_due:
+            yield from self.take_due()
         outcome = self.streams.tick(leads=core.is_leader, term=core.term)
         for target in outcome.failed:
             core.snapshot_failed(target)
@@ -256,8 +302,8 @@ class Snapshots:
         A snapshot at or before `committed_index` is refused.
         """
         core = self._core
-        if isinstance(message, SnapshotRequest) and self.index < message.snapshot_index:
-            yield from self.take()
+        if isinstance(message, SnapshotRequest):
+            yield from self._take_for(message)
         outcome = self.streams.receive(message, committed_index=committed_index, term=core.term)
         yield from _send(outcome.messages)
         if outcome.sent is not None:
@@ -268,12 +314,37 @@ class Snapshots:
         if outcome.arrived is not None:
             arrived.append(outcome.arrived)
 
+    def _take_for(self, request: SnapshotRequest) -> Iterator[Effect]:
+        """Take a snapshot if the newest one is of no use to the peer."""
+        if self.index >= request.snapshot_index and not self._is_checkpoint:
+            return
+        if self._application.disk_machine is None:
+            yield from self.take()
+        elif self._applier.applied_index >= request.snapshot_index and not self.streams.is_sending(request.source):
+            self._requests[request.source] = request
+            yield from self.take_soon()
+            if not self.is_writing:
+                self._requests.pop(request.source, None)  # the peer repeats its request
+
     def close(self, error: Exception) -> Iterator[Fail]:
         """Fail all snapshot waiters with `error` when the node stops."""
         waiters, self._waiters, self._next_waiters = [*self._waiters, *self._next_waiters], [], []
         if waiters:
             yield Fail(waiters, error)
         self.streams.close()
+
+
+class _AfterFlush:
+    """Makes the state machine's files durable before the snapshot file that relies on them."""
+
+    def __init__(self, flush: Callable[[], None], body: SnapshotWriter | None) -> None:
+        self._flush = flush
+        self._body = body
+
+    def write(self, sink: BinaryIO) -> None:
+        self._flush()
+        if self._body is not None:
+            self._body.write(sink)
 
 
 def _send(messages: Sequence[Message]) -> Iterator[Effect]:

@@ -61,7 +61,8 @@ class Restorer:
         healthy.
         """
         self._snapshots.meta = meta
-        if meta.index > self._applier.applied_index or self._state_repair.wrong_since is not None:
+        is_unusable = self._state_repair.wrong_since is not None or self._quarantine.restore_error is not None
+        if meta.index > self._applier.applied_index or is_unusable:
             yield from self.restore(meta)
             self._core.applied(max(meta.index, self._core.applied_index))
 

@@ -95,6 +95,9 @@ class SnapshotStreams:
         on_their_way = [sending.meta.index for sending in self._sending.values()]
         return min([*on_their_way, *(index for index, _ in self._installing.values())], default=INDEX_MAX)
 
+    def is_sending(self, target: NodeId) -> bool:
+        return target in self._sending
+
     def installing(self, target: NodeId, index: Index) -> None:
         """`target` has the whole snapshot at `index`, and installs it now."""
         self._installing[target] = (index, self.now_ticks)
@@ -322,7 +325,7 @@ class SnapshotStreams:
         meta = self._storage.newest_snapshot()
         if sending is not None and sending.install.term == request.term:
             sending.asked_tick = self.now_ticks
-        elif meta is not None and meta.index >= request.snapshot_index:
+        elif meta is not None and not meta.is_checkpoint and meta.index >= request.snapshot_index:
             install = InstallSnapshot(source=self._config.node_id, target=request.source, term=request.term, meta=meta)
             try:
                 outcome.messages += self.begin(install, meta, asked_tick=self.now_ticks)

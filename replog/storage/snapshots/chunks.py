@@ -40,7 +40,10 @@ def check_chunk(
         raise MalformedMessage(f"{name}: index, term or size is out of range")
     if not 0 <= body_checksum < 2**32:
         raise MalformedMessage(f"{name}: checksum {body_checksum} of the body is out of range")
-    if newest is not None and meta.index <= newest.index:
+    if meta.is_checkpoint:
+        raise MalformedMessage(f"{name}: a checkpoint, which holds no state")
+    # A node that has lost the state of its checkpoint can use a snapshot at the same index.
+    if newest is not None and meta.index < newest.index + (0 if newest.is_checkpoint else 1):
         raise MalformedMessage(f"{name}: not newer than the snapshot {newest.index}-{newest.term} that is here")
     if not 0 <= offset <= meta.size_bytes:
         raise MalformedMessage(f"{name}: begins outside the body")

@@ -22,9 +22,13 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps
 from inspect import iscoroutinefunction
+from pathlib import Path
 from random import Random
+from shutil import rmtree
+from tempfile import mkdtemp
 from types import TracebackType
 from typing import Any, Final, Self
+from weakref import finalize
 
 from replog.client import ReplogClient
 from replog.config import KIB, MIB, ClusterConfig, NodeConfig
@@ -35,8 +39,9 @@ from replog.node.node import Node
 from replog.node.services.interfaces import MoreServices
 from replog.objects.machine import Objects
 from replog.replica.replica import ReplicaConfig
-from replog.statemachine import StateMachine
+from replog.statemachine import DiskStateMachine, StateMachine
 from replog.storage.interface import Storage
+from replog.storage.state_directory import StateDirectory
 from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.testing.shell.hosts import HOST, Host
 from replog.testing.shell.running import virtual_loop
@@ -162,6 +167,7 @@ class VirtualCluster:
         self._node_options = {**_NODE_OPTIONS, **(node_options or {})}
         self._killed: dict[NodeId, asyncio.Future[None]] = {}
         """By node: completes when its process is killed."""
+        self._state_root = ""
         for name in self.names:
             self.network.host(name)  # so that each finds the others
 
@@ -190,7 +196,14 @@ class VirtualCluster:
         ticks = self.config.election_timeout_ticks_min, self.config.election_timeout_ticks_max
 
         def open_storage(cluster: ClusterConfig, config: NodeConfig) -> Storage:
-            return open_virtual_storage(disk, ReplicaConfig(cluster=cluster, node=config))
+            storage = open_virtual_storage(disk, ReplicaConfig(cluster=cluster, node=config))
+            files: StateDirectory | None = getattr(storage, "state_directory", None)
+            if files is not None and isinstance(state_machine, DiskStateMachine):
+                state_machine._may_use_threads = False
+                files.path = self.state_directory(name)
+                if not files.exists:  # the virtual disk is new or was wiped
+                    state_machine.discard(files.path)
+            return storage
 
         with self.network.host(name):  # the application's code runs in the node's process
             state_machine = self._make_state_machine()
@@ -211,6 +224,15 @@ class VirtualCluster:
             services=self._services,
             clock=self._loop.time,
         )
+
+    def state_directory(self, name: NodeId) -> str:
+        """The real, temporary directory in which the node's `DiskStateMachine` keeps its files."""
+        if not self._state_root:
+            self._state_root = mkdtemp(prefix="replog-state-")
+            finalize(self, rmtree, self._state_root, ignore_errors=True)
+        path = Path(self._state_root, name)
+        path.mkdir(exist_ok=True)
+        return str(path)
 
     async def stop(self, *names: NodeId) -> None:
         """Stop the named nodes gracefully, by default all that are running."""
@@ -294,6 +316,8 @@ class VirtualCluster:
         self._killed[name].set_result(None)
         self._loop.crash(name, power=power)
         node.killed()
+        if isinstance(node.state_machine, DiskStateMachine):
+            node.state_machine.close()  # releases its files, and must not flush
         on_sigterm.forget(node.stop)  # this process goes on, and keeps a table of its nodes
         if power:
             self.disks[name].power_cut()

@@ -1,0 +1,182 @@
+"""Brings a state machine up to the newest snapshot file at startup, if that involves checkpoints.
+
+A checkpoint is a snapshot file without a body. It lets the log be compacted, and promises that the
+files of a `DiskStateMachine` hold at least its index. The first row that applies is used:
+
+======================================================  ============================================
+the state machine's files are                           the node
+======================================================  ============================================
+at an entry of this log, and no full snapshot is newer  resumes there
+unusable, but a full snapshot or the log's start is     restores that snapshot, and replays the log
+here, with the log after it
+unusable, and the node is the only member               refuses to start, and changes nothing
+unusable                                                votes and stores the log, but serves nothing
+                                                        until a peer has sent a snapshot
+======================================================  ============================================
+
+Files are unusable if they are missing, corrupt, behind the compacted log or from another history,
+or if the state machine is no longer a `DiskStateMachine`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from replog.errors import CommittedEntriesLost, SnapshotDamaged, StateCorrupt, StateMachineFailed, StorageFailed
+from replog.replica.application import Application
+from replog.replica.application.checkpoint_record import StoredCheckpoint
+from replog.replica.apply import Applier
+from replog.replica.guards.state_digest import StateDigests
+from replog.storage.interface import Recovered, Storage
+from replog.storage.state_directory import StateDirectory
+from replog.types import EntryFrames, Index, Membership, SnapshotMeta, Term
+
+
+class StoredLog:
+    """Reads entries for an `Applier` directly from storage."""
+
+    def __init__(self, storage: Storage) -> None:
+        self._storage = storage
+
+    def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
+        while first <= last:
+            frames = self._storage.read_frames(first, last, bytes_max)
+            yield frames
+            first = frames.last_index + 1
+
+
+def load_disk_state(storage: Storage, application: Application) -> None:
+    """Raises `StorageError`, `StateMachineFailed`, `LocalFailure` or `OSError`."""
+    found = storage.recovered
+    newest = found.snapshot
+    files, stored, problem = _open(storage, application)
+    has_checkpoint = newest is not None and newest.is_checkpoint
+    if stored is not None and (newest is None or has_checkpoint or stored.last_index >= newest.index):
+        problem = _mismatch(found, stored, files)
+        if not problem:
+            application.resume(stored)
+            _replay(storage, application, stored.last_index)
+            return
+    cause = problem
+    if not cause and has_checkpoint:
+        cause = (
+            f"{files.path} holds no state" if files else "the last run kept its state on disk, but this one does not"
+        )
+    base = _local_base(storage)
+    can_rebuild = base is not None or found.first_index == 1
+    if not can_rebuild and _is_alone(found):
+        raise CommittedEntriesLost(_without_peers(cause, found, files))
+    if problem and files is not None:
+        application.discard(files.path)
+        files.emptied()
+        application.open(files.path)
+    if not can_rebuild:
+        assert newest is not None
+        application.cluster_version, application.is_state_missing = newest.cluster_version, True
+        application.start_problem = f"{cause}; fetching a snapshot from another member"
+        return
+    if cause:
+        application.start_problem = f"{cause}; rebuilding the state from this node's snapshot and log"
+    if base is not None:
+        with storage.open_snapshot(base) as body:
+            application.restore(base.index, body, cluster_version=base.cluster_version)
+        application.checkpoint_now(base.index, base.term)
+    _replay(storage, application, base.index if base is not None else 0)
+
+
+def invalidate_state(storage: Storage) -> None:
+    """Make the next start discard the state machine's files."""
+    files: StateDirectory | None = getattr(storage, "state_directory", None)
+    if files is not None:
+        with suppress(OSError):  # the next run then meets the corruption again
+            files.invalidate()
+
+
+def _open(storage: Storage, application: Application) -> tuple[StateDirectory | None, StoredCheckpoint | None, str]:
+    """The state machine's directory, its checkpoint, and why its files must be discarded."""
+    if application.disk_machine is None:
+        return None, None, ""
+    files: StateDirectory | None = getattr(storage, "state_directory", None)
+    if files is None:
+        raise StateMachineFailed(
+            "open", None, f"a DiskStateMachine needs a data directory, not {type(storage).__name__}"
+        )
+    files.create()
+    if files.is_invalid:
+        return files, None, f"{files.path} was found corrupt, or is from before a restore"
+    try:
+        return files, application.open(files.path), ""
+    except StateCorrupt as error:
+        return files, None, f"the state machine's files are corrupt: {error}"
+
+
+def _mismatch(found: Recovered, stored: StoredCheckpoint, files: StateDirectory | None) -> str:
+    """Why the log does not continue the checkpoint; empty if it does."""
+    assert files is not None
+    index = stored.last_index
+    if _term_at(found, index) == stored.term:
+        return ""
+    where = f"{files.path} holds the state at index {index} of term {stored.term}"
+    if index < found.first_index:
+        return f"{where}, but the log begins at {found.first_index}"
+    if index <= found.last_index:
+        return f"{where}, which is from another log"
+    ahead = f"{where}, but the log ends at {found.last_index}"
+    if _is_alone(found):  # no peer has the missing entries, so only the operator may give them up
+        raise CommittedEntriesLost(f"{ahead}; restore a backup, or remove that directory to accept the loss")
+    return ahead
+
+
+def _term_at(found: Recovered, index: Index) -> Term | None:
+    if found.snapshot is not None and index == found.snapshot.index:
+        return found.snapshot.term
+    if not found.first_index <= index <= found.last_index:
+        return None
+    return next(term for first, term in reversed(found.terms) if first <= index)
+
+
+def _is_alone(found: Recovered) -> bool:
+    if found.memberships:
+        return len(found.memberships[-1][1].nodes) == 1
+    return found.snapshot is not None and len(found.snapshot.membership.nodes) == 1
+
+
+def _local_base(storage: Storage) -> SnapshotMeta | None:
+    """The newest intact full snapshot that the log continues."""
+    found = storage.recovered
+    if found.snapshot is None or not found.snapshot.is_checkpoint:
+        return found.snapshot
+    retained: tuple[SnapshotMeta, ...] = getattr(storage, "snapshots", tuple)()
+    for meta in reversed(retained):
+        if not meta.is_checkpoint and meta.index + 1 >= found.first_index:
+            try:
+                storage.open_snapshot(meta).close()
+            except (SnapshotDamaged, StorageFailed):
+                continue
+            return meta
+    return None
+
+
+def _replay(storage: Storage, application: Application, index: Index) -> None:
+    """Apply the entries after `index` that the newest snapshot file shows to be committed."""
+    found = storage.recovered
+    if found.snapshot is None or index >= found.snapshot.index:
+        return
+    applier = Applier(application, StoredLog(storage), StateDigests("", index, interval_entries=0), index, Membership())
+    applier.add(index + 1, found.snapshot.index)
+    while applier:
+        for _ in applier.apply_some():
+            raise AssertionError("no caller waits during a start")
+        is_due = not applier or application.needs_checkpoint()
+        if is_due and (term := _term_at(found, applier.applied_index)) is not None:
+            application.checkpoint_now(applier.applied_index, term)
+
+
+def _without_peers(cause: str, found: Recovered, files: StateDirectory | None) -> str:
+    remedy = (
+        "restore a backup with `replog restore`"
+        if files is not None
+        else "start it as before, run `replog snapshot take`, and stop it before the next write"
+    )
+    return f"{cause}, the log before index {found.first_index} is compacted, and there is no other member; {remedy}"
