@@ -1,0 +1,235 @@
+"""`SQLiteStateMachine`: runs all SQL in one thread, in log order, so the event loop stays free."""
+
+from __future__ import annotations
+
+import math
+import time as clock
+from abc import abstractmethod
+from collections.abc import Callable, Generator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from functools import partial
+from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
+
+from replog.errors import LocalFailure, QueryFailed
+from replog.sqlite.database import Database
+from replog.sqlite.files import Copy, DatabaseFile
+from replog.statemachine import BuiltInStateMachine, Checkpoint, DiskStateMachine
+from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
+
+_T = TypeVar("_T")
+_Results = list[bytes | CommandError]
+_WAIT_SECONDS: Final = 0.001
+"""How long the event loop waits for the thread before it turns to other work."""
+_UNFLUSHED_BYTES_MAX: Final = 32 << 20
+
+
+class _Batch(NamedTuple):
+    """Commands that the thread has been given, and whose results the node has not taken yet."""
+
+    entries: list[Entry]
+    results: Future[_Results]
+
+
+class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
+    """Base class of a state machine whose state is a SQLite database.
+
+    Set `schema`, and implement `execute` and `read`. They run in the state machine's own thread,
+    one at a time, and must keep all state in the database. Transactions, checkpoints, snapshots and
+    disk errors are handled here.
+    """
+
+    schema: ClassVar[str] = ""
+    """SQL that initializes an empty database. Change an existing one with commands."""
+    query_seconds_max: ClassVar[float] = 10.0
+    """A query that runs longer fails, because commands wait for it."""
+
+    _thread: ThreadPoolExecutor | None = None
+    _batch: _Batch | None = None
+    _failure: LocalFailure | None = None
+
+    @abstractmethod
+    def execute(self, db: Database, entry: Entry) -> bytes:
+        """Apply the command `entry.payload`, and return its result.
+
+        An exception rolls back this command alone, and becomes its result. It may be called again
+        for a command whose first call was rolled back.
+        """
+
+    def read(self, db: Database, request: bytes) -> bytes:
+        """Answer a query. `db` is read-only."""
+        raise NotImplementedError(f"{type(self).__name__} does not override SQLiteStateMachine.read")
+
+    # -- the thread --
+
+    def _submit(self, work: Callable[[], _T]) -> Future[_T]:
+        if self._thread is None:
+            raise LocalFailure(f"{type(self).__name__} is not open; outside a node, call open(directory) first")
+        self._last: Future[Any] = self._thread.submit(self._guarded, work)
+        return self._last
+
+    def _guarded(self, work: Callable[[], _T]) -> _T:
+        """Nothing may follow a local failure, which may have ended the open transaction."""
+        if self._failure is not None:
+            raise self._failure
+        try:
+            return work()
+        except LocalFailure as error:
+            self._failure = error
+            raise
+
+    def _submit_at_applied(self, work: Callable[[], _T]) -> Future[_T]:
+        """Run `work` on the state that the node has applied, without the batch in flight."""
+        if self._batch is None:
+            return self._submit(work)
+        self._submit(self._file.undo_batch)
+        future = self._submit(work)
+        self._begin(self._batch.entries)
+        return future
+
+    def _is_cancelled(self) -> bool:
+        return self._failure is not None or clock.monotonic() > self._deadline
+
+    # -- commands --
+
+    @property
+    def _can_pause(self) -> bool:
+        return True
+
+    def apply(self, entry: Entry) -> bytes:
+        """Apply one command through `execute`, and wait for it."""
+        (result,) = self.apply_batch(entry.index, entry.term, entry.time, [entry.payload])
+        if isinstance(result, CommandError):
+            assert result.cause is not None
+            raise result.cause
+        return result
+
+    def apply_batch(self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]) -> _Results:
+        """Apply the commands through `execute`, and wait for them."""
+        return self._apply_some(first_index, term, time, payloads, lambda: False)
+
+    def _apply_some(
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
+    ) -> _Results:
+        batch = self._batch
+        if batch is not None and (batch.entries[0].index != first_index or len(batch.entries) > len(payloads)):
+            self._submit(self._file.undo_batch)
+            batch = None
+        if batch is None:
+            numbered = enumerate(payloads, first_index)
+            batch = self._begin([Entry(index, term, EntryKind.COMMAND, payload, time) for index, payload in numbered])
+        while not wait([batch.results], _WAIT_SECONDS).done:
+            if is_over():
+                return []
+        self._batch, self._is_committed = None, False
+        return batch.results.result()
+
+    def _begin(self, entries: list[Entry]) -> _Batch:
+        self._batch = _Batch(entries, self._submit(partial(self._execute_all, entries)))
+        return self._batch
+
+    def _execute_all(self, entries: Sequence[Entry]) -> _Results:
+        self._file.begin_batch()
+        results: _Results = []
+        for entry in entries:
+            try:
+                results.append(self._file.command(partial(self._execute, entry)))
+            except LocalFailure:
+                raise
+            except BaseException as error:  # noqa: BLE001 - any exception is the command's result
+                results.append(CommandError.of(error))
+        return results
+
+    def _execute(self, entry: Entry, db: Database) -> bytes:
+        return _as_bytes("execute", self.execute(db, entry))
+
+    # -- queries --
+
+    def query(self, request: bytes) -> bytes:
+        """Answer a query through `read`, and wait for it."""
+        return self._submit_at_applied(partial(self._read, request)).result()
+
+    def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
+        """They may see the batch in flight, which is committed in the log."""
+        if not self._may_use_threads:
+            return self.query_batch(requests)
+        is_idle = self._last.done()
+        futures = [self._submit(partial(self._read, request)) for request in requests]
+        if is_idle:
+            wait(futures[-1:], _WAIT_SECONDS)
+        return [(each.exception() or each.result()) if each.done() else _awaiting(each) for each in futures]
+
+    def _read(self, request: bytes) -> bytes:
+        self._deadline = clock.monotonic() + self.query_seconds_max
+        try:
+            return self._file.call("query", lambda db: _as_bytes("read", self.read(db, request)))
+        except LocalFailure:
+            raise
+        except BaseException as error:
+            if clock.monotonic() > self._deadline:
+                text = f"the query ran longer than {self.query_seconds_max} s (query_seconds_max)"
+                raise QueryFailed("TimeoutError", text) from error
+            if isinstance(error, StopIteration) or not isinstance(error, Exception):
+                raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
+            raise
+        finally:
+            self._deadline = math.inf
+
+    # -- files --
+
+    def open(self, directory: str) -> bytes | None:
+        """Open or create the database in `directory`."""
+        self._thread = ThreadPoolExecutor(1, "replog-sqlite")
+        self._batch = self._failure = None
+        self._deadline, self._is_committed = math.inf, False
+        self._file = DatabaseFile(directory, self.schema, self._is_cancelled)
+        return self._submit(self._file.open).result()
+
+    def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
+        """Commit the transaction that holds the commands since the last checkpoint."""
+        self._is_committed = True
+        return self._submit_at_applied(lambda: self._file.commit(checkpoint.encode())).result
+
+    def needs_checkpoint(self) -> bool:
+        """Whether SQLite's own write-ahead log has grown by 32 MiB."""
+        if self._failure is not None:
+            raise self._failure
+        return self._file.unflushed_bytes() > _UNFLUSHED_BYTES_MAX
+
+    def snapshot(self) -> SnapshotWriter:
+        """A verified copy of the database file."""
+        return _Pinned(self._submit_at_applied(partial(self._file.pin, is_committed=self._is_committed)))
+
+    def restore(self, source: BinaryIO) -> None:
+        """Replace the database file."""
+        wait([self._last])
+        self._batch = self._failure = None
+        self._is_committed = False
+        self._submit(partial(self._file.replace, source)).result()
+
+    def close(self) -> None:
+        """Close the database, interrupting a long statement. Uncommitted changes are dropped."""
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            # An interrupted command must not be committed by a checkpoint that is still queued.
+            self._failure = self._failure or LocalFailure(f"{self._file.path}: the database is closed")
+            thread.submit(self._file.close)
+            thread.shutdown()
+
+
+class _Pinned:
+    def __init__(self, copy: Future[Copy]) -> None:
+        self._copy = copy
+
+    def write(self, sink: BinaryIO) -> None:
+        self._copy.result().write(sink)
+
+
+def _awaiting(future: Future[bytes]) -> Generator[object, None, bytes]:
+    yield future
+    return future.result()
+
+
+def _as_bytes(method: str, result: object) -> bytes:
+    if not isinstance(result, bytes | bytearray | memoryview):
+        raise TypeError(f"{method} returned {type(result).__name__}; it must return bytes")
+    return bytes(result)
