@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Mapping
+from enum import Enum
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from types import UnionType
+from typing import Any, Final, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -91,6 +93,8 @@ def fields_of(hint: Any) -> list[Field]:
     if is_model(cls):
         cls.model_rebuild()  # resolves forward references, unless that has been done
         own = [Field(name, each.annotation, each.is_required(), name) for name, each in cls.model_fields.items()]
+        if cls.model_config.get("use_enum_values"):
+            own = [field._replace(hint=_with_enum_values(field.hint)) for field in own]
         hidden = {UNSET_KEY: list[str], EXTRA_KEY: dict[str, Any], PRIVATE_KEY: dict[str, Any]}
         return own + [Field(name, each, False, name) for name, each in hidden.items()]
     hints = get_type_hints(cls, include_extras=True)
@@ -103,6 +107,17 @@ def fields_of(hint: Any) -> list[Field]:
         hints = {**{each.name: each.type for each in getattr(cls, "__attrs_attrs__", ()) if each.type}, **hints}
     variables = class_variables(cls, hint if get_args(hint) else None)
     return [Field(name, substitute(hints.get(name, Any), variables), each, name) for name, each in required.items()]
+
+
+def _with_enum_values(hint: Any) -> Any:
+    """Also allow the values of each enum in `hint`. A default stays a member of the enum."""
+    if isinstance(hint, type) and issubclass(hint, Enum):
+        return Union[hint, Literal[tuple(each.value for each in hint)]]  # noqa: UP007 - built at run time
+    origin = get_origin(hint)
+    if origin not in (Union, UnionType, list, set, frozenset, tuple, dict):
+        return hint
+    generic: Any = Union if origin is UnionType else origin
+    return generic[tuple(map(_with_enum_values, get_args(hint)))]
 
 
 def _is_required_key(cls: Any, name: str, hint: Any) -> bool:

@@ -9,10 +9,11 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, tzinfo
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Generic, Literal
 from zoneinfo import ZoneInfo
 
 import msgspec
+import pydantic
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -22,7 +23,19 @@ from replog.objects import tags
 from replog.objects.scalars import register_type
 from replog.objects.shapes import shape_of, type_of
 from replog.objects.values import Codec, describe
-from tests.unit.objects.value_samples import LEAVES, Access, Box, Cell, Options, Order, annotated, anything, exact
+from tests.unit.objects.value_samples import (
+    LEAVES,
+    Access,
+    Box,
+    Cell,
+    Colour,
+    Options,
+    Order,
+    T,
+    annotated,
+    anything,
+    exact,
+)
 
 
 def check(hint, value):
@@ -168,6 +181,42 @@ def test_record_keys_survive_next_to_tagged_values():
 
 def test_a_generic_class_inside_itself_is_not_taken_for_recursion():
     assert "Same" not in repr(shape_of(Codec("x", Box[Box[Path]]).info))
+
+
+class Cat(pydantic.BaseModel, frozen=True):
+    kind: Literal["cat"] = "cat"
+
+
+class Dog(pydantic.BaseModel):
+    kind: Literal["dog"] = "dog"
+
+
+class Page(pydantic.BaseModel, Generic[T]):
+    items: list[T]
+
+
+class Owner(pydantic.BaseModel, use_enum_values=True):
+    pets: list[Annotated[Cat | Dog, pydantic.Field(discriminator="kind")]] = pydantic.Field(default_factory=list)
+    colour: Colour = Colour.RED
+    others: list[Colour] | None = None
+    age: pydantic.PositiveInt = 1
+    address: pydantic.IPvAnyAddress | None = None
+    page: Page[Path] | None = None
+    note: pydantic.JsonValue = None
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {},
+        {"pets": [{"kind": "dog"}, {"kind": "cat"}], "colour": "blue", "others": ["red"]},
+        {"age": "3", "address": "::1", "page": {"items": ["a"]}, "note": {"a": [1, None]}},
+    ],
+)
+def test_common_pydantic_idioms_arrive_unchanged(given):
+    codec, owner = Codec("x", Owner), Owner(**given)
+
+    assert repr(codec.decode(codec.encode(owner))) == repr(owner)
 
 
 def test_pydantic_validators_do_not_run_again():
