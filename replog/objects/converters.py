@@ -20,7 +20,7 @@ from msgspec import inspect as types
 from replog.objects import records, scalars
 from replog.objects.tags import Pairs, Tagged, write
 
-PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
+PLAIN: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
 ORDERED: Final = (list, tuple, deque)
 UNORDERED: Final = (set, frozenset)
 MAPPINGS: Final = (dict, OrderedDict, Counter, defaultdict)
@@ -196,7 +196,7 @@ class Text(Converter):
     def encode(self, value: Any) -> Any:
         if type(value) not in self._accepted:
             raise self.expected(value)
-        return str(value) if type(value) in self.classes else scalars.tagged(value)
+        return _attempt(scalars.as_text if type(value) in self.classes else scalars.tagged, value)
 
     def decode(self, tree: Any) -> Any:
         if type(tree) is str:
@@ -349,7 +349,7 @@ class Map(Converter):
 
     def fits_one(self, value: Any) -> bool:
         return (
-            type(value) is dict is self.classes[0]
+            self.classes == (type(value),) == (dict,)
             and self._key.fits_each(value)
             and self._value.fits_each(value.values())
         )
@@ -519,7 +519,7 @@ class Alternatives(Converter):
         bare = [each for each in members if each not in self._labels]
         self._by_class = {cls: each for each in bare for cls in each.classes}
         self.unchecked = frozenset[type]().union(*(each.unchecked for each in bare))
-        self.encodings = frozenset([list] * is_labelled).union(*(each.encodings for each in bare))
+        self.encodings = frozenset[object]([list] * is_labelled).union(*(each.encodings for each in bare))
         self.info = types.UnionType(tuple(map(self._info_of, members)))
 
     def _info_of(self, member: Converter) -> types.Type:

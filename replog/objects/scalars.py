@@ -54,12 +54,20 @@ def tagged(value: Any) -> Tagged:
     """Tag a value whose type is in `BY_CLASS`. Raises `ValueError` for an unsupported time zone."""
     scalar = BY_CLASS[type(value)]
     if scalar.cls not in CLOCK_TYPES:
-        return Tagged(scalar.name, str(value) if scalar.is_text else value)
+        return Tagged(scalar.name, as_text(value) if scalar.is_text else value)
     offset = value.utcoffset()
     rounded = None if offset is None else timezone(int(offset / _MINUTE) * _MINUTE)  # RFC 3339 has no seconds
     if rounded is not None and getattr(value, "year", None) in (MINYEAR, MAXYEAR):
         rounded = UTC  # the time in UTC may be out of range
     return Tagged(scalar.name, value.replace(tzinfo=rounded).isoformat(), value.fold, _zone_details(value.tzinfo))
+
+
+def as_text(value: Any) -> str:
+    """Raises `ValueError` for a malformed Windows path, whose text parses as another path."""
+    text = str(value)
+    if type(value) is PureWindowsPath and PureWindowsPath(text) != value:
+        raise ValueError(f"{value!r:.80} would arrive as {PureWindowsPath(text)!r:.80}")
+    return text
 
 
 def from_tag(tag: Tagged) -> Any:

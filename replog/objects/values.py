@@ -292,6 +292,8 @@ def _unwrap(hint: Any) -> tuple[Any, list[msgspec.Meta]]:
             hint = hint.__bound__ or Any
         elif isinstance(hint, typing.NewType):
             hint = hint.__supertype__
+        elif type(hint).__name__ == "TypeAliasType" and hint.__module__.startswith("pydantic."):
+            hint = Any  # `JsonValue`, which is recursive
         elif type(hint).__name__ == "TypeAliasType":
             hint = hint.__value__
         elif type(origin).__name__ == "TypeAliasType":

@@ -144,7 +144,7 @@ STANDARD = {
     UUID: st.uuids(),
     Decimal: st.decimals(allow_nan=False),
     Path: paths.map(Path),
-    PurePath: paths.map(Path) | paths.map(PurePosixPath) | paths.map(PureWindowsPath),
+    PurePath: paths.map(Path) | paths.map(PurePosixPath) | paths.map(lambda each: PureWindowsPath("C:/a" + each)),
     ipaddress.IPv4Address: st.ip_addresses(v=4) | st.just(ipaddress.IPv4Interface("10.0.0.1/8")),
     ipaddress.IPv6Address: st.ip_addresses(v=6),
     ipaddress.IPv6Network: st.ip_addresses(v=6).map(ipaddress.IPv6Network),
