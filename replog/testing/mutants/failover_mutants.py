@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.testing.mutants import failover_scenarios as scenarios
-from replog.testing.mutants.kills import Scenario
+from replog.testing.mutants.kills import Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
 
 _FAILOVER: Final = "replog.raft.rules.failover"
@@ -24,7 +24,10 @@ FAILOVER: tuple[Mutant, ...] = (
                 "state.lease_ticks_left = 0",
             ),
         ),
-        kills=(Scenario(scenarios.connections_are_reset_during_a_lease, ("S12",)),),
+        kills=(
+            Seed(profile="resets", seed=0, breaks=("S12",)),
+            Scenario(scenarios.connections_are_reset_during_a_lease, ("S12",)),
+        ),
     ),
     Mutant(
         name="waived lease used",

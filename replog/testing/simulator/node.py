@@ -30,6 +30,7 @@ from replog.node.driver.ticker import Ticker
 from replog.node.driver.waiters import fail
 from replog.node.group import Group
 from replog.raft.messages import AppendEntriesReply
+from replog.raft.rules.read_index import lease_is_valid
 from replog.replica.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.effects import Effect, Observe, Persist, RestoreState, TakeSnapshot
@@ -39,13 +40,13 @@ from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.sessions.interrupted import Interrupted
 from replog.storage.interface import Storage, Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
-from replog.testing.properties.ledger import NodeRecord
+from replog.testing.properties.ledger import NodeRecord, PropertyBroken
 from replog.testing.shell.hosts import HOST, Host
 from replog.testing.simulator.clients import SimulatedClients
 from replog.testing.simulator.watched_machine import WatchedMachine
 from replog.testing.simulator.world.clock import SECOND
 from replog.testing.simulator.world.world import World
-from replog.types import CommandError, Index, NodeId, Numbers, Refusal, SnapshotMeta, SnapshotWriter, Time
+from replog.types import CommandError, Index, NodeId, Numbers, Refusal, SnapshotMeta, SnapshotWriter, Term, Time
 
 OpenStorage = Callable[[VirtualDisk, ReplicaConfig], Storage]
 
@@ -314,6 +315,8 @@ class SimulatedNode:
         replies = [message for message in inputs.messages if type(message) is AppendEntriesReply]
         applied_index, record.turn_began_ms = record.applied_index, world.ledger.now_ms()
         try:
+            if self._uses_leases and lease_is_valid(replica.core._s, inputs.now_ticks):
+                self._check_lease(replica.core.term)
             for effect in Replica.turn(replica, inputs):
                 if machine.broken is not None:
                     break
@@ -336,6 +339,22 @@ class SimulatedNode:
             raise
         if self.apply_us and record.applied_index != applied_index:
             self._loop.block(self.apply_us / SECOND)
+
+    @property
+    def _uses_leases(self) -> bool:
+        """Under resets and retimings, unless the clocks drift more than a lease allows."""
+        weather = self.world.weather
+        return (
+            bool(weather.resets or weather.retimings) and weather.drift * 200 <= self.config.cluster.lease_drift_percent
+        )
+
+    def _check_lease(self, term: Term) -> None:
+        """Clients rarely read from a deposed leader in time, so check the lease itself."""
+        for other in self.world.ledger.records.values():
+            if other.is_leader and other.term > term:
+                raise PropertyBroken(
+                    "S12", f"{self.node} has a lease in term {term}, but {other.node} leads a later one"
+                )
 
     def _begin_write(self, replica: Replica, write: Write) -> None:
         world, record = self.world, self.record
@@ -451,8 +470,7 @@ class SimulatedNode:
         and waived, unless the clocks drift more than a lease allows.
         """
         weather, phase = self.world.weather, self.world.clock.now_us // _LEASE_PHASE_US
-        wants_lease = weather.retimings or (weather.resets and phase % 3 == 2)
-        if wants_lease and weather.drift * 200 <= self.config.cluster.lease_drift_percent:
+        if self._uses_leases and (weather.retimings or phase % 3 == 2):
             self._ask(lambda owner, future: owner.inbox.inputs.lease_reads.append(future), waiter, self._release_read)
         else:
             self._ask(Owner.read, waiter, self._release_read)
