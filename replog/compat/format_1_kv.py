@@ -29,7 +29,7 @@ from typing import BinaryIO, Final
 
 from replog.errors import SnapshotDamaged
 from replog.kv.commands import InvalidCommand, Item
-from replog.kv.versions import Version, Versions
+from replog.kv.versions import KeySpace, Version, Versions
 from replog.kv.versions.version import mark_of
 from replog.types import CommandError, Index
 
@@ -46,7 +46,7 @@ _SNAPSHOT_HEAD: Final = Struct("<IQQ")
 _ITEM_HEAD: Final = Struct("<HIQ")
 
 
-def apply_commands(versions: Versions, first_index: Index, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
+def apply_commands(versions: KeySpace, first_index: Index, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
     """Apply consecutive commands, and return the results that they had in format 1."""
     versions.clean(len(payloads))
     results: list[bytes | CommandError] = []
@@ -59,7 +59,7 @@ def apply_commands(versions: Versions, first_index: Index, payloads: Sequence[by
     return results
 
 
-def _apply(versions: Versions, index: Index, payload: bytes) -> bytes:
+def _apply(versions: KeySpace, index: Index, payload: bytes) -> bytes:
     if len(payload) < _COMMAND_HEAD.size:
         raise InvalidCommand(f"command of {len(payload)} bytes; at least {_COMMAND_HEAD.size} are needed")
     kind, key_bytes = _COMMAND_HEAD.unpack_from(payload)
@@ -113,7 +113,7 @@ def _value_if_expected(found: Version | None, payload: bytes, key_end: int) -> b
     return payload[expected_end:] if holds else None
 
 
-def _put(versions: Versions, replaced: Version | None, item: Item) -> None:
+def _put(versions: KeySpace, replaced: Version | None, item: Item) -> None:
     versions.adopt(item)
     if replaced is not None:
         versions.sum -= mark_of(replaced)

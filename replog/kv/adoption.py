@@ -20,7 +20,7 @@ from msgspec import Struct
 from replog.kv.commands import TTL_SECONDS_MAX, Adopt, InvalidCommand, Item, check_key
 from replog.kv.errors import NotACopy
 from replog.kv.leases import Leases
-from replog.kv.versions import Versions
+from replog.kv.versions import KeySpace
 from replog.types import Time
 
 _REVISION_MAX: Final = 2**62
@@ -41,7 +41,7 @@ class Adoption(Struct, frozen=True, array_like=True):
         return bool(self.source) and not self.is_finished and self.revision == revision
 
 
-def adopt(versions: Versions, leases: Leases, known: Adoption, command: Adopt, revision: int, now: Time) -> Adoption:
+def adopt(versions: KeySpace, leases: Leases, known: Adoption, command: Adopt, revision: int, now: Time) -> Adoption:
     """Apply `command` to a store at `revision`.
 
     Raises `InvalidCommand` or `NotACopy`, leaving the state unchanged.
@@ -70,7 +70,7 @@ def adopt(versions: Versions, leases: Leases, known: Adoption, command: Adopt, r
     return Adoption(source, command.revision, is_finished=not command.source)
 
 
-def _match_leases(versions: Versions, leases: Leases, at_source: dict[int, int], now: Time) -> None:
+def _match_leases(versions: KeySpace, leases: Leases, at_source: dict[int, int], now: Time) -> None:
     """Reconcile leases with the source's. Watches do not report ended or regranted leases."""
     for number, lease in list(leases.by_id.items()):
         if number not in at_source:
@@ -82,7 +82,7 @@ def _match_leases(versions: Versions, leases: Leases, at_source: dict[int, int],
             leases.by_id[number].keys = keys
 
 
-def _check(versions: Versions, leases: Leases, command: Adopt, revision: int) -> None:
+def _check(versions: KeySpace, leases: Leases, command: Adopt, revision: int) -> None:
     if not revision <= command.revision <= _REVISION_MAX:
         raise NotACopy(f"the store is at revision {revision}, which is newer than {command.revision}")
     given = {lease for lease, _ in command.leases}

@@ -12,13 +12,13 @@ from heapq import merge
 from operator import attrgetter
 
 from replog.kv.commands import TO_THE_END, Delete, Put, encode_put
-from replog.kv.versions import Version, Versions
+from replog.kv.versions import KeySpace, Version
 
 
 class Draft:
     """Relies on `check_operation`: no key is put twice, or after it was deleted."""
 
-    def __init__(self, versions: Versions, revision: int) -> None:
+    def __init__(self, versions: KeySpace, revision: int) -> None:
         """`revision`: the one that the transaction will have."""
         self._versions = versions
         self._revision = revision
@@ -32,7 +32,7 @@ class Draft:
 
     def between(self, key: bytes, end: bytes) -> Iterator[Version]:
         """The live versions of a range, in the order of their keys."""
-        found = self._versions.between(key, end, None)
+        found = self._versions.between(key, end)
         if keys := self.put_between(key, end):
             others = (version for version in found if version.key not in self._made)
             found = iter(merge(others, map(self._made.__getitem__, keys), key=attrgetter("key")))

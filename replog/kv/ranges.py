@@ -15,7 +15,7 @@ from typing import Final
 from replog.kv.commands import Field, Found, Item, Order, Range
 from replog.kv.sorting import STEP_ITEMS, merge_sort
 from replog.kv.steps import finished
-from replog.kv.versions import Version, Versions, count_at, scan
+from replog.kv.versions import KeySpace, Version, count_at, scan
 
 ITEM_BYTES: Final = 32
 """The size charged per item of a result, in addition to its key and value."""
@@ -37,7 +37,7 @@ _Steps = Iterator[list[Version]]
 """Each list is the result of one step, and may be empty."""
 
 
-def find_range(versions: Versions, wanted: Range) -> Found:
+def find_range(versions: KeySpace, wanted: Range) -> Found:
     """Answer `wanted` without pausing. Its revision must have been checked."""
     if wanted.end or wanted.revision or wanted.count_only or _is_filtered(wanted):
         return finished(gathered(read_range(versions, wanted, wanted.revision or NEWEST)))
@@ -54,7 +54,7 @@ def gathered(parts: Iterable[Found]) -> Generator[None, None, Found]:
     return Found(items, part.count, part.more)
 
 
-def read_range(versions: Versions, wanted: Range, revision: int) -> Iterator[Found]:
+def read_range(versions: KeySpace, wanted: Range, revision: int) -> Iterator[Found]:
     """The answer to `wanted` at `revision`, one part for each step.
 
     The items of all parts belong together. Only the last part has the `count`, and `more`.
@@ -91,7 +91,7 @@ def select_from(found: Iterable[Version], wanted: Range, needed: int | None) -> 
     return _sorted(steps, wanted, needed) if is_sorted else steps
 
 
-def select(versions: Versions, wanted: Range, revision: int, needed: int | None) -> _Steps:
+def select(versions: KeySpace, wanted: Range, revision: int, needed: int | None) -> _Steps:
     """What passes the filters of `wanted`, in its order. At least the first `needed`; None: all."""
     if wanted.field != Field.KEY:
         return _sorted(_filtered(scan(versions, wanted.key, wanted.end, revision), wanted), wanted, needed)

@@ -27,7 +27,7 @@ from replog.kv.adoption import Adoption
 from replog.kv.auth import Auth
 from replog.kv.commands import Item
 from replog.kv.leases import Lease, Leases
-from replog.kv.versions import Frozen, History, Version, Versions
+from replog.kv.versions import FrozenVersions, History, KeySpace, Version
 from replog.kv.versions.version import items_of, marks_of
 from replog.types import Index, Time
 
@@ -63,7 +63,7 @@ class Head(Struct, frozen=True, array_like=True):
     leases: list[Lease]
     adoption: Adoption = Adoption()
     kept: int | None = None
-    """As in `Versions`. Without it, watches would end at a node that has restored its state."""
+    """As in `KeySpace`. Without it, watches would end at a node that has restored its state."""
 
 
 _heads = msgspec.msgpack.Decoder(Head)
@@ -85,7 +85,7 @@ class Damage:
 class StoreSnapshot:
     """The store at one log index, written in another thread while the store keeps applying."""
 
-    def __init__(self, head: Head, versions: Frozen, damage: Damage) -> None:
+    def __init__(self, head: Head, versions: FrozenVersions, damage: Damage) -> None:
         self.head = head
         self._versions = versions
         self._damage = damage
@@ -110,7 +110,8 @@ class StoreSnapshot:
             start = 0
             while start < len(versions):
                 end = max(start + 1, bisect_right(ends, ends[start] + _BLOCK_BYTES) - 1)
-                self._check(versions[start:end], marks[start:end])
+                if marks is not None:
+                    self._check(versions[start:end], marks[start:end])
                 yield versions[start:end]
                 start = end
                 sleep(max(_PAUSE_SECONDS_MIN, thread_time() - began))
@@ -149,23 +150,27 @@ def _write_block(sink: BinaryIO, content: Head | list[Item]) -> None:
     sink.write(data)
 
 
-def read_state(source: BinaryIO) -> tuple[Head, Versions, Leases]:
-    """Read a whole snapshot body. Raises `SnapshotDamaged`."""
+def read_state(source: BinaryIO, versions: KeySpace) -> Head:
+    """Read a whole snapshot body into the empty `versions`. Raises `SnapshotDamaged`."""
     magic = source.read(len(_MAGIC))
     if magic == format_1_kv.SNAPSHOT_MAGIC:
-        index, versions = format_1_kv.read_snapshot(source)
-        head = Head(max(1, index), index, versions.sum, index, 0, len(versions), History(), [], Auth(), [])
-        return head, versions, Leases()
+        index, old = format_1_kv.read_snapshot(source)
+        versions.restore(items_of(old.log), old.compacted, old.kept, old.sum)
+        return Head(max(1, index), index, old.sum, index, 0, len(old), History(), [], Auth(), [])
     head = _read_head(magic, source)
-    versions, leases = Versions(), Leases(head.leases)
     versions.restore(read_items(source, head.count), head.compacted, head.kept, head.sum)
-    for version in versions.newest.values():
-        if version.lease:
-            lease = leases.by_id.get(version.lease)
-            if lease is None:
-                raise SnapshotDamaged(f"key {version.key[:64]!r} refers to the missing lease {version.lease}")
-            lease.keys.add(version.key)
-    return head, versions, leases
+    return head
+
+
+def leases_of(head: Head, versions: KeySpace) -> Leases:
+    """The leases of `head` with their keys in `versions`. Raises `SnapshotDamaged`."""
+    leases = Leases(head.leases)
+    for key, number in versions.leased():
+        lease = leases.by_id.get(number)
+        if lease is None:
+            raise SnapshotDamaged(f"key {key[:64]!r} refers to the missing lease {number}")
+        lease.keys.add(key)
+    return leases
 
 
 def check_format(source: BinaryIO) -> None:

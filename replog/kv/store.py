@@ -1,4 +1,4 @@
-"""The key-value state machine. It does no I/O, and its state is a function of the log.
+"""The key-value state machine. Its state is a function of the log.
 
 The store is multi-versioned (MVCC, `replog.kv.versions`), which provides reads at older revisions,
 watches with history and consistent pagination.
@@ -14,6 +14,7 @@ abandoned and the digest is poisoned, so that the other nodes notice.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from struct import Struct
@@ -61,10 +62,10 @@ from replog.kv.commands import (
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
 from replog.kv.ranges import find_range, gathered, read_range
-from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, read_state
+from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, leases_of, read_state
 from replog.kv.steps import finished
 from replog.kv.transactions import Transactions, check_operation, check_rules
-from replog.kv.versions import MARK_MASK, VERSION_BYTES, Cursor, History, Version, Versions, written_to
+from replog.kv.versions import MARK_MASK, VERSION_BYTES, Cursor, History, KeySpace, Version, Versions, written_to
 from replog.kv.watch import WatchHub
 from replog.statemachine import BuiltInStateMachine, CommandError, beyond_loss
 from replog.types import Declined, Entry, Index, Term, Time
@@ -90,10 +91,13 @@ ALARMS_MAX: Final = 1000
 class KeyValueStore(BuiltInStateMachine):
     """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 
+    _gets_max = sys.maxsize
+    """The most gets in one batch of queries."""
+
     def __init__(self) -> None:
         self.cluster_version = VERSION_2
         """Selects the rules of `apply` (`replog.cluster_version`)."""
-        self.versions = Versions()
+        self.versions: KeySpace = Versions()
         self.leases = Leases()
         self.revision = 1
         """The current revision. It increases by one with each command that changes a key."""
@@ -173,8 +177,8 @@ class KeyValueStore(BuiltInStateMachine):
         self._paused = None
         if steps is None:
             versions.clean(len(payloads))
-        log = versions.log
-        before, size_bytes, first_revision = len(log), versions.size_bytes, self.revision
+        before = versions.appended if self.cluster_version < VERSION_3 else 0
+        size_bytes, first_revision = versions.size_bytes, self.revision
         self._copied_bytes = 0
         results: list[bytes | Exception] = []
         are_bytes = True
@@ -201,7 +205,7 @@ class KeyValueStore(BuiltInStateMachine):
         if self.cluster_version >= VERSION_3:  # commands that store nothing do not count as history
             self.history.written_bytes += versions.size_bytes - size_bytes
         else:
-            grown_bytes = sum(map(len, islice(payloads, len(results)))) + VERSION_BYTES * (len(log) - before)
+            grown_bytes = sum(map(len, islice(payloads, len(results)))) + VERSION_BYTES * (versions.appended - before)
             self.history.written_bytes += grown_bytes + self._copied_bytes
         if self.revision != first_revision:
             self.on_written()
@@ -209,8 +213,8 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _put_plainly(self, payloads: Sequence[bytes]) -> Iterable[bytes]:
         """Apply the leading plain puts. This is the hot path, so they are decoded inline."""
-        versions, revision = self.versions, self.revision
-        newest, log = versions.newest, versions.log
+        versions: Versions = self.versions  # type: ignore[assignment]  # another engine overrides this
+        newest, log, revision = versions.newest, versions.log, self.revision
         revisions: list[int] = []
         for payload in payloads:
             try:
@@ -327,9 +331,10 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _expire_leases(self) -> None:
         """From version 3 on, leases that expire together are spread over consecutive entries."""
-        log, before = self.versions.log, len(self.versions.log)
+        versions, before = self.versions, self.versions.appended
         for count, lease in enumerate(self.leases.ended(self.time)):
-            if self.cluster_version >= VERSION_3 and (count == _EXPIRED_MAX or len(log) - before > _EXPIRED_KEYS_MAX):
+            is_enough = count == _EXPIRED_MAX or versions.appended - before > _EXPIRED_KEYS_MAX
+            if is_enough and self.cluster_version >= VERSION_3:
                 return
             self.revision = finished(self._transactions.revoke(lease, self.revision))
 
@@ -414,7 +419,7 @@ class KeyValueStore(BuiltInStateMachine):
         must exhaust or close it.
         """
 
-        def guarded(versions: Versions) -> Generator[_T, None, None]:
+        def guarded(versions: KeySpace) -> Generator[_T, None, None]:
             with versions.pinned(max(0, revision)):
                 yield nothing
                 while True:
@@ -525,6 +530,7 @@ class KeyValueStore(BuiltInStateMachine):
 
     def queries_at_once(self, requests: Sequence[bytes]) -> int:
         """Batch the leading gets. A range may scan all keys, so it runs alone."""
+        requests = requests[: self._gets_max]
         for count, request in enumerate(requests):
             if request[:1] != _GET:
                 return count or 1
@@ -538,13 +544,16 @@ class KeyValueStore(BuiltInStateMachine):
     def snapshot(self) -> StoreSnapshot:
         """Freeze the state. The cost depends on the number of leases, not of keys."""
         frozen = self.versions.freeze()
-        head = Head(
+        return StoreSnapshot(self._head(len(frozen)), frozen, self._damage)
+
+    def _head(self, count: int) -> Head:
+        return Head(
             self.revision,
             self.versions.compacted,
             self.versions.sum,
             self.applied_index,
             self.time,
-            len(frozen),
+            count,
             self.history.copy(),
             sorted(self.alarms),
             self.auth.copy(),
@@ -552,7 +561,6 @@ class KeyValueStore(BuiltInStateMachine):
             self.adoption,
             self.versions.kept,
         )
-        return StoreSnapshot(head, frozen, self._damage)
 
     def check_snapshot(self, source: BinaryIO) -> None:
         check_format(source)
@@ -571,11 +579,15 @@ class KeyValueStore(BuiltInStateMachine):
 
         Raises `SnapshotDamaged` and keeps the old state if `source` is not a valid snapshot body.
         """
-        head, versions, leases = read_state(source)
-        former = self.versions
+        versions = Versions()
+        head = read_state(source, versions)
+        self._install(head, versions, Transactions)
+
+    def _install(self, head: Head, versions: KeySpace, transactions: type[Transactions]) -> None:
+        former, leases = self.versions, leases_of(head, versions)
         with self.changing:
             self.versions, self.leases = versions, leases
-            self._transactions = Transactions(versions, leases)
+            self._transactions = transactions(versions, leases)
             self.revision, self.applied_index, self.time = head.revision, head.applied_index, head.time
             self.history, self.alarms = head.history, frozenset(head.alarms)
             self.auth, self.adoption = head.auth, head.adoption

@@ -56,8 +56,7 @@ from replog.kv.errors import (
 from replog.kv.leases import Leases
 from replog.kv.ranges import ITEM_BYTES, fitting, limit_of, select, select_from
 from replog.kv.sorting import draining
-from replog.kv.versions import LARGE_MIN, MARK_MASK, Version, Versions, count_at, count_past, scan
-from replog.kv.versions.order import Split
+from replog.kv.versions import LARGE_MIN, MARK_MASK, KeySpace, Version, count_at, count_past, scan
 from replog.wal.format.checksum import crc32
 
 _T = TypeVar("_T")
@@ -191,13 +190,18 @@ def _check_apart(puts: list[tuple[bytes, int]], deletes: list[tuple[_Interval, i
 # -- With the state ------------------------------------------------------------------------------
 
 
-def copied_bytes_max(versions: Versions, command: Command) -> int:
+def copied_bytes_max(versions: KeySpace, command: Command) -> int:
     """The most bytes that `command` would now copy for puts that keep a value, in any branch."""
     if type(command) is Transaction:
         branches = command.success, command.failure
         return max(sum(copied_bytes_max(versions, each) for each in branch) for branch in branches)
     found = versions.live(command.key) if type(command) is Put and command.value is None else None
     return found.size_bytes if found is not None else 0
+
+
+def has_single_mark(delete: Delete, count: int) -> bool:
+    """A rule of the digest: only a large deletion that returns no items has a single mark."""
+    return count >= LARGE_MIN and bool(delete.end) and not delete.previous
 
 
 _Steps = Generator[None, None, _T]
@@ -233,16 +237,18 @@ def _array_header(count: int) -> bytes:
     return b"\xdc" + count.to_bytes(2) if count < 2**16 else b"\xdd" + count.to_bytes(4)
 
 
-class _Plan:
+class Plan:
     """What an operation will do and return. Its generators change nothing but the plan."""
 
-    def __init__(self, versions: Versions, leases: Leases, newest: int, *, encodes: bool) -> None:
+    def __init__(self, versions: KeySpace, leases: Leases, newest: int, *, encodes: bool) -> None:
         """`newest`: the store's revision before the operation."""
         self.branches: deque[bool] = deque()
         self.found: deque[tuple[list[Item], int | None, bool]] = deque()
         """For each range, the fields of `Found`. A count that earlier writes affect is None."""
         self.deleted: deque[tuple[list[Item], int | None]] = deque()
         """For each deletion: the items that it returns, and the sum of its marks if needed."""
+        self.writes = 0
+        """An upper bound for the number of keys that are put or deleted."""
         self._versions = versions
         self._leases = leases
         self._newest = newest
@@ -251,6 +257,8 @@ class _Plan:
         self._room_bytes = ANSWER_BYTES_MAX
         self._looked_at = 0
         """The number of keys in the ranges so far."""
+        self._last_count = 0
+        """The number of keys in the last range."""
         self._uncounted: _Steps[int] | None = None
         """The lazy count of the first range, which matters only if there is a second."""
 
@@ -267,6 +275,7 @@ class _Plan:
                     yield from self._add_deleted(operation)
                 else:
                     self.deleted.append(([], None))
+                self.writes += self._last_count if operation.end else 1
                 self._draft.writes.append(operation)
             case Put():
                 if operation.lease:
@@ -275,7 +284,8 @@ class _Plan:
                 if is_partial and self._versions.live(operation.key) is None:
                     raise KeyUnknown(operation.key)
                 if operation.previous:
-                    self._measure(self._versions.between(operation.key, b"", None))
+                    self._measure(self._versions.between(operation.key, b""))
+                self.writes += 1
                 self._draft.writes.append(operation)
             case Transaction():
                 holds = True
@@ -350,6 +360,7 @@ class _Plan:
         if (end or count) and self._looked_at and self._looked_at + count > KEYS_LOOKED_AT_MAX:
             raise TooManyKeys(KEYS_LOOKED_AT_MAX)
         self._looked_at += count
+        self._last_count = count
 
     def _measure(self, versions: Iterable[Version], *, keys_only: bool = False) -> None:
         """Charge `versions` to the result's size limit. Raises `AnswerTooLarge`."""
@@ -374,7 +385,7 @@ class _Plan:
         return not is_empty or (not isinstance(expected, bytes) and holds(0, expected))
 
 
-def _check_revision(versions: Versions, revision: int, newest: int) -> None:
+def _check_revision(versions: KeySpace, revision: int, newest: int) -> None:
     if revision > newest:
         raise RevisionInFuture(revision, newest)
     if 0 < revision < versions.compacted:
@@ -384,13 +395,13 @@ def _check_revision(versions: Versions, revision: int, newest: int) -> None:
 class Transactions:
     """Executes operations on the state of a store."""
 
-    def __init__(self, versions: Versions, leases: Leases) -> None:
+    def __init__(self, versions: KeySpace, leases: Leases) -> None:
         self._versions = versions
         self._leases = leases
         self.copied_bytes = 0
         """The size of the values that the last command rewrote without carrying them."""
-        self._prepared: tuple[int, int, Split | None] | None = None
-        """The cached result of `prepare_revoke`: lease, revision and split."""
+        self._prepared: tuple[int, int, Any] | None = None
+        """The cached result of `prepare_revoke`: lease, revision and what the engine prepared."""
         versions.on_deleted = leases.detach
 
     def check_revision(self, revision: int, newest: int) -> None:
@@ -413,13 +424,13 @@ class Transactions:
 
         Raises a `StoreRefusal`.
         """
-        plan = _Plan(self._versions, self._leases, newest, encodes=encodes)
+        plan = Plan(self._versions, self._leases, newest, encodes=encodes)
         yield from plan.add(operation)
-        before, self.copied_bytes = len(self._versions.log), 0
+        before, self.copied_bytes = self._versions.appended, 0
         result = self._carry_out(operation, newest + 1, plan)
-        return result, newest + (len(self._versions.log) > before)
+        return result, newest + (self._versions.appended > before)
 
-    def _carry_out(self, operation: Operation, revision: int, plan: _Plan) -> Result:
+    def _carry_out(self, operation: Operation, revision: int, plan: Plan) -> Result:
         match operation:
             case Range():
                 items, count, more = plan.found.popleft()
@@ -453,10 +464,9 @@ class Transactions:
         versions, key, end = self._versions, delete.key, delete.end
         count = versions.count(key, end) if end else 0
         if count >= LARGE_MIN or (count >= _DEFERRED_MIN and marks_sum is not None):
-            # A rule of the digest: only a large deletion that returns no items has a single mark.
-            versions.remove_range(revision, key, end, marks_sum if delete.previous or count < LARGE_MIN else None)
+            versions.remove_range(revision, key, end, None if has_single_mark(delete, count) else marks_sum)
             return Deleted(count, previous)
-        found = list(versions.between(key, end, None))
+        found = list(versions.between(key, end))
         versions.remove(revision, found)
         return Deleted(len(found), previous)
 
@@ -468,16 +478,17 @@ class Transactions:
         for some in draining([*keys]) if versions.is_removing_range else ():
             keys.difference_update([key for key in some if versions.live(key) is None])
             yield
-        self._prepared = lease, newest, (yield from versions.split_off(keys)) if len(keys) >= LARGE_MIN else None
+        prepared = yield from versions.prepare_leased(newest + 1, keys, is_large=len(keys) >= LARGE_MIN)
+        self._prepared = lease, newest, prepared
 
     def revoke(self, lease: int, newest: int) -> _Steps[int]:
         """End a lease and its keys. Returns the store's new revision. Raises `LeaseUnknown`."""
         yield from self.prepare_revoke(lease, newest)
         assert self._prepared is not None
-        (_, _, split), self._prepared = self._prepared, None
+        (_, _, prepared), self._prepared = self._prepared, None
         versions, keys = self._versions, self._leases.end(lease)
-        if len(keys) >= LARGE_MIN:
-            versions.remove_leased(newest + 1, lease, keys, split)
+        if prepared is not None or len(keys) >= LARGE_MIN:
+            versions.remove_leased(newest + 1, lease, keys, prepared)
         else:
             versions.remove(newest + 1, [versions.newest[key] for key in sorted(keys)])
         return newest + bool(keys)

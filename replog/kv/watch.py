@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from replog.config import CALLER_BYTES_DEFAULT
 from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
-from replog.kv.versions import Cursor, Removal, Version, Versions, written_to
+from replog.kv.versions import Cursor, KeySpace, Removal, Version, written_between, written_to
 from replog.kv.watchers import ByKey, Watchers
 from replog.net.quotas import RequestQuota, bytes_for
 
@@ -59,7 +59,7 @@ def _nothing() -> None:
 class Watched(Protocol):
     """What the hub needs of `replog.kv.store.KeyValueStore`."""
 
-    versions: Versions
+    versions: KeySpace
     revision: int
     changing: Lock
     on_written: Callable[[], None]
@@ -178,6 +178,9 @@ class WatchHub:
             self.delivered = versions.kept - 1
             return self._hand_on(first, ((group, None) for group in self._watchers.groups()))
         parts = [*versions.news(first, _AT_ONCE)]
+        if not parts:
+            self.delivered = versions.since(first, 1)[0].revision
+            return self._hand_on(first, self._affected_by(versions, self.delivered))
         newest = 0
         for some, removal in parts:
             newest = removal.revision if removal is not None else some[-1].revision if some else newest
@@ -194,6 +197,16 @@ class WatchHub:
                         self._woken.add(watch.queue)
                         watch.queue.add(watch, version)
         return None
+
+    def _affected_by(self, versions: KeySpace, revision: int) -> _News:
+        """Make the watches of a revision that is too large for one round read the history."""
+        steps = written_between(versions, revision, revision)
+        while versions is self.store.versions and revision >= versions.kept:
+            if (some := next(steps, None)) is None:
+                return
+            yield from ((group, None) for group, own in self._watchers.of(some) if own)
+            yield {}, some * versions.read_cost**2  # charges the work of reading them
+        yield from ((group, None) for group in self._watchers.groups())
 
     def _with_removals(self, parts: list[tuple[list[Version], Removal | None]]) -> _News:
         """Find the events of a round with removals. Watches with too many read the history."""

@@ -76,4 +76,4 @@ def copy(name, target):
 
 def items_of(store):
     """In the form of `expected.json`."""
-    return [[each.key.hex(), each.revision, each.value.hex()] for each in store.versions.between(b"\0", b"\0", None)]
+    return [[each.key.hex(), each.revision, each.value.hex()] for each in store.versions.between(b"\0", b"\0")]

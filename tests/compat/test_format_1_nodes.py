@@ -40,7 +40,7 @@ async def caught_up(cluster):
 
 def state_of(store):
     """All that a client or a later command can tell."""
-    items = [version.item for version in store.versions.between(b"\0", b"\0", None)]
+    items = [version.item for version in store.versions.between(b"\0", b"\0")]
     changes = store.find(Changes(b"\0", b"\0", since=store.versions.compacted))
     return items, changes, store.versions.compacted, store.history, store.state_digest()
 

@@ -1,6 +1,6 @@
 """The multi-version (MVCC) key space: every version of every key since the last compaction.
 
-::
+`KeySpace` is the interface of a storage engine. The memory engine, `Versions`, looks like this::
 
     log     a1 b1 a2 c1 b- a3     versions in revision order; b- is a deletion (tombstone)
     newest  a -> a3, b -> b-, c -> c1
@@ -25,11 +25,12 @@ Large deletions (`removal`), history reads (`past`) and range scans (`scans`) ar
 
 from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.history import History
+from replog.kv.versions.keyspace import KEPT_MS, FrozenVersions, KeySpace
 from replog.kv.versions.past import Cursor, all_at, written_to
 from replog.kv.versions.removal import LARGE_MIN, Removal
-from replog.kv.versions.scans import count_at, count_past, scan
+from replog.kv.versions.scans import count_at, count_past, scan, written_between
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
-from replog.kv.versions.versions import KEPT_MS, Versions
+from replog.kv.versions.versions import Versions
 
 __all__ = [
     "KEPT_MS",
@@ -38,7 +39,9 @@ __all__ = [
     "VERSION_BYTES",
     "Cursor",
     "Frozen",
+    "FrozenVersions",
     "History",
+    "KeySpace",
     "Removal",
     "Version",
     "Versions",
@@ -47,5 +50,6 @@ __all__ = [
     "count_past",
     "mark_of",
     "scan",
+    "written_between",
     "written_to",
 ]

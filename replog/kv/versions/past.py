@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from replog.kv.commands import TO_THE_END, is_within
+from replog.kv.versions.keyspace import KeySpace
 from replog.kv.versions.scans import scan
 from replog.kv.versions.version import Version
-from replog.kv.versions.versions import Versions
 
 _AT_ONCE: Final = 2048
 """Versions scanned per part."""
@@ -28,13 +28,13 @@ class Cursor(NamedTuple):
     """Versions of that revision already scanned. Nonzero if the last part ended inside it."""
 
 
-def all_at(versions: Versions, revision: int) -> Iterator[list[Version]]:
+def all_at(versions: KeySpace, revision: int) -> Iterator[list[Version]]:
     """All keys as they were at `revision`, in key order. See `scan`."""
     return scan(versions, b"\0", TO_THE_END, revision)
 
 
 def written_to(
-    versions: Versions, key: bytes, end: bytes, cursor: Cursor, newest: int, bytes_max: int
+    versions: KeySpace, key: bytes, end: bytes, cursor: Cursor, newest: int, bytes_max: int
 ) -> tuple[list[Version], Cursor]:
     """Return the next part and the cursor after it: whole revisions, or a slice of one.
 

@@ -1,7 +1,7 @@
 """Reading and counting a range at a revision, in steps of bounded cost.
 
 The store may be written to between two steps. It may also be compacted, provided that the reader
-has pinned its revision (`Versions.pinned`).
+has pinned its revision (`KeySpace.pinned`).
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections.abc import Generator, Iterator
 from typing import Final
 
 from replog.kv.commands import TO_THE_END, is_within
+from replog.kv.versions.keyspace import Counted, KeySpace
 from replog.kv.versions.version import Version
-from replog.kv.versions.versions import Counted, Versions
 
 _STEP: Final = 1024
 """Keys or writes that one step visits."""
@@ -22,7 +22,7 @@ _REMEMBERED_BYTES_MAX: Final = 8192
 
 
 def scan(
-    versions: Versions, key: bytes, end: bytes, revision: int, *, reverse: bool = False, expected: int = 0
+    versions: KeySpace, key: bytes, end: bytes, revision: int, *, reverse: bool = False, expected: int = 0
 ) -> Iterator[list[Version]]:
     """The versions of a range at `revision`, in key order. Each step yields a list, maybe empty.
 
@@ -31,25 +31,29 @@ def scan(
     if not end:
         yield from _resolve(versions, [key], revision)
         return
-    size = min(expected or _STEP, _STEP)
+    size_max = _STEP // versions.read_cost or 1
+    size = min(expected or size_max, size_max)
     while True:
         if versions.last_written <= revision:
-            keys = versions.live_keys(key, end, size, reverse=reverse)
-            yield [*map(versions.newest.__getitem__, keys)]
+            found = versions.first_live(key, end, size, reverse=reverse)
+            last = found[-1].key if len(found) == size else None
+            yield found
         else:
             keys = versions.known_keys(key, end, size, reverse=reverse)
+            last = keys[-1] if len(keys) == size else None
             yield from _resolve(versions, keys, revision)
         # The second test keeps the key b"\0" from becoming the bound `TO_THE_END`.
-        if len(keys) < size or (reverse and keys[-1] == key):
+        if last is None or (reverse and last == key):
             return
-        key, end = (key, keys[-1]) if reverse else (keys[-1] + b"\0", end)
-        size = min(2 * size, _STEP)
+        key, end = (key, last) if reverse else (last + b"\0", end)
+        size = min(2 * size, size_max)
 
 
-def _resolve(versions: Versions, keys: list[bytes], revision: int) -> Iterator[list[Version]]:
+def _resolve(versions: KeySpace, keys: list[bytes], revision: int) -> Iterator[list[Version]]:
     """Those of `keys` that were live at `revision`. One key may have a million newer versions."""
     found: list[Version] = []
-    newest, removals, hops_left = versions.newest, versions.removals, _HOPS_PER_KEY * _STEP
+    hops_max = _HOPS_PER_KEY * _STEP // versions.read_cost**2 or 1
+    newest, removals, hops_left = versions.newest, versions.removals, hops_max
     for key in keys:
         version = newest.get(key)
         while version is not None and version.revision > revision:
@@ -57,13 +61,13 @@ def _resolve(versions: Versions, keys: list[bytes], revision: int) -> Iterator[l
             hops_left -= 1
             if not hops_left:
                 yield found
-                found, hops_left = [], _HOPS_PER_KEY * _STEP
+                found, hops_left = [], hops_max
         if version is not None and version.version and not (removals and versions.is_removed(version, revision)):
             found.append(version)
     yield found
 
 
-def count_at(versions: Versions, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
+def count_at(versions: KeySpace, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
     """The number of keys that a range had at `revision`.
 
     Only the current number is known without work. An older one is found in the cheapest of three
@@ -94,20 +98,21 @@ def count_at(versions: Versions, key: bytes, end: bytes, revision: int) -> Gener
     return total
 
 
-def count_past(versions: Versions, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
+def count_past(versions: KeySpace, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
     """What a read at `revision` visits: each key, or all of its puts since then.
 
     What was compacted does not count, so this is the same on every node.
     """
-    count, revision, hops_left = 0, max(revision, versions.compacted), _HOPS_PER_KEY * _STEP
-    while keys := versions.known_keys(key, end, _STEP, reverse=False) if end else [key]:
+    size, hops_max = _STEP // versions.read_cost or 1, _HOPS_PER_KEY * _STEP // versions.read_cost**2 or 1
+    count, revision, hops_left = 0, max(revision, versions.compacted), hops_max
+    while keys := versions.known_keys(key, end, size, reverse=False) if end else [key]:
         for each in keys:
             found, puts = versions.newest.get(each), 0
             is_known = bool(end) and found is not None and versions.outlives_compaction(found)
             while found is not None and found.revision > revision:
                 puts, found, hops_left = puts + bool(found.version), found.previous, hops_left - 1
                 if not hops_left:
-                    hops_left = _HOPS_PER_KEY * _STEP
+                    hops_left = hops_max
                     yield
             count += puts or is_known
         if not end:
@@ -118,7 +123,7 @@ def count_past(versions: Versions, key: bytes, end: bytes, revision: int) -> Gen
 
 
 def _enclosing(
-    versions: Versions, key: bytes, end: bytes, revision: int
+    versions: KeySpace, key: bytes, end: bytes, revision: int
 ) -> tuple[Counted | None, tuple[bytes, bytes] | None]:
     """The tightest counted range that extends this one on one side, and the extension, if any."""
     counted = [each for each in versions.counted if each.revision == revision]
@@ -131,7 +136,7 @@ def _enclosing(
     return None, None
 
 
-def _count_scanned(versions: Versions, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
+def _count_scanned(versions: KeySpace, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
     total = 0
     for found in scan(versions, key, end, revision):
         total += len(found)
@@ -139,12 +144,22 @@ def _count_scanned(versions: Versions, key: bytes, end: bytes, revision: int) ->
     return total
 
 
-def _count_undone(versions: Versions, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
-    total, writes = versions.count(key, end), versions.writes_after(revision)
-    for done in range(0, writes, _STEP):
-        for version in versions.since(revision + 1, min(_STEP, writes - done), done):
-            was_live = version.previous is not None and version.previous.version > 0
-            if was_live != (version.version > 0) and is_within(version.key, key, end):
-                total += 1 if was_live else -1
+def _count_undone(versions: KeySpace, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
+    total = versions.count(key, end)
+    for written in written_between(versions, revision + 1, versions.last_written):
+        for version in written:
+            if is_within(version.key, key, end):
+                was_live = version.previous is not None and version.previous.version > 0
+                total += was_live - (version.version > 0)
         yield
     return total
+
+
+def written_between(versions: KeySpace, first: int, last: int) -> Iterator[list[Version]]:
+    """The versions of the revisions from `first` to `last`, in steps."""
+    size, skipped = _STEP // versions.read_cost or 1, 0
+    while written := [each for each in versions.since(first, size, skipped) if each.revision <= last]:
+        revision = written[-1].revision
+        skipped = sum([each.revision == revision for each in written]) + (skipped if revision == first else 0)
+        first = revision
+        yield written

@@ -1,112 +1,67 @@
-"""`Versions`: the MVCC key space. The package docstring explains the design."""
+"""`Versions`: the MVCC key space in memory. The package docstring explains the design."""
 
 from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from collections.abc import Set as AbstractSet
-from contextlib import contextmanager
-from heapq import merge
-from itertools import chain, compress, groupby, islice, repeat
-from operator import attrgetter, is_not, itemgetter
-from typing import Final, NamedTuple
+from itertools import chain, compress, islice, repeat
+from operator import attrgetter, is_not
+from typing import Final
 from weakref import ref
 
 from replog.kv.commands import Item, encode_put
 from replog.kv.versions.freeing import copy_kept, drop_chains, steps, supersede
 from replog.kv.versions.frozen import Frozen
+from replog.kv.versions.keyspace import KeySpace, removal_mark
 from replog.kv.versions.order import KeyOrder, Split
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.uncollected import uncollected
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, versions_of, written_by
-from replog.types import Time
 from replog.wal.format.checksum import crc32
 
 _STEP: Final = 2048
 """Versions visited or copied per step of freeing memory, about 100 us."""
 _FRESH_MAX: Final = 4096
 """The most new keys left unsorted. Sorting a million in one step would take 100 ms."""
-KEPT_MS: Final = 30_000
-"""The grace period after a compaction, for watches that lag or are inside a large deletion."""
-_KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
-"""The grace period ends early once this much more has been written."""
-_COUNTED_MAX: Final = 256
-"""This many clients can page through old revisions without evicting each other's counts."""
 _RESTORED_AT_ONCE: Final = 512
 """Few enough to stay in the CPU cache between the passes over them."""
 _revision_of = attrgetter("revision")
 _key_of = attrgetter("key")
 
 
-def _ignore(_: Iterable[Version]) -> None:
-    return
+class Versions(KeySpace):
+    """The memory engine."""
 
-
-class Counted(NamedTuple):
-    """The number of keys that a range had at a revision, which never changes."""
-
-    revision: int
-    key: bytes
-    end: bytes
-    total: int
-
-
-class Versions:
-    """All versions of all keys.
-
-    Read a key with `live`: `newest` may hold a tombstone, or a version that a pending removal
-    deletes.
-    """
+    newest: dict[bytes, Version]
 
     def __init__(self) -> None:
-        self.newest: dict[bytes, Version] = uncollected({})
+        super().__init__()
+        self.newest = uncollected({})
         self.log: list[Version] = uncollected([])
         """`clean` may replace this list, so do not keep a reference across it."""
-        self.removals: list[Removal] = []
-        """The unfinished large deletions, oldest first."""
         self.fresh: list[bytes] = []
         """Keys created since the key order was last updated."""
         self._ended: list[bytes] = []
         """Keys deleted since then. A key may be in both lists."""
-        self.compacted = 0
-        """The oldest revision that can be read."""
-        self.kept = 0
-        """The oldest revision that a watch can continue from. Invariant: at most `compacted`."""
-        self._leaving = 0
-        self._leaves_at: Time = 0
-        self._leaves_above = 0
-        """The next value of `kept`, and the time or size at which it takes effect."""
-        self.sum = 0
-        """The sum of the marks of all writes ever made."""
-        self.size_bytes = 0
-        """Invariant: `size_of(log)`. Code that appends to the log directly must update it."""
-        self.on_deleted: Callable[[Iterable[Version]], None] = _ignore
-        """Called with the last versions of deleted keys; incrementally for a `Removal`."""
-        self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
-        """A cache for `replog.kv.versions.scans.count_at`."""
-        self._pins = Counter[int]()
-        """The revisions of reads in flight."""
         self._marks = array("I")
         """See `mark_of`. Invariant: one for each version in the log."""
         self._order = KeyOrder()
         """The live keys."""
         self._former = KeyOrder()
         """Keys with a tombstone in `newest`. A recreated key stays until that is compacted."""
-        self._cleaned = 0
-        """Value of `kept` for which memory was freed."""
         self._looked_at = 0
         """The length of the log's prefix in which no version supersedes another."""
         self._frozen: list[ref[Frozen]] = []
         """Snapshots that may still be reading a log."""
-        self._cleaning: Iterator[None] | None = None
-        self.is_replaying = False
-        """New keys are left unsorted until `sort_replayed`, or until their order is needed."""
         self._sorting: Iterator[None] = iter(())
         """The remaining steps that add keys, which were taken from `fresh`, to `_order`."""
 
     # -- writing ----------------------------------------------------------------------------------
+
+    @property
+    def appended(self) -> int:
+        return len(self.log)
 
     def put(self, revision: int, key: bytes, value: bytes, lease: int = 0) -> None:
         self._settle(key)
@@ -122,7 +77,6 @@ class Versions:
         self.mark((crc32(written, revision & MARK_MASK),))
 
     def remove(self, revision: int, found: Sequence[Version]) -> None:
-        """Delete the keys of `found`, which are live."""
         keys = [version.key for version in found]
         deletions = self._delete(revision, keys)
         self._ended += keys
@@ -131,19 +85,21 @@ class Versions:
         self.mark(map(crc32, keys, repeat(revision & MARK_MASK)))
 
     def remove_range(self, revision: int, key: bytes, end: bytes, marks_sum: int | None = None) -> None:
-        """Delete all keys of a non-empty range, deferring the per-key work to a `Removal`.
-
-        With the sum of the deletions' marks, the digest is the same as after `remove`.
-        """
+        """The work per key is deferred to a `Removal`."""
         self._remove_later(revision, (key, end), self._ordered().take(key, end), marks_sum)
 
-    def split_off(self, keys: AbstractSet[bytes]) -> Generator[None, None, Split | None]:
-        """Prepare `remove_leased`; see `KeyOrder.split`."""
-        return self._ordered().split(keys)
+    def prepare_leased(
+        self,
+        revision: int,  # noqa: ARG002 - the tombstones are made later
+        keys: set[bytes],
+        *,
+        is_large: bool,
+    ) -> Generator[None, None, Split | None]:
+        """See `KeyOrder.split`."""
+        return (yield from self._ordered().split(keys)) if is_large else None
 
-    def remove_leased(self, revision: int, lease: int, keys: set[bytes], split: Split | None = None) -> None:
-        """Delete `keys`, the non-empty key set of `lease`. Takes ownership of the set."""
-        self._remove_later(revision, lease, self._ordered().take_these(keys, split), None)
+    def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Split | None = None) -> None:
+        self._remove_later(revision, lease, self._ordered().take_these(keys, prepared), None)
         self.removals[-1].leftover = keys
 
     def _remove_later(
@@ -156,7 +112,7 @@ class Versions:
             self.log += [stands_in] * len(block)
             self._marks.frombytes(bytes(len(block) * self._marks.itemsize))
         self.size_bytes += VERSION_BYTES * count
-        self.sum += crc32(b"%b %b %d" % (first, last, count), revision & MARK_MASK) if marks_sum is None else marks_sum
+        self.sum += removal_mark(revision, first, last, count) if marks_sum is None else marks_sum
 
     def _delete(self, revision: int, keys: Sequence[bytes]) -> list[Version]:
         found = [*map(self.newest.__getitem__, keys)]
@@ -195,7 +151,6 @@ class Versions:
             del self.removals[0]
 
     def adopt(self, item: Item) -> None:
-        """Append a write of another store with its own revision, which is newer than all here."""
         key = item.key
         self._settle(key)
         previous = self.newest.get(key)
@@ -218,75 +173,45 @@ class Versions:
     # -- reading ----------------------------------------------------------------------------------
 
     def live(self, key: bytes) -> Version | None:
-        """The current version of `key`, or None if it is absent."""
         found = self.newest.get(key)
         return None if found is None or not found.version or self._removal_of(found) else found
 
     @property
     def quick_find(self) -> Callable[[bytes], Version | None]:
-        """A faster `live` that may return a tombstone. Valid only until the next command."""
         return self.live if self.removals else self.newest.get
 
     def __len__(self) -> int:
-        """The number of live keys."""
         return len(self._ordered())
-
-    def find(self, key: bytes, revision: int) -> Version | None:
-        """`key` as it was at `revision`."""
-        found = self.newest.get(key)
-        while found is not None and found.revision > revision:
-            found = found.previous
-        if found is None or not found.version:
-            return None
-        return None if self.is_removed(found, revision) else found
-
-    def is_removed(self, version: Version, revision: int) -> bool:
-        """Whether an unfinished removal up to `revision` deletes `version`, the newest by then."""
-        return any(removal.revision <= revision and removal.covers(version) for removal in self.removals)
 
     @property
     def last_written(self) -> int:
-        """A read at this revision, or at a later one that is not compacted, sees the live keys."""
         return self.log[-1].revision if self.log else 0
 
     def writes_after(self, revision: int) -> int:
-        """The number of versions that are newer than `revision`."""
         return len(self.log) - bisect_right(self.log, revision, key=_revision_of)
 
-    def live_keys(self, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[bytes]:
-        """See `KeyOrder.first`."""
-        return self._ordered().first(key, end, limit, reverse=reverse)
+    def first_live(self, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[Version]:
+        return [*map(self.newest.__getitem__, self._ordered().first(key, end, limit, reverse=reverse))]
 
     def known_keys(self, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[bytes]:
-        """As `live_keys`, including the deleted keys that still have history."""
         parts = [keys for order in self.orders() if (keys := order.first(key, end, limit, reverse=reverse))]
         if len(parts) == 1:
             return parts[0]
         return [*dict.fromkeys(sorted(chain(*parts), reverse=reverse))][:limit]
 
     def count_known(self, key: bytes, end: bytes) -> int:
-        """An upper bound for the number of `known_keys` in a range."""
         return sum(order.count(key, end) for order in self.orders())
 
-    def between(self, key: bytes, end: bytes, revision: int | None) -> Iterator[Version]:
-        """The versions of a range, in the order of their keys; None: the newest ones.
-
-        Nothing may be written meanwhile.
-        """
+    def between(self, key: bytes, end: bytes) -> Iterator[Version]:
         if not end:
-            found = self.live(key) if revision is None else self.find(key, revision)
+            found = self.live(key)
             return iter((found,) if found is not None else ())
-        if revision is None:
-            return map(self.newest.__getitem__, self._ordered().between(key, end))
-        return (version for each in self._known(key, end) if (version := self.find(each, revision)) is not None)
+        return map(self.newest.__getitem__, self._ordered().between(key, end))
 
-    def _known(self, key: bytes, end: bytes) -> Iterator[bytes]:
-        """The live and deleted keys of a range. Compacted ones may differ between nodes."""
-        ranges = [order.between(key, end) for order in self.orders() if order.count(key, end)]
-        return map(itemgetter(0), groupby(merge(*ranges))) if len(ranges) > 1 else chain(*ranges)
+    def leased(self) -> Iterable[tuple[bytes, int]]:
+        return ((version.key, version.lease) for version in self.newest.values() if version.lease)
 
     def outlives_compaction(self, newest: Version) -> bool:
-        """Whether its key is live, or was deleted after the last compaction."""
         deletion = self._removal_of(newest) if newest.version else newest
         return deletion is None or deletion.revision > self.compacted
 
@@ -295,19 +220,9 @@ class Versions:
         return [self._ordered(), self._former, *(removal.keys for removal in self.removals)]
 
     def count(self, key: bytes, end: bytes) -> int:
-        """The number of live keys in a range."""
         return self._ordered().count(key, end) if end else int(self.live(key) is not None)
 
-    @property
-    def is_removing_range(self) -> bool:
-        """Whether a pending range removal has keys that are still attached to their leases."""
-        return any(isinstance(removal.whose, tuple) for removal in self.removals)
-
     def since(self, revision: int, limit: int, skipped: int = 0) -> list[Version]:
-        """At most `limit` versions from `revision` on, without the first `skipped` ones.
-
-        `revision` must not be older than `kept`.
-        """
         begin = bisect_left(self.log, revision, key=_revision_of) + skipped
         found = self.log[begin : begin + limit]
         for removal in self._removals_at(begin, begin + limit):
@@ -317,10 +232,6 @@ class Versions:
         return found
 
     def news(self, revision: int, limit: int) -> Iterator[tuple[list[Version], Removal | None]]:
-        """Yield about `limit` versions from `revision` on, in whole revisions.
-
-        Each part but the last is paired with the pending removal that follows it.
-        """
         log = self.log
         begin = bisect_left(log, revision, key=_revision_of)
         end = begin + limit
@@ -332,7 +243,6 @@ class Versions:
         yield log[begin:end], None
 
     def deletion(self, removal: Removal, key: bytes) -> Version:
-        """The tombstone that `removal` leaves for `key`."""
         self._settle(key)
         found: Version | None = self.newest[key]
         while found is not None and found.revision > removal.revision:
@@ -374,56 +284,8 @@ class Versions:
 
     # -- compaction -------------------------------------------------------------------------------
 
-    @contextmanager
-    def pinned(self, revision: int) -> Iterator[None]:
-        """Keep `revision`, which is not compacted yet, in memory for a read that takes many steps.
-
-        This only delays the freeing of memory on this node. It does not affect replicated state.
-        """
-        self._pins[revision] += 1
-        try:
-            yield
-        finally:
-            self._pins[revision] -= 1
-            if not self._pins[revision]:
-                del self._pins[revision]
-
-    def _freeable(self) -> int:
-        """The revision up to which memory may be freed now."""
-        return min([self.kept, *self._pins])
-
-    def forget(self, time: Time, *, at_once: bool) -> None:
-        """Advance `kept` past what was compacted one to two `KEPT_MS` ago, or all if `at_once`.
-
-        Call this periodically while `kept` is below `compacted`.
-        """
-        if self._leaving <= self.kept:
-            self._leaving, self._leaves_at = self.compacted, time + KEPT_MS
-            self._leaves_above = self.size_bytes + _KEPT_BYTES_MAX
-        if at_once or self.size_bytes > self._leaves_above:
-            self.kept = self.compacted
-        elif time >= self._leaves_at:
-            self.kept = self._leaving
-
-    def hurry(self) -> bool:
-        """End the grace period now, to free space. Returns whether memory is still being freed.
-
-        A node may do this on its own, because only its local watches depend on `kept`.
-        """
-        self.kept = self.compacted
-        return self._cleaning is not None or self._cleaned != self.kept
-
-    def goes_on_at(self, time: Time) -> Time | None:
-        """When an idle store next needs `forget` or `clean`; None if no work is pending."""
-        if self.removals or self._cleaning is not None or self._cleaned < self._freeable():
-            return time + 1
-        return max(time + 1, self._leaves_at) if self.kept < self.compacted else None
-
     def clean(self, writes: int) -> None:
-        """Do a share of the deferred work. Call this before a batch of `writes` commands.
-
-        That work is sorting new keys, carrying out removals and freeing compacted versions.
-        """
+        """Sort new keys, carry out removals and free compacted versions."""
         if len(self._ended) + (0 if self.is_replaying else len(self.fresh)) >= _FRESH_MAX:
             self._ordered()
         if self._cleaning is None:
@@ -450,8 +312,7 @@ class Versions:
             removal.place += len(kept) - len(log)
             removal.end += len(kept) - len(log)
         self.log, self._marks = kept, kept_marks
-        self.size_bytes -= dropped_bytes
-        self._leaves_above = min(self._leaves_above, self.size_bytes + _KEPT_BYTES_MAX)
+        self._shrink(dropped_bytes)
         self._cleaned = upto
         # To free half a million versions at once would take a tenth of a second.
         while log and not any((frozen := each()) and frozen.has(log) for each in self._frozen):
@@ -462,16 +323,11 @@ class Versions:
     # -- snapshots --------------------------------------------------------------------------------
 
     def freeze(self) -> Frozen:
-        """Capture the current versions for a snapshot, without copying them."""
         frozen = Frozen(self.log, self._marks, len(self.log), self.removals)
         self._frozen = [each for each in self._frozen if each() is not None] + [ref(frozen)]
         return frozen
 
     def restore(self, items: Iterable[Item], compacted: int, kept: int | None, total: int) -> None:
-        """Fill this empty instance with `items`, a frozen log in its original order.
-
-        `kept` is None if the snapshot lacks it, and `total` is the saved `sum`.
-        """
         newest, log, marks = self.newest, self.log, self._marks
         rest, has_deletions = iter(items), False
         while made := versions_of(islice(rest, _RESTORED_AT_ONCE)):
@@ -498,7 +354,7 @@ class Versions:
         self.sum = total
 
     def let_go(self) -> None:
-        """Free everything in small steps, from any thread. The instance is unusable afterwards."""
+        """Frees everything in small steps."""
         drop_chains(self.newest)
         if not any((frozen := each()) and frozen.has(self.log) for each in self._frozen):
             while self.log:

@@ -43,7 +43,7 @@ from replog.kv.etcd.services import keys as keys_service
 from replog.kv.etcd.services import leases as leases_service
 from replog.kv.etcd.services import maintenance
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import order, past, scans, versions
+from replog.kv.versions import keyspace, order, past, scans, versions
 from replog.objects import Counter, Dict, Queue, Set
 from replog.objects.recipes.barriers import Barriers
 from replog.objects.recipes.locks import Locks
@@ -55,7 +55,7 @@ SCALED_DOWN = (
     (scans, "_HOPS_PER_KEY", 2),
     (past, "_AT_ONCE", 16),
     (versions, "_STEP", 16),
-    (versions, "_COUNTED_MAX", 4),
+    (keyspace, "_COUNTED_MAX", 4),
     (order, "_BLOCK_KEYS", 16),
     (order, "_SORTED_MAX", 16),
     (ranges, "STEP_ITEMS", 16),

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 from replog.kv import transactions, watch
-from replog.kv.versions import order, past, scans, versions
+from replog.kv.versions import keyspace, order, past, scans, versions
 
 
 @contextmanager
@@ -20,7 +20,7 @@ def tiny_steps() -> Iterator[None]:
         (transactions, "LARGE_MIN", 1),
         (order, "_BLOCK_KEYS", 1),
         (versions, "_STEP", 2),
-        (versions, "KEPT_MS", 0),
+        (keyspace, "KEPT_MS", 0),
         (past, "_AT_ONCE", 2),
         (scans, "_STEP", 2),
         (watch, "_AT_ONCE", 3),

@@ -63,8 +63,9 @@ def test_all_keys_of_a_revision_are_read_in_parts(commands: list[bytes], revisio
         store.apply_batch(1, 1, 0, commands)
         parts = [*all_at(store.versions, revision)]
 
-    expected = [*store.versions.between(b"\0", TO_THE_END, revision)]
-    assert [version for part in parts for version in part] == expected
+    newest = {each.key: each for each in store.versions.since(1, 1_000) if each.revision <= revision}
+    expected = [each for _, each in sorted(newest.items()) if each.version]
+    assert [version.item for part in parts for version in part] == [version.item for version in expected]
     assert max(map(len, parts)) <= 2 * len(store.versions.removals) + 4
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from replog.kv.commands import TO_THE_END, Compact, Delete, Put, encode_command, encode_put
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import order, versions
+from replog.kv.versions import all_at, order, versions
 from replog.kv.versions.order import KeyOrder
 
 
@@ -65,7 +65,8 @@ def apply(store, batch):
 def contents(store):
     found = store.versions
     past = max(found.compacted, store.revision - 40)
-    return store.state_digest(), [[each.item for each in found.between(b"", TO_THE_END, at)] for at in (None, past)]
+    parts = (part for at in (store.revision, past) for part in all_at(found, at))
+    return store.state_digest(), [each.item for part in parts for each in part]
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -144,7 +144,7 @@ class Session:
         path, request = self.requests.enqueue()
         prefix = request.name + b"/"
         own = b"%b%x" % (prefix, request.lease)
-        others = [each.key for each in self.store.versions.between(prefix, end_of(prefix), None) if each.key != own]
+        others = [each.key for each in self.store.versions.between(prefix, end_of(prefix)) if each.key != own]
         if self._created(own) and others:
             return  # there would be no sign that the call has reached the servers
 

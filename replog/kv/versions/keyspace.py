@@ -1,0 +1,299 @@
+"""`KeySpace`: the interface of a storage engine, and the compaction schedule that engines share.
+
+`replog.kv.versions.versions.Versions` implements it in memory, and `replog.kv.disk` on disk. Nodes
+with different engines form one cluster, so whatever affects a result or the digest must be equal.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, ClassVar, Final, NamedTuple, Protocol
+
+from replog.kv.commands import Item
+from replog.kv.versions.removal import Removal
+from replog.kv.versions.version import MARK_MASK, Version
+from replog.types import Time
+from replog.wal.format.checksum import crc32
+
+KEPT_MS: Final = 30_000
+"""The grace period after a compaction, for watches that lag or are inside a large deletion."""
+_KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
+"""The grace period ends early once this much more has been written."""
+_COUNTED_MAX: Final = 256
+"""This many clients can page through old revisions without evicting each other's counts."""
+
+
+def _ignore(_: Iterable[Version]) -> None:
+    return
+
+
+class Counted(NamedTuple):
+    """The number of keys that a range had at a revision, which never changes."""
+
+    revision: int
+    key: bytes
+    end: bytes
+    total: int
+
+
+class Newest(Protocol):
+    """The last version of each key, which may be a tombstone."""
+
+    def get(self, key: bytes, /) -> Version | None: ...
+
+    def __getitem__(self, key: bytes, /) -> Version: ...
+
+
+class FrozenVersions(Protocol):
+    """All versions at one moment. They may be read once, in another thread."""
+
+    def __len__(self) -> int: ...
+
+    def blocks(self) -> Iterator[tuple[list[Version], list[int] | None]]:
+        """Some versions at a time, and their marks unless the engine has verified them."""
+        ...
+
+
+def removal_mark(revision: int, first: bytes, last: bytes, count: int) -> int:
+    """The single mark of a large deletion of `count` keys, from `first` to `last`."""
+    mark: int = crc32(b"%b %b %d" % (first, last, count), revision & MARK_MASK)
+    return mark
+
+
+class KeySpace(ABC):
+    """All versions of all keys.
+
+    Read a key with `live`: `newest` may hold a tombstone, or a version that a pending removal
+    deletes.
+    """
+
+    read_cost: ClassVar[int] = 1
+    """Steps of a scan are this many times shorter than in memory."""
+    newest: Newest
+
+    def __init__(self) -> None:
+        self.removals: list[Removal] = []
+        """The unfinished large deletions, oldest first. Only the memory engine defers them."""
+        self.compacted = 0
+        """The oldest revision that can be read."""
+        self.kept = 0
+        """The oldest revision that a watch can continue from. Invariant: at most `compacted`."""
+        self._leaving = 0
+        self._leaves_at: Time = 0
+        self._leaves_above = 0
+        """The next value of `kept`, and the time or size at which it takes effect."""
+        self.sum = 0
+        """The sum of the marks of all writes ever made."""
+        self.size_bytes = 0
+        """Invariant: `size_of` all versions that are not freed yet. It counts against the quota."""
+        self.on_deleted: Callable[[Iterable[Version]], None] = _ignore
+        """Called with the last versions of deleted keys; incrementally for a `Removal`."""
+        self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
+        """A cache for `replog.kv.versions.scans.count_at`."""
+        self._pins = Counter[int]()
+        """The revisions of reads in flight."""
+        self._cleaned = 0
+        """Value of `kept` for which the versions were freed."""
+        self._cleaning: Iterator[None] | None = None
+        self.is_replaying = False
+        """New keys are left unsorted until `sort_replayed`, or until their order is needed."""
+
+    # -- writing ----------------------------------------------------------------------------------
+
+    @property
+    @abstractmethod
+    def appended(self) -> int:
+        """Grows by one with each version. Only differences between two `clean` calls are valid."""
+
+    @abstractmethod
+    def put(self, revision: int, key: bytes, value: bytes, lease: int = 0) -> None:
+        """Append a new version of `key`."""
+
+    @abstractmethod
+    def remove(self, revision: int, found: Sequence[Version]) -> None:
+        """Delete the keys of `found`, which are live."""
+
+    @abstractmethod
+    def remove_range(self, revision: int, key: bytes, end: bytes, marks_sum: int | None = None) -> None:
+        """Delete all keys of a non-empty range.
+
+        With the sum of the deletions' marks, the digest is the same as after `remove`. Without it,
+        the deletion has one `removal_mark`.
+        """
+
+    @abstractmethod
+    def prepare_leased(self, revision: int, keys: set[bytes], *, is_large: bool) -> Generator[None, None, Any]:
+        """Do the slow part of deleting a lease's `keys`, in steps that change nothing.
+
+        Returns the argument for `remove_leased`, or None if there is nothing to prepare. A deletion
+        that `is_large` has one `removal_mark`.
+        """
+
+    @abstractmethod
+    def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Any = None) -> None:
+        """Delete `keys`, the non-empty key set of `lease`. Takes ownership of the set."""
+
+    @abstractmethod
+    def adopt(self, item: Item) -> None:
+        """Append a write of another store with its own revision, which is newer than all here."""
+
+    # -- reading ----------------------------------------------------------------------------------
+
+    @abstractmethod
+    def live(self, key: bytes) -> Version | None:
+        """The current version of `key`, or None if it is absent."""
+
+    @property
+    def quick_find(self) -> Callable[[bytes], Version | None]:
+        """A faster `live` that may return a tombstone. Valid only until the next command."""
+        return self.live
+
+    @abstractmethod
+    def __len__(self) -> int:
+        """The number of live keys."""
+
+    @property
+    @abstractmethod
+    def last_written(self) -> int:
+        """A read at this revision, or at a later one that is not compacted, sees the live keys."""
+
+    @abstractmethod
+    def writes_after(self, revision: int) -> int:
+        """An estimate of the number of versions that are newer than `revision`."""
+
+    @abstractmethod
+    def first_live(self, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[Version]:
+        """The current versions of the first `limit` keys of a range, or the last in reverse."""
+
+    @abstractmethod
+    def known_keys(self, key: bytes, end: bytes, limit: int, *, reverse: bool) -> list[bytes]:
+        """The keys of `first_live`, including the deleted keys that still have history."""
+
+    @abstractmethod
+    def count(self, key: bytes, end: bytes) -> int:
+        """The number of live keys in a range. The cost must not grow with that number."""
+
+    @abstractmethod
+    def count_known(self, key: bytes, end: bytes) -> int:
+        """An upper bound for the number of `known_keys` in a range."""
+
+    @abstractmethod
+    def between(self, key: bytes, end: bytes) -> Iterator[Version]:
+        """The current versions of a range, in key order. Nothing may be written meanwhile."""
+
+    @abstractmethod
+    def since(self, revision: int, limit: int, skipped: int = 0) -> list[Version]:
+        """At most `limit` versions from `revision` on, without the first `skipped` of `revision`.
+
+        `revision` must not be older than `kept`.
+        """
+
+    @abstractmethod
+    def news(self, revision: int, limit: int) -> Iterator[tuple[list[Version], Removal | None]]:
+        """Yield about `limit` versions from `revision` on, in whole revisions.
+
+        Each part but the last is paired with the pending removal that follows it. There is no part
+        if the first revision is too large to load at once.
+        """
+
+    @abstractmethod
+    def leased(self) -> Iterable[tuple[bytes, int]]:
+        """The keys that have a lease, each with its ID. No removal may be pending."""
+
+    def outlives_compaction(self, newest: Version) -> bool:
+        """Whether its key is live, or was deleted after the last compaction."""
+        return bool(newest.version) or newest.revision > self.compacted
+
+    # -- pending removals -------------------------------------------------------------------------
+
+    def is_removed(self, version: Version, revision: int) -> bool:
+        """Whether an unfinished removal up to `revision` deletes `version`, the newest by then."""
+        return any(removal.revision <= revision and removal.covers(version) for removal in self.removals)
+
+    @property
+    def is_removing_range(self) -> bool:
+        """Whether a pending range removal has keys that are still attached to their leases."""
+        return any(isinstance(removal.whose, tuple) for removal in self.removals)
+
+    def deletion(self, removal: Removal, key: bytes) -> Version:
+        """The tombstone that `removal`, one of `removals`, leaves for `key`."""
+        raise NotImplementedError
+
+    # -- compaction -------------------------------------------------------------------------------
+
+    @contextmanager
+    def pinned(self, revision: int) -> Iterator[None]:
+        """Keep `revision`, which is not compacted yet, for a read that takes many steps.
+
+        This only delays the freeing of versions on this node. It does not affect replicated state.
+        """
+        self._pins[revision] += 1
+        try:
+            yield
+        finally:
+            self._pins[revision] -= 1
+            if not self._pins[revision]:
+                del self._pins[revision]
+
+    def _freeable(self) -> int:
+        """The revision up to which versions may be freed now."""
+        return min([self.kept, *self._pins])
+
+    def _shrink(self, dropped_bytes: int) -> None:
+        self.size_bytes -= dropped_bytes
+        self._leaves_above = min(self._leaves_above, self.size_bytes + _KEPT_BYTES_MAX)
+
+    def forget(self, time: Time, *, at_once: bool) -> None:
+        """Advance `kept` past what was compacted one to two `KEPT_MS` ago, or all if `at_once`.
+
+        Call this periodically while `kept` is below `compacted`.
+        """
+        if self._leaving <= self.kept:
+            self._leaving, self._leaves_at = self.compacted, time + KEPT_MS
+            self._leaves_above = self.size_bytes + _KEPT_BYTES_MAX
+        if at_once or self.size_bytes > self._leaves_above:
+            self.kept = self.compacted
+        elif time >= self._leaves_at:
+            self.kept = self._leaving
+
+    def hurry(self) -> bool:
+        """End the grace period now, to free space. Returns whether versions are still being freed.
+
+        A node may do this on its own, because only its local watches depend on `kept`.
+        """
+        self.kept = self.compacted
+        return self._cleaning is not None or self._cleaned != self.kept
+
+    def goes_on_at(self, time: Time) -> Time | None:
+        """When an idle store next needs `forget` or `clean`; None if no work is pending."""
+        if self.removals or self._cleaning is not None or self._cleaned < self._freeable():
+            return time + 1
+        return max(time + 1, self._leaves_at) if self.kept < self.compacted else None
+
+    @abstractmethod
+    def clean(self, writes: int) -> None:
+        """Do a share of the deferred work. Call this before a batch of `writes` commands."""
+
+    def sort_replayed(self) -> Iterator[None]:
+        """The steps of the work that was deferred while `is_replaying`."""
+        return iter(())
+
+    # -- snapshots --------------------------------------------------------------------------------
+
+    @abstractmethod
+    def freeze(self) -> FrozenVersions:
+        """Capture the current versions for a snapshot, without copying them."""
+
+    @abstractmethod
+    def restore(self, items: Iterable[Item], compacted: int, kept: int | None, total: int) -> None:
+        """Fill this empty instance with `items`, a frozen log in its original order.
+
+        `kept` is None if the snapshot lacks it, and `total` is the saved `sum`.
+        """
+
+    @abstractmethod
+    def let_go(self) -> None:
+        """Release all resources, from any thread. The instance is unusable afterwards."""
