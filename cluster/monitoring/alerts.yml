@@ -146,8 +146,8 @@ groups:
           runbook: docs/monitoring.md#replogstatediverged
       - alert: ReplogStateMachineFailing
         expr: |-
-          increase(replog_application_failures_total[1h]) > 0
-          or (replog_application_failures_total > 0 unless replog_application_failures_total offset 1h)
+          increase(replog_application_failures_total{hook!~"apply|query"}[1h]) > 0
+          or (replog_application_failures_total{hook!~"apply|query"} > 0 unless replog_application_failures_total{hook!~"apply|query"} offset 1h)
         labels:
           severity: warning
         annotations:

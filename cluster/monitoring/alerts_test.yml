@@ -287,9 +287,11 @@ tests:
             exp_annotations:
               summary: "n1 has found that the nodes' states differ."
               runbook: docs/monitoring.md#replogstatediverged
-  - name: "StateMachineFailing: the first failure creates the series"
+  - name: "StateMachineFailing: the first failure creates the series; a rejected command does not count"
     interval: 1m
     input_series:
+      - series: replog_application_failures_total{job="replog", instance="n1", hook="apply"}
+        values: 1+1x3
       - series: replog_application_failures_total{job="replog", instance="n1", hook="snapshot"}
         values: _ _ 1 1
     alert_rule_test:

@@ -109,13 +109,18 @@ async def test_every_query_has_data_and_stopping_nodes_fires_the_right_alerts(ma
         for target in panel.get("targets", ())
     ]
     queries += set(re.findall(r"\breplog_\w+", " ".join(rule["expr"] for rule in RULES)))
-    queries.remove("replog_application_failures_total")  # it has no series until a state machine fails
 
     with prometheus(tmp_path, cluster) as query:
 
         def firing():
             found = [each["metric"] for each in query('ALERTS{alertstate="firing"}')]
             return {(labels["alertname"], labels.get("instance")) for labels in found}
+
+        async def expect(*alerts):
+            with suppress(TimeoutError):
+                await eventually(lambda: firing() == {*alerts})
+                return
+            assert firing() == {*alerts}
 
         async def have_data():
             await client.propose(encode_put(b"key", b"value"))
@@ -131,14 +136,14 @@ async def test_every_query_has_data_and_stopping_nodes_fires_the_right_alerts(ma
         assert queries == []
         for rule in RULES:
             query(rule["expr"])
-        await eventually(lambda: not firing())
+        await expect()
 
         await cluster.disconnect()
         first, second, third = cluster.addresses
         cluster.stop("n1")
-        await eventually(lambda: firing() == {("ReplogNodeDown", first)})
+        await expect(("ReplogNodeDown", first))
         cluster.kill("n2")
         down = {("ReplogNodeDown", first), ("ReplogNodeDown", second)}
-        await eventually(lambda: firing() == {*down, ("ReplogNoLeader", third)})
+        await expect(*down, ("ReplogNoLeader", third))
         cluster.start_all()
-        await eventually(lambda: not firing())
+        await expect()

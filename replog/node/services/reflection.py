@@ -38,7 +38,7 @@ class ReflectionService:
         if self._servicer is None:
             # It imports grpcio, which is slow, and which a node does not need otherwise.
             library = await asyncio.to_thread(import_module, "grpc_reflection.v1alpha.reflection")
-            self._servicer = self._servicer or library.ReflectionServicer(*self._catalog())
+            self._servicer = library.ReflectionServicer(*self._catalog())
         while (data := await stream.read()) is not None:
             if len(data) > _REQUEST_BYTES_MAX:
                 raise Refused(streams.INVALID_ARGUMENT, f"a reflection request has at most {_REQUEST_BYTES_MAX} bytes")
