@@ -80,7 +80,7 @@ class ProcessConfig:
     """
     trace_sample_percent: int = 1
     """Share of the requests without a trace context that are traced. Others follow their caller."""
-    poll_us: int = 1_000
+    poll_us: int = 0
     """Busy-poll window in microseconds; 0 disables it.
 
     While unbatched etcd API reads arrive within this interval of each other, the process does not

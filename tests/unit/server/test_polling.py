@@ -39,3 +39,7 @@ async def test_the_loop_stays_awake_only_behind_a_call_that_came_soon(
 def test_no_server_polls_for_longer_than_ten_milliseconds(poll_us: int) -> None:
     with pytest.raises(ConfigError, match=r"poll_us.* 0 to 10000"):
         ProcessConfig(poll_us=poll_us)
+
+
+def test_a_server_polls_only_if_it_is_told_to():
+    assert ProcessConfig().poll_us == 0
