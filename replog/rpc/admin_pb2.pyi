@@ -32,7 +32,7 @@ class HealthReply(_message.Message):
     live: bool
     ready: bool
     reason: str
-    def __init__(self, live: _Optional[bool] = ..., ready: _Optional[bool] = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, live: bool = ..., ready: bool = ..., reason: _Optional[str] = ...) -> None: ...
 
 class MemberChange(_message.Message):
     __slots__ = ("kind", "node", "address", "stays_learner")
@@ -60,7 +60,7 @@ class MemberChange(_message.Message):
     node: str
     address: str
     stays_learner: bool
-    def __init__(self, kind: _Optional[_Union[MemberChange.Kind, str]] = ..., node: _Optional[str] = ..., address: _Optional[str] = ..., stays_learner: _Optional[bool] = ...) -> None: ...
+    def __init__(self, kind: _Optional[_Union[MemberChange.Kind, str]] = ..., node: _Optional[str] = ..., address: _Optional[str] = ..., stays_learner: bool = ...) -> None: ...
 
 class ChangeMembershipRequest(_message.Message):
     __slots__ = ("changes", "force")
@@ -68,7 +68,7 @@ class ChangeMembershipRequest(_message.Message):
     FORCE_FIELD_NUMBER: _ClassVar[int]
     changes: _containers.RepeatedCompositeFieldContainer[MemberChange]
     force: bool
-    def __init__(self, changes: _Optional[_Iterable[_Union[MemberChange, _Mapping]]] = ..., force: _Optional[bool] = ...) -> None: ...
+    def __init__(self, changes: _Optional[_Iterable[_Union[MemberChange, _Mapping]]] = ..., force: bool = ...) -> None: ...
 
 class ReplaceMemberRequest(_message.Message):
     __slots__ = ("outgoing", "incoming", "address", "force")
@@ -80,7 +80,7 @@ class ReplaceMemberRequest(_message.Message):
     incoming: str
     address: str
     force: bool
-    def __init__(self, outgoing: _Optional[str] = ..., incoming: _Optional[str] = ..., address: _Optional[str] = ..., force: _Optional[bool] = ...) -> None: ...
+    def __init__(self, outgoing: _Optional[str] = ..., incoming: _Optional[str] = ..., address: _Optional[str] = ..., force: bool = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
     __slots__ = ("target",)
@@ -100,7 +100,7 @@ class BackupBeginRequest(_message.Message):
     __slots__ = ("fresh",)
     FRESH_FIELD_NUMBER: _ClassVar[int]
     fresh: bool
-    def __init__(self, fresh: _Optional[bool] = ...) -> None: ...
+    def __init__(self, fresh: bool = ...) -> None: ...
 
 class BackupBeginReply(_message.Message):
     __slots__ = ("failure", "message", "id", "manifest")
@@ -134,7 +134,7 @@ class BackupReadReply(_message.Message):
     done: float
     is_loaded: bool
     cpu_seconds: float
-    def __init__(self, failure: _Optional[_Union[_client_pb2.Failure, _Mapping]] = ..., data: _Optional[bytes] = ..., continues: _Optional[bool] = ..., done: _Optional[float] = ..., is_loaded: _Optional[bool] = ..., cpu_seconds: _Optional[float] = ...) -> None: ...
+    def __init__(self, failure: _Optional[_Union[_client_pb2.Failure, _Mapping]] = ..., data: _Optional[bytes] = ..., continues: bool = ..., done: _Optional[float] = ..., is_loaded: bool = ..., cpu_seconds: _Optional[float] = ...) -> None: ...
 
 class BackupEndRequest(_message.Message):
     __slots__ = ("id", "is_complete")
@@ -142,7 +142,7 @@ class BackupEndRequest(_message.Message):
     IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
     id: int
     is_complete: bool
-    def __init__(self, id: _Optional[int] = ..., is_complete: _Optional[bool] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., is_complete: bool = ...) -> None: ...
 
 class AdminReply(_message.Message):
     __slots__ = ("failure", "message", "index")

@@ -58,7 +58,7 @@ class Hello(_message.Message):
     cluster_id: str
     oldest_version: int
     wants_leader: bool
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: _Optional[bool] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: bool = ...) -> None: ...
 
 class Propose(_message.Message):
     __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn")
@@ -78,7 +78,7 @@ class Propose(_message.Message):
     opens: bool
     settled: int
     drawn: int
-    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: _Optional[bool] = ..., hand_on: _Optional[bool] = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: _Optional[bool] = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ...) -> None: ...
+    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ...) -> None: ...
 
 class Query(_message.Message):
     __slots__ = ("requests", "consistency", "staleness_max_ms", "timeout_ms", "wanted_ms", "wants_index", "wait_ms")
@@ -96,7 +96,7 @@ class Query(_message.Message):
     wanted_ms: int
     wants_index: bool
     wait_ms: int
-    def __init__(self, requests: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., staleness_max_ms: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., wanted_ms: _Optional[int] = ..., wants_index: _Optional[bool] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, requests: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., staleness_max_ms: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., wanted_ms: _Optional[int] = ..., wants_index: bool = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class Barrier(_message.Message):
     __slots__ = ("timeout_ms",)
@@ -164,7 +164,7 @@ class Results(_message.Message):
     errors: _containers.RepeatedCompositeFieldContainer[ItemError]
     more: bool
     index: int
-    def __init__(self, results: _Optional[_Iterable[bytes]] = ..., errors: _Optional[_Iterable[_Union[ItemError, _Mapping]]] = ..., more: _Optional[bool] = ..., index: _Optional[int] = ...) -> None: ...
+    def __init__(self, results: _Optional[_Iterable[bytes]] = ..., errors: _Optional[_Iterable[_Union[ItemError, _Mapping]]] = ..., more: bool = ..., index: _Optional[int] = ...) -> None: ...
 
 class Applied(_message.Message):
     __slots__ = ("indexes", "times", "commands", "upto", "epoch")

@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
+from importlib import metadata
 from pathlib import Path
 from typing import Final
 
@@ -69,6 +70,8 @@ def main() -> int:
         "--check", action="store_true", help="change nothing; exit with 1 when the committed code is out of date"
     )
     if not parser.parse_args().check:
+        if f"grpcio-tools=={metadata.version('grpcio-tools')}" != GENERATOR:
+            raise SystemExit(f"run this with {GENERATOR}; a newer one raises the protobuf version that users need")
         protoc(f"--python_out={ROOT}", f"--pyi_out={ROOT}")
         return 0
     committed, fresh = committed_descriptors(), fresh_descriptors()

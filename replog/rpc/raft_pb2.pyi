@@ -48,7 +48,7 @@ class Hello(_message.Message):
     commands: bytes
     cluster_version_max: int
     roster: Roster
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: _Optional[bool] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
 
 class Promises(_message.Message):
     __slots__ = ("run", "run_keys", "term", "last_index")
@@ -98,7 +98,7 @@ class Accepted(_message.Message):
     promises: Promises
     cluster_version_max: int
     roster: Roster
-    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: _Optional[bool] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
 
 class Refused(_message.Message):
     __slots__ = ("field", "found", "expected", "incarnation")
@@ -186,7 +186,7 @@ class AppendEntriesReply(_message.Message):
     hint_term: int
     last_index: int
     wants_commit: bool
-    def __init__(self, match_index: _Optional[int] = ..., rejected_prev_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., last_index: _Optional[int] = ..., wants_commit: _Optional[bool] = ...) -> None: ...
+    def __init__(self, match_index: _Optional[int] = ..., rejected_prev_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., last_index: _Optional[int] = ..., wants_commit: bool = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("committed_index", "round", "confirmed_round", "newest_index", "echo", "waives_lease")
@@ -202,7 +202,7 @@ class Heartbeat(_message.Message):
     newest_index: int
     echo: int
     waives_lease: bool
-    def __init__(self, committed_index: _Optional[int] = ..., round: _Optional[int] = ..., confirmed_round: _Optional[int] = ..., newest_index: _Optional[int] = ..., echo: _Optional[int] = ..., waives_lease: _Optional[bool] = ...) -> None: ...
+    def __init__(self, committed_index: _Optional[int] = ..., round: _Optional[int] = ..., confirmed_round: _Optional[int] = ..., newest_index: _Optional[int] = ..., echo: _Optional[int] = ..., waives_lease: bool = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
     __slots__ = ("round", "clock")
@@ -220,7 +220,7 @@ class Campaign(_message.Message):
     last_index: int
     last_term: int
     transfer: bool
-    def __init__(self, last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., transfer: _Optional[bool] = ...) -> None: ...
+    def __init__(self, last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., transfer: bool = ...) -> None: ...
 
 class Vote(_message.Message):
     __slots__ = ("granted", "conditional")
@@ -228,7 +228,7 @@ class Vote(_message.Message):
     CONDITIONAL_FIELD_NUMBER: _ClassVar[int]
     granted: bool
     conditional: bool
-    def __init__(self, granted: _Optional[bool] = ..., conditional: _Optional[bool] = ...) -> None: ...
+    def __init__(self, granted: bool = ..., conditional: bool = ...) -> None: ...
 
 class SnapshotMeta(_message.Message):
     __slots__ = ("index", "term", "membership", "size_bytes", "cluster_version")
@@ -278,7 +278,7 @@ class SnapshotChunk(_message.Message):
     body_checksum: int
     done: bool
     requested: bool
-    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: _Optional[bool] = ..., requested: _Optional[bool] = ...) -> None: ...
+    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ...) -> None: ...
 
 class SnapshotChunkReply(_message.Message):
     __slots__ = ("snapshot_index", "snapshot_term", "next_offset", "refused")
@@ -372,4 +372,4 @@ class RepairReply(_message.Message):
     is_leader: bool
     is_damaged: bool
     membership: bytes
-    def __init__(self, context: _Optional[int] = ..., first_index: _Optional[int] = ..., frames: _Optional[bytes] = ..., lineage: _Optional[_Iterable[_Union[EntryId, _Mapping]]] = ..., snapshot_index: _Optional[int] = ..., last: _Optional[_Union[EntryId, _Mapping]] = ..., is_leader: _Optional[bool] = ..., is_damaged: _Optional[bool] = ..., membership: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, context: _Optional[int] = ..., first_index: _Optional[int] = ..., frames: _Optional[bytes] = ..., lineage: _Optional[_Iterable[_Union[EntryId, _Mapping]]] = ..., snapshot_index: _Optional[int] = ..., last: _Optional[_Union[EntryId, _Mapping]] = ..., is_leader: bool = ..., is_damaged: bool = ..., membership: _Optional[bytes] = ...) -> None: ...
