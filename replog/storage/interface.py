@@ -13,7 +13,7 @@ from typing import BinaryIO, NamedTuple, Protocol
 from msgspec import Struct
 
 from replog.cluster_version import VERSION_2
-from replog.storage.corruption.steps import Mend
+from replog.storage.mend_steps import Mend
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.repairs import Repair
 from replog.types import (

@@ -23,8 +23,8 @@ from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
 from replog.storage.corruption.mender import Mender
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
-from replog.storage.corruption.steps import RewriteHardState, SetAside
 from replog.storage.interface import FrameCodec, Storage, Write
+from replog.storage.mend_steps import RewriteHardState, SetAside
 from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, SnapshotMeta
@@ -68,6 +68,8 @@ class CorruptionRepair:
         self._quarantine = quarantine
         self._journal = journal
         self._now_ticks = 0
+        self._led_term = -1
+        """The last term that this process has led."""
         self._requests: dict[NodeId, RepairRequest] = {}
         self._replies: list[RepairReply] = []
         self._findings: list[CorruptSnapshot | CorruptHardState] = []
@@ -150,6 +152,8 @@ class CorruptionRepair:
             inputs.messages = [message for message in inputs.messages if type(message) is not AppendEntries]
 
     def tick(self) -> None:
+        if self._core.is_leader:
+            self._led_term = self._core.term
         self.is_due = self.is_due or bool(self.snapshot_wanted) or self.is_active
 
     # -- a turn --
@@ -197,7 +201,7 @@ class CorruptionRepair:
             lineage=lineage,
             snapshot_index=self._snapshots.index,
             last=core.last_entry,
-            is_leader=core.is_leader,
+            is_leader=core.last_entry.term == self._led_term,
             is_damaged=core.lost_index >= request.first_index,
             membership=core.membership,
         )

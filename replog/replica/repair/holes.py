@@ -30,8 +30,8 @@ from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.replica.snapshots.policy import Snapshots
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.corruption.mender import Hole, Mender
-from replog.storage.corruption.steps import DropThrough, Patch
 from replog.storage.interface import Storage, Write
+from replog.storage.mend_steps import DropThrough, Patch
 from replog.storage.repairs import RepairKind, name_entries
 from replog.types import Index
 

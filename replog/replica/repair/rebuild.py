@@ -31,8 +31,8 @@ from replog.replica.repair.donor import Donor
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.storage.corruption.salvage import Salvage
-from replog.storage.corruption.steps import RemoveSalvage
 from replog.storage.interface import Write
+from replog.storage.mend_steps import RemoveSalvage
 from replog.storage.repairs import RepairKind, name_entries
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
 
@@ -76,7 +76,7 @@ class Rebuild:
         self.has_progressed = False
         for reply in replies:
             if reply.is_leader:
-                self._leader_ends.setdefault(reply.term, reply.last)
+                self._leader_ends.setdefault(reply.last.term, reply.last)
         yield from self._remove_superseded()
         if self._salvages:
             # Only the newest: a leader may still count on what that one had acknowledged.

@@ -14,8 +14,8 @@ from replog.replica.messages import SnapshotRequest
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
 from replog.storage.corruption.mender import Mender
-from replog.storage.corruption.steps import PublishReceived
 from replog.storage.interface import Write
+from replog.storage.mend_steps import PublishReceived
 from replog.types import EntryId, Index, NodeId, SnapshotMeta
 
 _ASK_TICKS: Final = 25

@@ -18,7 +18,9 @@ from replog.storage.corruption.blocks import find_blocks, read_range
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.corruption.scrub import Step
-from replog.storage.corruption.steps import (
+from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.hard_state import HardStateFile
+from replog.storage.mend_steps import (
     DropThrough,
     Mend,
     Patch,
@@ -27,8 +29,6 @@ from replog.storage.corruption.steps import (
     RewriteHardState,
     SetAside,
 )
-from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.hard_state import HardStateFile
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
 from replog.types import EntryFrames, Index, SnapshotMeta

@@ -332,3 +332,19 @@ def test_an_unreadable_sector_counts_as_corrupt(monkeypatch):
             assert "Input/output error" in scene.said("n1", "log_corrupt")
 
     run(main())
+
+
+def test_a_deposed_leader_still_bounds_what_its_followers_may_have_lost():
+    async def main():
+        async with scene_with() as scene:
+            _, *followers = await scene.roles()
+            for name, number in zip(followers, (110, 115), strict=True):
+                scene.cluster.kill(name)
+                scene.truncate(name, *scene.find(name, number))
+            await until(lambda: not scene.cluster.leaders())
+
+            await scene.cluster.start(*followers)
+
+            await scene.check_everything_is_served()
+
+    run(main())
