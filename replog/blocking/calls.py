@@ -11,10 +11,12 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import copy_context
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
 from replog.errors import OutcomeUnknown, ReplogError
+from replog.tracing import spans
 
 _R = TypeVar("_R")
 _SLICE_SECONDS: Final = 0.5
@@ -23,10 +25,12 @@ _SLICE_SECONDS: Final = 0.5
 class Call(ABC, Generic[_R]):
     """A coroutine to run for a waiting caller. It always completes, with a result or an error."""
 
-    __slots__ = ("_begin", "is_abandoned", "task")
+    __slots__ = ("_begin", "_context", "is_abandoned", "task")
 
     def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]]) -> None:
         self._begin = begin
+        self._context = copy_context() if spans.active is not None else None
+        """It holds the caller's current span."""
         self.task: asyncio.Task[_R] | None = None
         """Set once the call has started."""
         self.is_abandoned = False
@@ -39,7 +43,7 @@ class Call(ABC, Generic[_R]):
         except Exception as error:  # noqa: BLE001 - an invalid argument, reported to the caller
             self.fail(error)
             return
-        self.task = loop.create_task(coroutine)
+        self.task = loop.create_task(coroutine, context=self._context)
         self.task.add_done_callback(self._done)
 
     def _done(self, task: asyncio.Task[_R]) -> None:

@@ -11,12 +11,12 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from replog import tracing
 from replog.client.retry import final_error
 from replog.errors import DeadlineExceeded, OutcomeUnknown, ReplogError, Unavailable
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import error_of
 from replog.rpc.methods import FOLLOW_VERSION
+from replog.tracing import spans
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
@@ -61,17 +61,17 @@ class Call:
     size_bytes = 0
     due: Due | None = None
     """The call's entry in `Deadlines`."""
-    _trace: tuple[tracing.Tracing, Span] | None = None
+    _trace: tuple[spans.Tracing, Span] | None = None
 
     def __init__(self, *, timeout: float, on_failure: OnFailure) -> None:
         loop = self._loop = asyncio.get_running_loop()
         self.timeout = timeout
         self.deadline = loop.time() + timeout
         self._on_failure = on_failure
-        if tracing.active is not None and self.is_traced:
+        if spans.active is not None and self.is_traced:
             self.open = False  # other callers belong to other traces
-            if (span := tracing.active.client_span(self.what)) is not None:
-                self._trace = tracing.active, span
+            if (span := spans.active.client_span(self.what)) is not None:
+                self._trace = spans.active, span
 
     # -- for the connection -----------------------------------------------------------------------
 

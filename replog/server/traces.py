@@ -8,9 +8,9 @@ from importlib.util import find_spec
 from typing import Final
 from urllib.parse import urlsplit
 
-from replog import tracing
 from replog.errors import ConfigError
 from replog.server.config_file import Configuration
+from replog.tracing import spans
 
 _EXPORT_SECONDS_MAX: Final = 3
 """An unreachable collector delays shutdown by this much."""
@@ -24,7 +24,7 @@ def check_installed(configuration: Configuration) -> None:
     except ImportError:
         is_usable = False
     if not is_usable:
-        raise ConfigError("otlp_endpoint", endpoint, tracing.NEEDS_EXTRA)
+        raise ConfigError("otlp_endpoint", endpoint, spans.NEEDS_EXTRA)
 
 
 @contextmanager
@@ -50,9 +50,9 @@ def exporting_traces(configuration: Configuration) -> Iterator[None]:
     }
     provider = TracerProvider(resource=Resource.create(service), shutdown_on_exit=False)
     provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(url.geturl(), timeout=_EXPORT_SECONDS_MAX)))
-    tracing.enable(provider, sample_percent=process.trace_sample_percent)
+    spans.enable(provider, sample_percent=process.trace_sample_percent)
     try:
         yield
     finally:
-        tracing.disable()
+        spans.disable()
         provider.shutdown()

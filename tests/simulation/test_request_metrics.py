@@ -10,9 +10,10 @@ import pytest
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from opentelemetry.trace import SpanKind, StatusCode
+from opentelemetry.trace import SpanKind, StatusCode, get_current_span
 
 from replog import tracing
+from replog.blocking.calls import SubmittedCall
 from replog.errors import CommandFailed, ConfigError, ReplogError
 from replog.kv import EtcdApi, KeyValueStore
 from replog.kv.commands import encode_get, encode_put
@@ -152,13 +153,32 @@ def test_concurrent_callers_each_get_a_trace_from_the_client_to_apply(spans):
 
     play(scene)
 
-    client = " > replog propose"
-    server = client + " > replog propose (server)"
+    client = " > replog.propose"
+    server = client + " > replog.propose (server)"
     ends = ("", client, server, server + " > apply", server + " > commit")
     assert paths(spans) == [name + end for name in "ab" for end in ends]
     commit, apply, *_ = spans.get_finished_spans()
     assert commit.start_time <= commit.end_time == apply.start_time <= apply.end_time
     assert not any("secret" in span.to_json() for span in spans.get_finished_spans())
+
+
+def test_a_blocking_call_keeps_the_span_of_its_own_thread(spans):
+    """One wake-up of the loop starts the calls of all threads."""
+
+    async def current():
+        return get_current_span().name
+
+    async def main():
+        calls = []
+        for name in "ab":
+            with spans.tracer.start_as_current_span(name):
+                calls.append(SubmittedCall(current))
+        with spans.tracer.start_as_current_span("the thread that woke the loop"):
+            for call in calls:
+                call.start(asyncio.get_running_loop())
+        return [await call.task for call in calls]
+
+    assert asyncio.run(main()) == ["a", "b"]
 
 
 def test_a_trace_follows_an_etcd_put_from_a_follower_to_the_leader(spans):
@@ -169,7 +189,7 @@ def test_a_trace_follows_an_etcd_put_from_a_follower_to_the_leader(spans):
     play(scene)
 
     put = "etcdserverpb.KV/Put (server)"
-    assert {f"{put} > commit", f"{put} > replog propose > replog propose (server) > apply"} <= set(paths(spans))
+    assert {f"{put} > commit", f"{put} > replog.propose > replog.propose (server) > apply"} <= set(paths(spans))
 
 
 def test_a_failed_request_has_its_error_type(spans):

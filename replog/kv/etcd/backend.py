@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
-from replog import tracing
 from replog.errors import Busy, ReplogError, Unavailable
 from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command
 from replog.kv.commands import Answer as StoreAnswer
@@ -41,6 +40,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.identity import Role
 from replog.text.loggers import named_logger
+from replog.tracing import spans
 
 logger = named_logger("replog.etcd")
 
@@ -177,8 +177,8 @@ class Backend:
             raise Refused(*errors.TOO_LARGE)
         began = perf_counter()
         result = await self.node.propose(command, timeout=self.request_seconds_max)
-        if tracing.active is not None and self.node.is_leader:
-            tracing.active.applied(perf_counter() - began, self.node._apply_seconds())
+        if spans.active is not None and self.node.is_leader:
+            spans.active.applied(perf_counter() - began, self.node._apply_seconds())
         return result
 
     async def ask(self, command: Command, *, needs_room: bool = False) -> StoreAnswer:
@@ -287,10 +287,10 @@ class Backend:
         self, method: Method, request: Message, call: Call, seconds: float | None = None
     ) -> Message | Encoded:
         """Serve a unary request, and record it in metrics and traces. Raises only `Refused`."""
-        began, code, tracer, span = perf_counter(), "", tracing.active, None
+        began, code, tracer, span = perf_counter(), "", spans.active, None
         try:
             if tracer is not None:
-                parent = call.metadata.get(tracing.TRACEPARENT, "")
+                parent = call.metadata.get(spans.TRACEPARENT, "")
                 if method.is_sampled or tracer.samples(parent):
                     span = tracer.server_span(f"{method.package}.{method.path}", parent, self.node.config.node_id)
                     with tracer.current(span):

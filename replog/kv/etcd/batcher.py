@@ -20,7 +20,6 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from replog import tracing
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import NEEDS_LEADER, Method
@@ -32,6 +31,7 @@ from replog.node.metrics.requests import OperationCounts
 from replog.replica.effects import Result
 from replog.replica.sessions.interrupted import Interrupted
 from replog.text.loggers import named_logger
+from replog.tracing import spans
 from replog.types import CommandError, Index
 
 logger = named_logger("replog.etcd")
@@ -97,7 +97,7 @@ class RequestBatcher:
 
     def put(self, call: UnaryCall, data: bytes) -> None:
         """The handler of `KV/Put`."""
-        if tracing.active is not None and self._is_traced(tracing.active, self._put_method, call, data):
+        if spans.active is not None and self._is_traced(spans.active, self._put_method, call, data):
             return
         if NEEDS_LEADER in call.head.fields or len(data) >= self._plain_bytes_max:
             self._api.answer(self._put_method, call, data)
@@ -110,9 +110,9 @@ class RequestBatcher:
             else:
                 self._loop.call_soon(self._send_puts)
 
-    def _is_traced(self, tracer: tracing.Tracing, method: Method, call: UnaryCall, data: bytes) -> bool:
+    def _is_traced(self, tracer: spans.Tracing, method: Method, call: UnaryCall, data: bytes) -> bool:
         """Pass a sampled call to the general path, which has spans. Returns whether it did."""
-        if is_sampled := tracer.samples(call.head.fields.get(tracing.TRACEPARENT, "")):
+        if is_sampled := tracer.samples(call.head.fields.get(spans.TRACEPARENT, "")):
             self._api.answer(replace(method, is_sampled=True), call, data)
         return is_sampled
 
@@ -209,7 +209,7 @@ class RequestBatcher:
 
     def range(self, call: UnaryCall, data: bytes) -> None:
         """The handler of `KV/Range`."""
-        if tracing.active is not None and self._is_traced(tracing.active, self._range_method, call, data):
+        if spans.active is not None and self._is_traced(spans.active, self._range_method, call, data):
             return
         key, guard = key_of(data), self._api.guard
         is_early = not guard.knows_rights and guard.is_early_for(call.stream.caller)

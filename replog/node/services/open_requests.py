@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from time import perf_counter
 from typing import TYPE_CHECKING
 
-from replog import tracing
 from replog.node.metrics.requests import OperationCounts, RequestCounts
 from replog.node.services.interfaces import ServedForClients
 from replog.rpc import client_pb2 as pb
+from replog.tracing import spans
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
@@ -23,7 +23,7 @@ class OpenRequests:
         self._counts = counts
         self._open: dict[int, tuple[OperationCounts, float | None, int]] = {}
         """By request id: its operation, when it arrived (None for a long poll), and its size."""
-        self._spans: dict[int, tuple[tracing.Tracing, Span, bool]] = {}
+        self._spans: dict[int, tuple[spans.Tracing, Span, bool]] = {}
         """By request id: its tracer, its span, and whether this node commits it as the leader."""
 
     def begin(self, request: pb.Request, operation: str) -> Span | None:
@@ -37,10 +37,10 @@ class OpenRequests:
         elif operation == "query":
             count = len(request.query.requests)
         self._open[request.id] = self._counts[operation], perf_counter(), count
-        tracer = tracing.active
+        tracer = spans.active
         if tracer is None or not tracer.samples(request.traceparent):
             return None
-        span = tracer.server_span(f"replog {operation}", request.traceparent, self._node.config.node_id, count)
+        span = tracer.server_span(f"replog.{operation}", request.traceparent, self._node.config.node_id, count)
         self._spans[request.id] = tracer, span, operation == "propose" and not request.propose.hand_on
         return span
 

@@ -13,7 +13,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from replog import tracing
 from replog.config import KIB, MIB
 from replog.errors import (
     Busy,
@@ -39,6 +38,7 @@ from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
 from replog.statemachine import BuiltInStateMachine
 from replog.text.loggers import named_logger
+from replog.tracing import spans
 from replog.transport.limits import WireLimits
 
 logger = named_logger("replog.client_service")
@@ -316,10 +316,10 @@ class Session:
                 count = len(request.propose.commands)
                 if count > REQUEST_ITEMS_MAX:
                     raise MalformedMessage(f"propose.commands: found {count}, allowed: at most {REQUEST_ITEMS_MAX}")
-                if span is None or tracing.active is None:
+                if span is None or spans.active is None:
                     self._proposals.begin(request.id, request.propose)
                 else:
-                    with tracing.active.current(span):  # forwarding to the leader continues the trace
+                    with spans.active.current(span):  # forwarding to the leader continues the trace
                         self._proposals.begin(request.id, request.propose)
             case "query":
                 count = _count(request.query.requests, "query.requests")

@@ -62,6 +62,9 @@ class NodeWorld(World, Protocol):
     open_storage: OpenStorage
     check_core: bool
 
+    @property
+    def nodes(self) -> Mapping[NodeId, SimulatedNode]: ...
+
     def application(self, machine: WatchedMachine) -> Application: ...
 
     def send(self, node: SimulatedNode, messages: Sequence[Message]) -> None: ...

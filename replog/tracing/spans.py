@@ -1,9 +1,9 @@
-"""OpenTelemetry spans for requests. They are off until `enable` is called, and need `replog[otel]`.
+"""Creates the spans of requests.
 
 A write through the leader gives this trace::
 
-    replog propose          client   all attempts
-      replog propose        server   one attempt, from its arrival to its response
+    replog.propose          client   all attempts
+      replog.propose        server   one attempt, from its arrival to its response
         commit                       queuing, fsync and replication
         apply                        the state machine's batch that contained it
 
@@ -24,15 +24,13 @@ from replog.errors import ConfigError
 if TYPE_CHECKING:
     from opentelemetry.trace import Span, TracerProvider
 
-__all__ = ["disable", "enable"]
-
 TRACEPARENT: Final = "traceparent"
 """The header of W3C Trace Context."""
 NEEDS_EXTRA: Final = "no tracing without OpenTelemetry: pip install 'replog[otel]'"
 
 
 class Tracing:
-    """Creates the spans. Keys, values and error messages are never recorded."""
+    """Wraps a tracer. Keys, values and error messages are never recorded."""
 
     def __init__(self, provider: TracerProvider | None, sample_percent: float) -> None:
         from opentelemetry import context, trace
@@ -52,7 +50,7 @@ class Tracing:
         """Start a child of the current span, or a new trace if it is sampled."""
         if not self._api.get_current_span().get_span_context().is_valid and not self.samples(""):
             return None
-        return self._tracer.start_span(f"replog {operation}", kind=self._api.SpanKind.CLIENT)
+        return self._tracer.start_span(f"replog.{operation.replace(' ', '_')}", kind=self._api.SpanKind.CLIENT)
 
     def server_span(self, name: str, traceparent: str, node_id: str, count: int = 1) -> Span:
         """Start the span of a sampled request with `count` commands or queries."""
