@@ -8,6 +8,7 @@ from random import Random
 from typing import Final
 
 from replog import wal
+from replog.cluster_version import VERSION_3
 from replog.errors import ReplogError, WalDamaged
 from replog.filesystem import SECTOR_BYTES, Bytes, File, FileSystem
 from replog.replica.sessions.table import Limits
@@ -159,7 +160,7 @@ def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
     simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3, clients=1), wire_share=0.0, without=("S14",)))
     simulator.session_limits = Limits()  # so that no entry about sessions follows the batch
     for name in ("n1", "n2", "n3"):
-        simulator.add_node(name)
+        simulator.add_node(name).install(VERSION_3)  # from version 4 on, the peers would repair it
         simulator.start_node(name)
     simulator.seconds(2)
     leader = simulator.leader

@@ -39,6 +39,7 @@ def _restart(simulator: Simulator, nodes: Iterable[SimulatedNode]) -> None:
         node.stop(power=False)
     for node in nodes:
         simulator.start_node(node.node)
+        simulator.seconds(0.001)
 
 
 def _others(simulator: Simulator, node: SimulatedNode) -> list[SimulatedNode]:
