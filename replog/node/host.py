@@ -22,13 +22,13 @@ from replog.node.driver.ticker import Ticker
 from replog.node.event_log import RepairLog
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
-from replog.node.metrics.requests import request_metrics
 from replog.node.pages import Pages
 from replog.node.services.admin import AdminService
 from replog.node.services.health import CHECK, WATCH, HealthService
 from replog.node.services.interfaces import MoreServices, ServedNode
 from replog.node.services.log import ClientService
 from replog.node.services.reflection import REFLECTION, ReflectionService
+from replog.node.services.request_metrics import request_metrics
 from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page import StatusPage

@@ -23,8 +23,8 @@ from replog.kv.etcd.pages import JsonPages
 from replog.kv.etcd.services.registry import methods_of
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
-from replog.node.metrics.requests import RequestCounts
 from replog.node.node import Node
+from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import in_session
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import AuditLog

@@ -33,8 +33,8 @@ from replog.net.quotas import Quota, RequestQuota, bytes_for
 from replog.net.scheduling import TaskBudget
 from replog.net.streams import Refused, Stream
 from replog.node.gate import Gate
-from replog.node.metrics.requests import RequestCounts
 from replog.node.node import Node
+from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import missing_role
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog

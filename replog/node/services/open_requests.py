@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from time import perf_counter
 from typing import TYPE_CHECKING
 
-from replog.node.metrics.requests import OperationCounts, RequestCounts
 from replog.node.services.interfaces import ServedForClients
+from replog.node.services.request_metrics import OperationCounts, RequestCounts
 from replog.rpc import client_pb2 as pb
 from replog.tracing import spans
 

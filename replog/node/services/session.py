@@ -23,7 +23,6 @@ from replog.errors import (
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream
-from replog.node.metrics.requests import RequestCounts
 from replog.node.services import replies
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.following import WAITING_BYTES_MAX, Followers
@@ -33,6 +32,7 @@ from replog.node.services.proposals import Proposals
 from replog.node.services.queries import GATE_SECONDS_MAX, Queries
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.services.reply_writer import ReplyWriter
+from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
