@@ -298,7 +298,8 @@ class DiskStateMachine(StateMachine):
 
         This blocks the node, so return quickly. The function runs in a worker thread while later
         commands are applied. It must store the frozen state and `checkpoint.encode()` atomically,
-        and return only when both are durable. One flush runs at a time.
+        and return only when both are durable. One flush runs at a time, but it may overlap the
+        writing of an earlier snapshot.
 
         `LocalFailure` from either stops the node. After another exception, or if the function is
         never called, the next checkpoint must include these changes.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -41,6 +41,12 @@ class TakeSnapshot(Struct, frozen=True):
 
     meta: SnapshotMeta
     writer: SnapshotWriter
+
+
+class Flush(Struct, frozen=True):
+    """Call `flush` in another thread, and report the outcome to `Snapshots.on_flushed`."""
+
+    flush: Callable[[], None]
 
 
 class Reply(Struct, frozen=True):
@@ -88,4 +94,4 @@ class Observe(Struct, frozen=True):
     applied_index: Index
 
 
-Effect = Send | Persist | RestoreState | TakeSnapshot | Reply | ReplyGroup | Answer | Fail | SetPeers | Observe
+Effect = Send | Persist | RestoreState | TakeSnapshot | Flush | Reply | ReplyGroup | Answer | Fail | SetPeers | Observe

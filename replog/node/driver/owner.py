@@ -35,6 +35,7 @@ from replog.replica.effects import (
     Answer,
     Effect,
     Fail,
+    Flush,
     Observe,
     Persist,
     Reply,
@@ -357,7 +358,7 @@ class Owner:
             case Observe():
                 for observer in self._observers:
                     observer(effect)
-            case TakeSnapshot():
+            case TakeSnapshot() | Flush():
                 self.snapshots.take(effect)
             case _:
                 raise AssertionError(effect)

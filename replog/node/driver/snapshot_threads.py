@@ -7,7 +7,7 @@ from concurrent.futures import Executor
 
 from replog.errors import LocalFailure, ReplogError, SnapshotDamaged, StateMachineFailed
 from replog.node.driver.inbox import Inbox
-from replog.replica.effects import TakeSnapshot
+from replog.replica.effects import Flush, TakeSnapshot
 from replog.replica.replica import Replica
 from replog.storage.corruption.scrub import CorruptSnapshot
 from replog.text.loggers import named_logger
@@ -28,9 +28,10 @@ class SnapshotThreads:
         self.has_failed_locally = False
         """A flush has raised `LocalFailure`, so no other may follow it."""
 
-    def take(self, effect: TakeSnapshot) -> None:
+    def take(self, effect: TakeSnapshot | Flush) -> None:
         """Start writing a snapshot. Its outcome is posted to the inbox."""
-        task = asyncio.get_running_loop().create_task(self._take_snapshot(effect))
+        work = self._flush(effect) if isinstance(effect, Flush) else self._take_snapshot(effect)
+        task = asyncio.get_running_loop().create_task(work)
         self._snapshots.add(task)
         task.add_done_callback(self._snapshots.discard)
 
@@ -67,6 +68,15 @@ class SnapshotThreads:
                 )
         self._inbox.inputs.snapshots_done.append((meta, failure))
         self._inbox.wake()
+
+    async def _flush(self, effect: Flush) -> None:
+        failure = None
+        try:
+            await asyncio.get_running_loop().run_in_executor(self._threads, effect.flush)
+        except (StateMachineFailed, LocalFailure) as error:
+            failure = error
+            self.has_failed_locally |= isinstance(error, LocalFailure)
+        self._replica.snapshots.on_flushed(failure)
 
     async def settle(self) -> None:
         """Wait for snapshots that are being written."""

@@ -12,7 +12,7 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.application import Application
 from replog.replica.apply import Applier
-from replog.replica.effects import Answer, Effect, Fail, Send, TakeSnapshot, Waiter
+from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import SnapshotStreams
@@ -83,6 +83,13 @@ class Snapshots:
         self._installs: dict[NodeId, InstallSnapshot] = {}
         self._requests: dict[NodeId, SnapshotRequest] = {}
         """Both by peer: transfers that wait for a full snapshot, since `meta` is a checkpoint."""
+        self._writing: _AfterFlush | None = None
+        """The full snapshot of a `DiskStateMachine` that is being written."""
+        self._is_flushing = False
+        """A flush runs beside that snapshot."""
+        self._flush_error: Exception | None = None
+        self._finished: tuple[SnapshotMeta, Exception | None] | None = None
+        """That snapshot's outcome, while it waits for the flush."""
 
     @property
     def index(self) -> Index:
@@ -145,6 +152,26 @@ class Snapshots:
         if not self.is_writing:
             self._scheduled_index = self._applier.applied_index
             yield from self.take()
+        elif self._writing is not None and self._writing.is_flushed and not self._is_flushing:
+            yield from self._flush_meanwhile()
+
+    def _flush_meanwhile(self) -> Iterator[Effect]:
+        """A full snapshot may take minutes, in which the write buffer must not keep growing."""
+        index = self._applier.applied_index
+        term = self._core.term_at(index)
+        if not term or self._flush_error or self._quarantine.reason() or not self._application.needs_checkpoint():
+            return
+        try:
+            flush = self._application.checkpoint(index, term)
+        except StateMachineFailed as error:
+            self._flush_error = error
+        else:
+            self._is_flushing = True
+            yield Flush(flush)
+
+    def on_flushed(self, error: Exception | None) -> None:
+        """The outcome of a `Flush`, for the next tick. Call it on the replica's thread."""
+        self._is_flushing, self._flush_error = False, error
 
     def take_soon(self) -> Iterator[Effect]:
         """As `take`, but not during the backoff after a failure."""
@@ -195,12 +222,19 @@ class Snapshots:
         if application.disk_machine is None:
             return application.snapshot(meta.index)
         flush = application.checkpoint(meta.index, meta.term)
-        return _AfterFlush(flush, application.snapshot(meta.index) if is_full else None)
+        writer = _AfterFlush(flush, application.snapshot(meta.index) if is_full else None)
+        self._writing = writer if is_full else None
+        return writer
 
     def on_done(self, meta: SnapshotMeta, error: Exception | None) -> Iterator[Effect]:
         """Handle a finished or failed snapshot. On success, compact the log."""
-        if isinstance(error, LocalFailure):
-            raise error
+        for failure in (error, self._flush_error):
+            if isinstance(failure, LocalFailure):
+                raise failure
+        if self._is_flushing:  # the next checkpoint must not overlap it
+            self._finished = (meta, error)
+            return
+        self._writing = self._flush_error = self._finished = None
         self.is_writing = False
         self.last_error = error
         if error is None:
@@ -281,8 +315,13 @@ class Snapshots:
 
     def tick(self) -> Iterator[Effect]:
         core = self._core
-        if self._application.disk_machine is not None and self._quarantine.reason() is None and self.is_due:
-            yield from self.take_due()
+        if self._application.disk_machine is not None:
+            if isinstance(self._flush_error, LocalFailure):
+                raise self._flush_error
+            if self._finished is not None:
+                yield from self.on_done(*self._finished)
+            if self._quarantine.reason() is None and self.is_due:
+                yield from self.take_due()
         outcome = self.streams.tick(leads=core.is_leader, term=core.term)
         for target in outcome.failed:
             core.snapshot_failed(target)
@@ -340,9 +379,11 @@ class _AfterFlush:
     def __init__(self, flush: Callable[[], None], body: SnapshotWriter | None) -> None:
         self._flush = flush
         self._body = body
+        self.is_flushed = False
 
     def write(self, sink: BinaryIO) -> None:
         self._flush()
+        self.is_flushed = True
         if self._body is not None:
             self._body.write(sink)
 

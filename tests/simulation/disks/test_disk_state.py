@@ -13,7 +13,9 @@ import pytest
 
 from replog import LocalFailure, StateCorrupt
 from replog.errors import CommittedEntriesLost, Unavailable
+from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.sqlite import SQLiteStateMachine
+from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import run
 from replog.types import Numbers
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole, wipe
@@ -94,7 +96,7 @@ async def a_retry_gets_its_first_result_after_a_restart():
     async with cluster_of(Journal, count=1, **SMALL) as cluster:
         await whole(cluster)
         node = cluster.nodes["n1"]
-        numbers = Numbers(session=77, first=1, opens=True, drawn=node._group.owner.replica.cluster_time)
+        numbers = Numbers(session=CLIENT_SESSION_MIN, first=1, opens=True, drawn=node._group.owner.replica.cluster_time)
         assert await node._propose_local([b"once"], numbers) == [b"1"]
         await fill(cluster)
         before = node.status()
@@ -250,3 +252,46 @@ async def storm(seed):
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
 def test_each_command_is_applied_exactly_once_under_faults(seed):
     run(storm(seed), seed=seed)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("scenario", "module", "function", "old", "new"),
+    [
+        (
+            the_log_is_compacted_without_a_snapshot,
+            "snapshots.policy",
+            "Snapshots._writer",
+            "if is_full else None)",
+            ")",
+        ),
+        (
+            a_retry_gets_its_first_result_after_a_restart,
+            "application.hooks",
+            "Application.resume",
+            "self.sessions.restore(BytesIO(stored.sessions), stored.last_index)",
+            "pass",
+        ),
+        (
+            a_follower_gets_a_snapshot_on_demand,
+            "snapshots.policy",
+            "Snapshots.start",
+            "yield from self.take_soon()",
+            "pass",
+        ),
+        (
+            unusable_files_are_replaced_from_a_peer,
+            "disk_state",
+            "load_disk_state",
+            "newest.cluster_version, True",
+            "newest.cluster_version, False",
+        ),
+    ],
+)
+def test_the_scenario_finds_its_mutant(scenario, module, function, old, new):
+    edit = Edit(f"replog.replica.{module}", function, old, new)
+    with (
+        planted(Mutant(name=scenario.__name__, breaks="", edits=(edit,), kills=())),
+        pytest.raises((AssertionError, pytest.fail.Exception)),
+    ):
+        run(scenario(), seed=1)
