@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
 import time as clock
 from abc import abstractmethod
@@ -11,7 +12,7 @@ from functools import partial
 from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
 from replog.errors import LocalFailure, QueryFailed
-from replog.sqlite.database import Database
+from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.files import Copy, DatabaseFile
 from replog.statemachine import BuiltInStateMachine, Checkpoint, DiskStateMachine
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
@@ -173,6 +174,18 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             raise
         finally:
             self._deadline = math.inf
+
+    def _digest_rows(self) -> bytes:
+        """For tests: a digest of the schema and all rows, whatever their layout in the file."""
+
+        def digest(db: Database) -> bytes:
+            schema = db.execute("SELECT type, name, sql FROM sqlite_master WHERE name != ? ORDER BY 2", [RECORD_TABLE])
+            tables = [name.replace('"', '""') for kind, name, _ in schema if kind == "table"]
+            rows = [db.execute(f'SELECT * FROM "{name}"') for name in tables]  # noqa: S608 - quoted
+            return hashlib.sha256(repr((schema, rows)).encode()).digest()
+
+        self._submit(partial(self._file.command, lambda _: None))  # full-text indexes flush at a savepoint
+        return self._submit_at_applied(partial(self._file.call, "query", digest)).result()
 
     # -- files --
 

@@ -14,7 +14,7 @@ from random import Random
 from typing import Final, NoReturn
 
 from replog.statemachine import CommandError, SnapshotWriter, StateMachine
-from replog.testing.machines import hooks
+from replog.testing.machines import hooks, scratch
 from replog.testing.machines.determinism import Made, cuts, describe, new
 from replog.testing.machines.hooks import Result, StateMachineFault
 
@@ -192,22 +192,27 @@ class Checks:
         for position, command in enumerate(self._commands[: _BEHIND_CUT_MAX // 2]):
             hooks.apply(used, position + 1, command)
         for applied in self.cuts:
-            for machine, what in ((new(self._make), "a new machine"), (used, "a machine that held another state")):
-                source = io.BytesIO(self.yardstick.cuts[applied])
-                hooks.restore(machine, source, f"the snapshot after {applied} commands cannot be restored in {what}")
-                where = f"the snapshot after {applied} commands, restored in {what}"
-                self._hold(machine, applied, "snapshot", where)
-                behind = min(applied + _BEHIND_CUT_MAX, len(self._commands))
-                for position in range(applied, behind):
-                    result = hooks.apply(machine, position + 1, self._commands[position])
-                    if not same(result, self.yardstick.results[position]):
-                        raise StateMachineFault(
-                            "snapshot",
-                            f"{where}: command {position + 1}, {describe(self._commands[position])}, then has the"
-                            f" result {describe(result)},"
-                            f" and {describe(self.yardstick.results[position])} without the snapshot",
-                        )
-                self._hold(machine, behind, "snapshot", f"{where}, then commands {applied + 1} to {behind}")
+            with scratch.scope():
+                for machine, what in ((new(self._make), "a new machine"), (used, "a machine that held another state")):
+                    source = io.BytesIO(self.yardstick.cuts[applied])
+                    snapshot = f"the snapshot after {applied} commands"
+                    hooks.restore(machine, source, f"{snapshot} cannot be restored in {what}")
+                    self.check_continues(machine, applied, "snapshot", f"{snapshot}, restored in {what}")
+
+    def check_continues(self, machine: StateMachine, applied: int, rule: str, where: str) -> None:
+        """`machine` must be in the state after `applied` commands, and continue from there."""
+        self._hold(machine, applied, rule, where)
+        behind = min(applied + _BEHIND_CUT_MAX, len(self._commands))
+        for position in range(applied, behind):
+            result = hooks.apply(machine, position + 1, self._commands[position])
+            if not same(result, self.yardstick.results[position]):
+                raise StateMachineFault(
+                    rule,
+                    f"{where}: command {position + 1}, {describe(self._commands[position])}, then has the"
+                    f" result {describe(result)}, and {describe(self.yardstick.results[position])} without the"
+                    f" {'snapshot' if rule == 'snapshot' else 'crash'}",
+                )
+        self._hold(machine, behind, rule, f"{where}, then commands {applied + 1} to {behind}")
 
     def _hold(self, machine: StateMachine, applied: int, rule: str, where: str) -> None:
         """Check that the machine is in the state of the yardstick after `applied` commands."""

@@ -26,7 +26,8 @@ from typing import Any, Final
 
 from replog.errors import CallerError, WrongClass
 from replog.objects.machine import Objects
-from replog.statemachine import CommandError, StateMachine
+from replog.statemachine import CommandError, DiskStateMachine, StateMachine
+from replog.testing.machines import scratch
 from replog.testing.machines.objects import CheckedObjects, as_call
 from replog.testing.simulator.world.kv_workload import snapshot_body
 from replog.testing.workers import end_with
@@ -132,6 +133,8 @@ def new(make: Made) -> StateMachine:
         raise NotAStateMachine(
             f"{getattr(make, '__qualname__', make)} cannot be created without arguments: {found.kind}: {found.message}"
         ) from error
+    if isinstance(machine, DiskStateMachine):
+        scratch.open_machine(machine)
     if isinstance(machine, StateMachine):
         return machine
     try:
@@ -353,8 +356,9 @@ def _main(name: str, alive: int) -> None:
     os.dup2(2, 1)  # whatever the state machine prints goes to the standard error
     given = json.load(sys.stdin)
     _shift_clocks(int(os.environ.get(_CLOCK_VARIABLE, "0")))
-    machine = new(named(name))
-    observed = observe(machine, *([bytes.fromhex(one) for one in given[what]] for what in ("commands", "queries")))
+    with scratch.scope():
+        machine = new(named(name))
+        observed = observe(machine, *([bytes.fromhex(one) for one in given[what]] for what in ("commands", "queries")))
     shown = {what: getattr(observed, what) for what in ("results", "digests", "answers", "snapshots")}
     with answer:
         json.dump(shown, answer)

@@ -31,7 +31,7 @@ class StateMachineFault(AssertionError):
 
     def __init__(self, rule: str, text: str) -> None:
         self.rule = rule
-        """results, query, determinism, error, batch, snapshot or cluster."""
+        """results, query, determinism, error, batch, snapshot, durability or cluster."""
         super().__init__(f"{rule}: {text}")
 
 

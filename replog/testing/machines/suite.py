@@ -17,9 +17,12 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final, NoReturn
 
-from replog.statemachine import StateMachine
+from replog.sqlite import SQLiteStateMachine
+from replog.statemachine import DiskStateMachine, StateMachine
 from replog.testing.histories.history import Operation
+from replog.testing.machines import scratch
 from replog.testing.machines.checks import RUBBISH, Checks
+from replog.testing.machines.crashes import CrashChecks, Reopen
 from replog.testing.machines.determinism import ZONES, Made, NotAStateMachine, compare_processes, name_of, named, new
 from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.machines.objects import CheckedObjects
@@ -75,6 +78,8 @@ class MachineReport:
     """The number of commands that raised an exception."""
     cuts: int = 0
     """The number of snapshots that were restored, each into two machines."""
+    crashes: int = 0
+    """The number of restarts from the state machine's own storage."""
     processes: int = 0
     seeds: int = 0
     coverage: Coverage = field(default_factory=Coverage)
@@ -91,6 +96,8 @@ class MachineReport:
                 f" {self.processes} processes compared"
             ),
         ]
+        if self.crashes:
+            lines.append(f"  {self.crashes} crashes between writes to its own storage")
         if self.seeds:
             lines.append(
                 f"  {self.seeds} simulated clusters, {met['virtual seconds']} virtual seconds:"
@@ -101,6 +108,7 @@ class MachineReport:
         return "\n".join(lines + [f"  note: {note}" for note in self.notes])
 
 
+@scratch.scope()
 def check_state_machine(
     machine: Made | str,
     commands: Commands,
@@ -111,6 +119,7 @@ def check_state_machine(
     rubbish: bool = True,
     compare_snapshots: bool = True,
     processes: bool = True,
+    reopen: Reopen | None = None,
 ) -> MachineReport:
     """Check a state machine or replicated class against the rules that replication depends on.
 
@@ -124,7 +133,9 @@ def check_state_machine(
     5. **batch**: `apply_batch` is equivalent to `apply` for each command.
     6. **snapshot**: restoring a snapshot is equivalent to replaying the log, whatever the prior
        state.
-    7. **cluster**: in simulated clusters with crashes, partitions and full disks, all replicas
+    7. **durability**: after a crash between two writes, a state machine with its own storage holds
+       exactly the index or checkpoint that it reports.
+    8. **cluster**: in simulated clusters with crashes, partitions and full disks, all replicas
        agree, and clients get the results of a single machine.
 
     Arguments:
@@ -140,6 +151,9 @@ def check_state_machine(
     - `compare_snapshots`: pass False if equal states may serialize differently, as sets do. The
       state machine then needs a `state_digest`.
     - `processes`: pass False if other processes cannot import the state machine.
+    - `reopen`: for a state machine with `durable_index`, a function that takes a crashed instance,
+      releases its storage without flushing, and returns a new instance on that storage. A
+      `DiskStateMachine` needs none.
 
     Returns a `MachineReport`. Raises `StateMachineFault` for the first violated rule and
     `ReplogFault` for a bug in replog, both of which are `AssertionError`s, and `NotAStateMachine`
@@ -148,7 +162,7 @@ def check_state_machine(
     make = named(machine) if isinstance(machine, str) else machine
     name = machine if isinstance(machine, str) else getattr(machine, "__qualname__", repr(machine))
     first = new(make)
-    if isinstance(first, CheckedObjects):
+    if isinstance(first, CheckedObjects | SQLiteStateMachine):
         compare_snapshots = False  # it has a digest of the whole state
     if first.durable_index():
         raise NotAStateMachine(
@@ -174,6 +188,12 @@ def check_state_machine(
     checks.check_errors()
     checks.check_batches(chance)
     checks.check_snapshots()
+    if isinstance(first, DiskStateMachine):
+        report.crashes = CrashChecks(make, tried, checks).check_checkpoints()
+    elif reopen is not None:
+        report.crashes = CrashChecks(make, tried, checks).check_durable_index(reopen)
+    elif type(first).durable_index is not StateMachine.durable_index:
+        report.notes.append("it has a durable_index, but no `reopen` was given: crashes were not checked")
     for number in range(seed, seed + seeds):
         _simulate(report, number, make, commands, tried, queries, compare_snapshots=compare_snapshots)
     return report
@@ -225,6 +245,7 @@ def _compare_in_processes(
     report.processes = len(ZONES)
 
 
+@scratch.scope()
 def _simulate(
     report: MachineReport,
     seed: int,
