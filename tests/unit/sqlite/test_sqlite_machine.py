@@ -1,0 +1,186 @@
+"""`SQLiteStateMachine` without a node: what it refuses, rolls back and reports."""
+
+import io
+import sqlite3
+import threading
+from contextlib import closing, suppress
+from types import SimpleNamespace
+
+import pytest
+
+from replog import Entry, LocalFailure, StateCorrupt
+from replog.errors import QueryFailed
+from replog.sqlite import RefusedSQL, SQLiteStateMachine
+
+
+class Scripts(SQLiteStateMachine):
+    schema = """
+        CREATE TABLE t (x UNIQUE);
+        CREATE TABLE stamped (x, at DEFAULT CURRENT_TIMESTAMP);
+        CREATE TABLE triggered (x);
+        CREATE TRIGGER dice AFTER INSERT ON triggered BEGIN INSERT INTO t VALUES (random()); END;
+        CREATE VIEW today AS SELECT date('now') AS day
+    """
+    query_seconds_max = 60
+    gate = None
+
+    def execute(self, db, entry):
+        if self.gate is not None:
+            assert self.gate.wait(60)
+        with suppress(LocalFailure):  # it must stop the node all the same
+            db.executescript(entry.payload.decode())
+        return b"ok"
+
+    def read(self, db, request):
+        return repr(db.execute(request.decode())).encode()
+
+
+@pytest.fixture
+def machine(tmp_path):
+    with closing(Scripts()) as opened:
+        assert opened.open(str(tmp_path)) is None
+        yield opened
+
+
+def run(machine, sql):
+    return machine.apply(Entry(1, 1, 0, sql.encode(), 0))
+
+
+def rows(machine, sql="SELECT x FROM t"):
+    return machine.query(sql.encode()).decode()
+
+
+def checkpoint(machine):
+    return machine.checkpoint(SimpleNamespace(index=1, encode=lambda: b"record"))
+
+
+@pytest.mark.parametrize(
+    ("sql", "reason"),
+    [
+        ("SELECT RANDOM()", "random"),
+        ("SELECT randomblob(4)", "randomblob"),
+        ("SELECT datetime()", "local clock"),
+        ("SELECT strftime('%s')", "local clock"),
+        ("SELECT julianday('N' || 'ow')", "local clock"),
+        ("SELECT date(x'6e6f77')", "local clock"),
+        ("SELECT time('subsec')", "local clock"),
+        ("SELECT datetime(0, 'unixepoch', 'localtime')", "time zone"),
+        ("SELECT CURRENT_DATE", "current_date"),
+        ("INSERT INTO stamped (x) VALUES (1)", "current_timestamp"),
+        ("INSERT INTO triggered VALUES (1)", "random"),
+        ("SELECT day FROM today", "local clock"),
+        ("SELECT last_insert_rowid()", "RETURNING"),
+        ("SELECT total_changes()", "restart"),
+        ("SELECT sqlite_version()", "sqlite_version"),
+        ("ATTACH ':memory:' AS other", "ATTACH"),
+        ("COMMIT", "transaction control"),
+        ("RELEASE command", "transaction control"),
+        ("ROLLBACK", "ROLLBACK"),
+        ("INSERT OR /* */ rollback INTO t VALUES (1)", "ROLLBACK"),
+        ("CREATE TABLE u (x UNIQUE ON CONFLICT ROLLBACK)", "ROLLBACK"),
+        ("CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT RAISE(ROLLBACK, 'no'); END", "ROLLBACK"),
+        ("CREATE TABLE u (x REFERENCES t (x) DEFERRABLE INITIALLY DEFERRED)", "deferred"),
+        ("CREATE TEMP TABLE u (x)", "temporary"),
+        ("CREATE TABLE temp.u (x)", "temporary"),
+        ("PRAGMA foreign_keys = OFF", "PRAGMA"),
+        ("PRAGMA data_version", "PRAGMA"),
+        ("SELECT * FROM pragma_page_count", "PRAGMA"),
+        ("VACUUM", "VACUUM"),
+        ("ANALYZE", "ANALYZE"),
+        ("SELECT * FROM _replog_checkpoint", "_replog_checkpoint"),
+        ("DROP TABLE _replog_checkpoint", "_replog_checkpoint"),
+    ],
+)
+def test_sql_that_could_diverge_is_refused_and_its_command_is_rolled_back(machine, sql, reason):
+    run(machine, "INSERT INTO t VALUES (1)")
+    for _ in range(2):  # the second time the statement may be cached
+        with pytest.raises(RefusedSQL, match=reason):
+            run(machine, f"INSERT INTO t VALUES (2); {sql}")
+    assert rows(machine) == "[(1,)]"
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO t VALUES ('or rollback; random() now')",
+        "INSERT INTO t VALUES (datetime(86400, 'unixepoch', '+1 day'))",
+        "INSERT INTO stamped VALUES (1, 2)",
+        "CREATE INDEX days ON t (date(x)); INSERT INTO t VALUES ('2020-01-01')",
+        "CREATE TABLE u (a); ALTER TABLE u ADD COLUMN b; PRAGMA table_info(u); ALTER TABLE u RENAME TO v; DROP TABLE v",
+        "CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f VALUES ('x'); SELECT * FROM f('x') -- done",
+    ],
+)
+def test_deterministic_sql_is_accepted_and_survives_a_snapshot(machine, sql):
+    assert run(machine, sql) == b"ok"
+    before, sink = machine._digest_rows(), io.BytesIO()
+    checkpoint(machine)()
+    writer = machine.snapshot()
+    run(machine, "INSERT INTO t VALUES ('later')")
+    checkpoint(machine)()
+    writer.write(sink)
+    machine.restore(io.BytesIO(sink.getvalue()))
+    assert machine._digest_rows() == before
+
+
+def test_a_failing_command_is_rolled_back_alone(machine):
+    commands = [b"INSERT INTO t VALUES (1)", b"INSERT OR FAIL INTO t VALUES (2), (1)", b"INSERT INTO t VALUES (3)"]
+    first, failed, last = machine.apply_batch(1, 1, 0, commands)
+    assert (first, failed.kind, last) == (b"ok", "IntegrityError", b"ok")
+    assert rows(machine) == "[(1,), (3,)]"
+
+
+def test_a_query_may_read_the_clock_but_not_write(machine):
+    assert rows(machine, "SELECT date('now') = CURRENT_DATE OR 1, typeof(random())") == "[(1, 'integer')]"
+    run(machine, "DELETE FROM t")
+    with pytest.raises(RefusedSQL, match="a write in a query"):
+        rows(machine, "DELETE FROM t;")
+
+
+def test_an_endless_query_is_interrupted_and_loses_no_command(machine):
+    run(machine, "INSERT INTO t VALUES (1)")
+    machine.query_seconds_max = 0.01
+    with pytest.raises(QueryFailed, match="query_seconds_max"):
+        rows(machine, "WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL SELECT n FROM r) SELECT count(*) FROM r")
+    machine.query_seconds_max = 60
+    assert rows(machine) == "[(1,)]"
+
+
+def test_a_slow_command_pauses_and_stays_out_of_a_checkpoint(machine, tmp_path):
+    run(machine, "INSERT INTO t VALUES (1)")
+    machine.gate = threading.Event()
+    assert machine._apply_some(2, 1, 0, [b"INSERT INTO t VALUES (2)"], lambda: True) == []
+    flush = checkpoint(machine)
+    machine.gate.set()
+    flush()
+    assert machine._apply_some(2, 1, 0, [b"INSERT INTO t VALUES (2)"], lambda: False) == [b"ok"]
+    assert rows(machine) == "[(1,), (2,)]"
+    machine.close()
+    assert machine.open(str(tmp_path)) == b"record"
+    assert rows(machine) == "[(1,)]"
+
+
+def test_a_full_disk_is_a_local_failure_and_no_checkpoint_follows(machine):
+    machine._submit(lambda: machine._file._run("PRAGMA max_page_count = 20")).result()
+    with pytest.raises(LocalFailure, match="full"):
+        run(machine, "INSERT INTO t VALUES (zeroblob(1000000))")
+    with pytest.raises(LocalFailure, match="full"):
+        checkpoint(machine)()
+
+
+@pytest.mark.parametrize("is_snapshot", [False, True])
+def test_a_corrupt_page_is_reported_by_a_query_and_never_sent(machine, tmp_path, is_snapshot):
+    checkpoint(machine)()
+    machine.close()
+    path = tmp_path / "state.sqlite3"
+    with closing(sqlite3.connect(path)) as db:
+        (page,) = db.execute("SELECT rootpage FROM sqlite_master WHERE name = 'stamped'").fetchone()
+    with path.open("r+b") as file:
+        file.seek((page - 1) * 4096)
+        file.write(b"\xff" * 4096)
+    machine.open(str(tmp_path))
+    checkpoint(machine)()
+    if not is_snapshot:
+        with pytest.raises(StateCorrupt):
+            rows(machine, "SELECT * FROM stamped")
+    with pytest.raises(StateCorrupt, match=r"state\.sqlite3"):
+        machine.snapshot().write(io.BytesIO()) if is_snapshot else machine.needs_checkpoint()
