@@ -19,6 +19,7 @@ SAYS = {
     "counter.py": ["add 3 -> 3", "would be negative", "1000 times add 1 -> 1003", "after a restart: 1003"],
     "grpc_only.py": ["the leader is n1", "b'hello'"],
     "hello_log.py": ["three -> line 3", "after a restart: one, two, three"],
+    "sqlite_bank.py": ["after a restart, ann has 70"],
     "three_nodes.py": ["over 'first'", "read: 'second'"],
 }
 SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py", "shop_gunicorn.py"}
