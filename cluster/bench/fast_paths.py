@@ -20,7 +20,6 @@ from unittest.mock import patch
 from cluster.bench.plain_etcd import PlainConnection, field
 from cluster.bench.run import BenchOptions, bench_cluster, embedded, run_in_node
 from replog.net.http2 import wire
-from replog.node.driver.single_proposals import SingleProposalDetector
 from replog.node.node import Node
 from replog.raft.core import RaftCore
 from replog.raft.rules import thrifty
@@ -43,7 +42,6 @@ class FastPath:
 
 
 PATHS: Final = {
-    "Inline turn for a single proposal": FastPath(SingleProposalDetector, ("expects_no_other",), ("write",)),
     "Second append handler": FastPath(RaftCore, ("append_next",), ("write",)),
     "Thrifty replication": FastPath(thrifty, ("on_commit", "on_round"), ("write", "read")),
     "Read rounds without a turn": FastPath(ReadRounds, ("begin", "receive"), ("read",)),

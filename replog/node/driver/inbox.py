@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from replog.client.futures import make_ahead
@@ -50,8 +50,6 @@ class Inbox:
         self._grouped = 0
         self.waiter: asyncio.Future[None] | None = None
         """The future that the idle owner awaits. None once it is woken."""
-        self.on_command: Callable[[], None] = self.wake
-        """Called when a command arrives while the owner is idle."""
         self._room: deque[asyncio.Future[None]] = deque()
 
     # -- for callers ------------------------------------------------------------------------------
@@ -83,7 +81,7 @@ class Inbox:
         if len(payloads) >= self._proposals_max:
             self.command_bytes_max = -1
         if self.waiter is not None:
-            self.on_command()
+            self.wake()
         return future
 
     def add_group(self, payloads: Sequence[bytes], waiter: Waiter, numbers: Numbers | None = None) -> None:
@@ -91,7 +89,7 @@ class Inbox:
         self.inputs.groups.append((payloads, waiter, numbers))
         self._grouped += len(payloads)
         if self.waiter is not None:
-            self.on_command()
+            self.wake()
 
     def wake(self) -> None:
         waiter = self.waiter

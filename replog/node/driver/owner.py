@@ -1,8 +1,7 @@
 """The owner task: the only code that touches a group's Raft core, state machine and log.
 
 It drains the inbox into one turn of the replica, and carries out the turn's effects in order.
-Nothing needs a lock. Two fast paths run a turn inline while the task is idle: `Owner.receive` for a
-single peer message, and `Owner._take_command` for a caller that has been the only one for a while.
+Nothing needs a lock. While the task is idle, `Owner.receive` handles a single peer message inline.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
-from contextvars import copy_context
 from typing import Any, Final
 
 from replog.errors import (
@@ -24,7 +22,6 @@ from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.persist_thread import Persister
-from replog.node.driver.single_proposals import SingleProposalDetector
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.node.driver.ticker import Ticker
 from replog.node.driver.waiters import answer, fail, fail_inputs, resolve
@@ -125,12 +122,6 @@ class Owner:
         """The effect that is being carried out."""
         self._slow: Persist | RestoreState | None = None
         """A slow effect of an inline turn, left for `run`."""
-        inbox.on_command = self._take_command
-        self._lone_commands = SingleProposalDetector()
-        self._context = copy_context()
-        """Inline turns run in this context. `apply` must not see the proposer's context variables,
-        such as the precision of `decimal`.
-        """
         self._is_idle = False
         """`run` is waiting for the inbox, and no turn is in progress."""
         self._entry_bytes_max = cluster.entry_bytes_max
@@ -249,13 +240,6 @@ class Owner:
                 log_failure(self._name, self.failure)
             self.close()
 
-    def _take_command(self) -> None:
-        """Called when a command arrives while the task is waiting."""
-        if self._is_idle and self._lone_commands.expects_no_other():
-            self._context.run(self._turn_at_once)
-        else:
-            self.inbox.wake()
-
     def _step(self, step: Callable[[Any], Iterable[Effect] | None], given: object) -> bool:
         """Run a step of `Replica.read_rounds` inline. Returns False if it needs a full turn."""
         self._is_idle = False
@@ -299,8 +283,6 @@ class Owner:
         inputs.windows = self.windows.take_changed()
         inputs.wants_commits = self.commit_waiters.is_there
         self.turns += 1
-        if inputs.payloads or inputs.groups:
-            self._lone_commands.count(len(inputs.payloads) + len(inputs.groups), self.replica.pending_proposals)
         self._taken = inputs
         self._effects = self.replica.turn(inputs)
         return self._run_effects()

@@ -127,16 +127,6 @@ async def test_a_disk_that_fails_in_a_turn_taken_at_once_ends_the_owner_without_
         assert acknowledged(transport) == []
 
 
-async def test_a_caller_that_has_long_been_alone_gets_its_turn_before_the_loop_goes_on() -> None:
-    leader = LocalCluster(size=1).elect()
-
-    async with running(leader, "inline") as (owner, _, _):
-        await propose_alone(owner)
-        last = owner.inbox.add(b"alone")
-
-        assert last.done()
-
-
 async def test_commands_that_come_together_share_a_turn() -> None:
     leader = LocalCluster(size=1).elect()
 
