@@ -12,7 +12,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ import pytest
 
 from replog.server.local import LocalCluster
 from tests.integration.cluster_of_nodes import free_ports
+from tests.integration.restore.clusters import replog, restore_all
 
 MakeCluster = Callable[..., LocalCluster]
 SERVER = shutil.which("kube-apiserver")
@@ -146,4 +147,46 @@ async def test_kubernetes_goes_on_without_a_fault_when_the_leading_node_is_kille
     leader = await cluster.wait_leader()
 
     await asyncio.to_thread(work, cluster, leader, tmp_path / "kubernetes")
+    await cluster.disconnect()
+
+
+def names_in(listing: Any) -> set[str]:
+    return {item["metadata"]["name"] for item in listing["items"] if item["metadata"]["name"].startswith("map")}
+
+
+def restore_under_kubernetes(cluster: LocalCluster, directory: Path) -> None:
+    with kubernetes(cluster.addresses, directory / "kubernetes") as api:
+        api.ask("POST", _MAPS, config_map(0))
+        done = replog("backup", "create", directory / "backup.rbk", "--endpoints", ",".join(cluster.addresses))
+        assert done.code == 0, done.err
+        api.ask("DELETE", f"{_MAPS}/map0")
+        lost = api.ask("POST", _MAPS, config_map(1))["metadata"]["resourceVersion"]
+
+        with api.open("GET", f"{_MAPS}?watch=1&resourceVersion={lost}", seconds=120) as events:
+            cluster.kill(*cluster.nodes)
+            restore_all(directory / "backup.rbk", [node.config_path for node in cluster.nodes.values()], "--force")
+            cluster.start_all()
+            assert all(json.loads(line)["type"] == "ERROR" for line in events)  # the watch ends
+
+        deadline = time.monotonic() + 120
+        while True:
+            with suppress(urllib.error.HTTPError):  # while the watch cache is rebuilt
+                if names_in(cached := api.ask("GET", f"{_MAPS}?resourceVersion=0")) == {"map0"}:
+                    break
+            assert time.monotonic() < deadline, "the watch cache still has the lost state"
+            time.sleep(0.2)
+        version = cached["metadata"]["resourceVersion"]
+        assert int(version) > int(lost)
+        with api.open("GET", f"{_MAPS}?watch=1&fieldSelector=metadata.name=map2&resourceVersion={version}") as events:
+            api.ask("POST", _MAPS, config_map(2))
+            assert json.loads(events.readline())["type"] == "ADDED"
+        assert names_in(api.ask("GET", _MAPS)) == {"map0", "map2"}
+
+
+async def test_a_running_api_server_resynchronises_after_a_restore(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = make_cluster()
+    cluster.start_all()
+    await cluster.wait_leader()
+
+    await asyncio.to_thread(restore_under_kubernetes, cluster, tmp_path)
     await cluster.disconnect()
