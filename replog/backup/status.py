@@ -18,12 +18,12 @@ class BackupStatus:
     age_seconds: float | None = None
     """On the leader, the time since the store last had every committed entry; None elsewhere.
 
-    It counts from the election until a new leader's first upload.
+    If a new leader cannot reach the store, it counts from its own first failed check.
     """
     index: Index = 0
     """On the leader, the last index that can be restored; 0 if not known yet."""
     error: str = ""
-    """Why the last upload or cleanup failed; empty once one succeeds."""
+    """Why the last upload, cleanup or check of the store failed; empty once one succeeds."""
     gap: str = ""
     """The latest entries that were compacted before this node could upload them; empty if none."""
     failures: int = 0

@@ -326,7 +326,8 @@ def _backup_notes(found: _Sorted) -> list[str]:
     for node, backup in backups.items():
         age = backup["age_seconds"] or 0.0
         if backup["error"]:
-            notes.append(f"{node}: backup {backup['error']} (last complete {duration(age)} ago)")
+            since = f" (last complete {duration(age)} ago)" if backup["age_seconds"] is not None else ""
+            notes.append(f"{node}: backup {backup['error']}{since}")
         elif age > _BACKUP_DELAY_SECONDS + backup["interval_seconds"]:
             notes.append(f"{node}: the backup is {duration(age)} behind: the store is slow or does not respond")
         if backup["gap"]:

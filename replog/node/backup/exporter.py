@@ -87,6 +87,10 @@ class Exporter:
 
         return Export(await self._in_turn(lambda: self._manifest(base, index)), stream())
 
+    async def appended_at(self, index: Index) -> float:
+        """The Unix time of an applied entry. Raises `HistoryCompacted`."""
+        return (await self._in_turn(lambda: self._manifest(index, index))).last_unix_ms / 1000
+
     async def has_written(self, manifest: Manifest) -> bool:
         """Whether a file that existed before this call is from this cluster's log."""
         await self._group.read_barrier()
@@ -102,7 +106,10 @@ class Exporter:
     async def _open_snapshot(self, *, fresh: bool) -> tuple[SnapshotMeta, int, BinaryIO]:
         storage = self._replica.storage
         meta = self._replica.snapshot_meta
-        if fresh or meta is None or meta.is_checkpoint:
+        # A backup must not reach back before a restore or a recovery: those entries would get wrong
+        # times, and could not be told from the backup of the former cluster.
+        history = self._replica.core.membership.history
+        if fresh or meta is None or meta.is_checkpoint or meta.membership.history != history:
             (meta,) = await self._group.request(
                 list, None, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
             )

@@ -8,8 +8,9 @@ are reread from the log, and if they were compacted meanwhile, the backup contin
 from __future__ import annotations
 
 import asyncio
+import math
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -47,6 +48,8 @@ LOG_FILES_PER_SNAPSHOT_MAX: Final = 4096
 """Bounds what a new leader lists, and what a restore downloads."""
 SNAPSHOT_SECONDS_MAX: Final = 86_400.0
 MAINTENANCE_SECONDS_MAX: Final = 60.0
+_INTERVALS_PER_CHECK: Final = 10
+"""How often a node that does not lead checks that it can reach the store."""
 _POLL_SECONDS: Final = 0.1
 _FLUSH_SECONDS: Final = 2.0
 
@@ -64,9 +67,13 @@ class Shipper:
             raise ConfigError("backup_to", str(location), f"a store that can be used ({error})") from None
         self._group = group
         self._exporter = exporter
-        self._totals = _Totals(BackupStatus(destination=str(location), interval_seconds=config.backup_interval_seconds))
+        status = BackupStatus(destination=str(location), interval_seconds=config.backup_interval_seconds)
+        self._totals = _Totals(status, group.clock())
         self._task: asyncio.Task[None] | None = None
         self._tenure: _Tenure | None = None
+        self._check_error = ""
+        self._unreachable_since = math.inf
+        """When the first unsuccessful check began. The next tenure's age counts from it."""
 
     def start(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self._run(), name="replog-backup")
@@ -85,35 +92,52 @@ class Shipper:
     def status(self) -> BackupStatus:
         tenure, status = self._tenure, self._totals.status
         if tenure is None:
-            return status
+            return replace(status, error=self._check_error)
         age_seconds = self._group.clock() - tenure.complete_at
         return replace(status, age_seconds=age_seconds, index=tenure.index, error="; ".join(tenure.errors.values()))
 
     async def _run(self) -> None:
         while self._group.is_running:
-            await self._while(is_leader=False)
+            with Worker() as worker:
+                await self._while(self._check_store(worker), is_leader=False)
             with Worker() as worker:
                 self._tenure = tenure = _Tenure(self._group, self._exporter, self._store, worker, self._totals)
-                tasks = [asyncio.create_task(work) for work in (tenure.ship(), tenure.maintain())]
-                try:
-                    await self._while(is_leader=True)
-                finally:
-                    self._tenure = None
-                    for task in tasks:
-                        task.cancel()
-                    await asyncio.wait(tasks)
+                tenure.complete_at = min(tenure.complete_at, self._unreachable_since)
+                await self._while(tenure.ship(), tenure.maintain(), is_leader=True)
+                self._check_error, self._unreachable_since = "", tenure.complete_at
 
-    async def _while(self, *, is_leader: bool) -> None:
-        while self._group.is_running and self._group.started().replica.core.is_leader == is_leader:
-            self._exporter.sample_clock()
-            await asyncio.sleep(_POLL_SECONDS)
+    async def _while(self, *work: Coroutine[None, None, None], is_leader: bool) -> None:
+        """Run `work` for as long as the node has this role."""
+        tasks = [asyncio.create_task(each) for each in work]
+        try:
+            while self._group.is_running and self._group.started().replica.core.is_leader == is_leader:
+                self._exporter.sample_clock()
+                await asyncio.sleep(_POLL_SECONDS)
+        finally:
+            self._tenure = None
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+    async def _check_store(self, worker: Worker) -> None:
+        """Notice an outage, or this node's wrong credentials, before the node is elected."""
+        while True:
+            self._unreachable_since = min(self._unreachable_since, self._group.clock())
+            try:
+                await worker.run(self._store.children)
+            except BackupStoreFailed as error:
+                self._check_error = f"check failed: {error}"
+            else:
+                self._check_error, self._unreachable_since = "", math.inf
+            await asyncio.sleep(_INTERVALS_PER_CHECK * self._group.config.backup_interval_seconds)
 
 
 class _Totals:
     """The part of the status that outlives a tenure."""
 
-    def __init__(self, status: BackupStatus) -> None:
+    def __init__(self, status: BackupStatus, started_at: float) -> None:
         self.status = status
+        self.started_at = started_at
 
     def add(self, name: str, count: int = 1) -> None:
         self.status = replace(self.status, **{name: getattr(self.status, name) + count})
@@ -195,9 +219,11 @@ class _Tenure:
             await self._upload(export)
             self.index = export.manifest.last_index
             # During a long catch-up, the store is complete up to the time of its last entry.
-            behind_seconds = time.time() - export.manifest.last_unix_ms / 1000
-            self.complete_at = max(self.complete_at, self._group.clock() - max(0.0, behind_seconds))
+            self.complete_at = max(self.complete_at, self._clock_at(export.manifest.last_unix_ms / 1000))
         self.complete_at = max(self.complete_at, now)
+
+    def _clock_at(self, unix_seconds: float) -> float:
+        return self._group.clock() - max(0.0, time.time() - unix_seconds)
 
     async def _resume(self) -> None:
         """Find this cluster's folder and its last index, or start a new folder."""
@@ -213,12 +239,24 @@ class _Tenure:
             if reader is not None and await self._exporter.has_written(reader.manifest):
                 self._folder, self._snapshot, self.index = folder, parts[0].name, parts[-1].last_index
                 self._new_folder = ""
+                await self._measure_age(parts[-1])
                 return
+        if not self.index:  # no leader has uploaded anything since this node started
+            self.complete_at = min(self.complete_at, self._totals.started_at)
         self._new_folder = self._new_folder or layout.new_name(cluster_id)
         self._folder, self._snapshot, self.index = self._new_folder, "", 0
         await self._start_from_snapshot(follows_gap=False)
         self._new_folder = ""
         logger.info("%s: continuous backup started in %s", self._config.node_id, self._store.describe(self._folder))
+
+    async def _measure_age(self, newest: Part) -> None:
+        """Count from the first entry that the store lacks, which may be a former leader's."""
+        if self.index < self._group.started().replica.applied_index:
+            try:
+                missing_since = await self._exporter.appended_at(self.index + 1)
+            except HistoryCompacted:
+                missing_since = newest.unix_ms / 1000
+            self.complete_at = min(self.complete_at, self._clock_at(missing_since))
 
     def _newest_chain(self, folder: str) -> list[Part]:
         snapshots = layout.list_snapshots(self._store, folder)

@@ -21,7 +21,9 @@ def backup_metrics(status: BackupStatus) -> Iterator[Metric]:
             "replog_backup_index", "On the leader: last index in the continuous backup", value=status.index
         )
     yield GaugeMetricFamily(
-        "replog_backup_failing", "1 while this node's backup uploads or cleanups fail", value=int(bool(status.error))
+        "replog_backup_failing",
+        "1 while this node's backup uploads, cleanups or checks fail",
+        value=int(bool(status.error)),
     )
     yield CounterMetricFamily("replog_backup_failures", "Failed backup uploads and cleanups", value=status.failures)
     yield CounterMetricFamily(

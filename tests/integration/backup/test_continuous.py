@@ -128,6 +128,33 @@ async def test_an_outage_shows_and_is_caught_up_without_a_gap(tmp_path, outage):
     assert len(Catalog(tmp_path).backups[0].ranges) == 1
 
 
+@pytest.mark.parametrize("failing_call", ["children", "upload"], ids=["unreachable", "read-only"])
+async def test_a_leader_change_does_not_reset_the_age_of_a_failing_backup(failing_call, tmp_path, monkeypatch):
+    def fail(*_, **__):
+        raise BackupStoreFailed("the store is down")
+
+    async with nodes(3, backup_to=tmp_path, **OFTEN) as cluster:
+        leader = await cluster.leader()
+        await shipped(leader)
+        with monkeypatch.context() as patch:
+            for call in {failing_call, "upload"}:
+                patch.setattr(FolderStore, call, fail)
+            await Writer().write(leader)
+            if failing_call == "children":
+                await until(lambda: all(metric(node, "replog_backup_failing") for node in cluster.nodes.values()))
+                assert sum("backup check failed: the store is down" in note for note in notes_of(cluster)) == 2
+            failing_since = time.monotonic()
+            await asyncio.sleep(0.5)
+            await leader.transfer_leadership()
+            leader = await cluster.leader(other_than=leader.config.node_id)
+            await until(lambda: "upload failed" in leader.status().backup.error)
+
+            elapsed = time.monotonic() - failing_since
+            assert metric(leader, "replog_backup_age_seconds") > elapsed - 0.4
+        await shipped(leader)
+        await until(lambda: notes_of(cluster) == ())
+
+
 async def test_an_outage_does_not_hold_back_compaction_and_the_gap_is_reported(tmp_path, outage):
     async with nodes(1, backup_to=tmp_path, **OFTEN, **COMPACTING) as cluster:
         node, writer = await cluster.leader(), Writer()

@@ -19,6 +19,7 @@ from replog.restore import plan_restore, restore_node
 from replog.rpc.etcd import api_pb2 as pb
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
+from tests.integration.backup.support import shipped
 from tests.integration.restore.clusters import configure, contents, replog, restore_all, running
 
 pytestmark = pytest.mark.slow
@@ -182,6 +183,29 @@ async def test_copied_directories_start_at_new_addresses_after_one_command_each(
 
     async with running(configs) as (_, store):
         assert await store.put(b"k", b"w") == revision + 1
+
+
+async def test_a_location_follows_a_cluster_to_its_restored_successor(tmp_path):
+    backups = tmp_path / "backups"
+    configs = configure(tmp_path / "orders", "a", backup_to=str(backups))
+    async with running(configs) as ((node,), store):
+        await shipped(node)
+        await asyncio.sleep(1)  # the snapshot is older than the restore takes
+        await store.put(b"kept", b"")
+        index = node.applied_index
+        await store.put(b"undone", b"")
+    first = plan_restore(backups, to_index=index)
+    restore_all(backups, configs, "--force", "--to-index", index)
+    async with running(configs) as ((node,), store):
+        await shipped(node)
+        await store.put(b"new", b"")
+        await node.create_backup(backups)
+
+    assert plan_restore(backups, to_index=index).source == first.source
+    assert plan_restore(backups, to_time=first.time).source == first.source
+    restore_all(backups, configs, "--force")
+    async with running(configs) as (_, store):
+        assert set(await keys_of(store)) == {b"kept", b"new"}
 
 
 @pytest.mark.long
