@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -13,6 +14,7 @@ from replog.kv.commands import decode_revision, encode_put
 from replog.raft.rules.membership import AddLearner
 from replog.rpc.etcd import api_pb2 as pb
 from replog.storage import quorum_recovery
+from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import run
 from replog.testing.shell.running import virtual_loop
 from tests.simulation.gate.entry_points import grpc
@@ -283,3 +285,35 @@ def test_a_client_that_has_seen_a_later_cluster_time_can_write():
             assert decode_revision(await client.propose(encode_put(KEY, b""))) > 10**15
 
     run(main())
+
+
+_RESTORE = "replog.storage.restore"
+GUARDS = {
+    "revisions do not jump": (
+        Edit(_RESTORE, "_own_entries", "if not keep_revisions:", "if False:"),
+        test_each_restore_of_one_backup_has_higher_revisions_and_another_etcd_cluster_id,
+        AssertionError,
+    ),
+    "sessions survive": (
+        Edit(_RESTORE, "_own_entries", ", END_SESSIONS]", "]"),
+        test_a_command_in_flight_ends_with_its_session_and_is_not_applied_again,
+        pytest.fail.Exception,
+    ),
+    "nodes write different entries in one term": (
+        Edit(_RESTORE, "_own_entries", " + rank * _TERMS_PER_NODE + secrets.randbelow(_TERMS_PER_NODE)", ""),
+        partial(test_nodes_that_are_restored_at_different_times_agree_on_one_revision, 0),
+        TimeoutError,
+    ),
+    "the origin is not compared": (
+        Edit("replog.transport.handshake", "Identity.judge", "origin != self.origin() and", "False and"),
+        test_a_node_that_is_restored_to_another_point_is_refused,
+        TimeoutError,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", GUARDS)
+def test_a_scenario_finds_the_mutant_of_each_guard(name):
+    edit, scenario, failure = GUARDS[name]
+    with planted(Mutant(name=name, breaks=name, edits=(edit,), kills=())), pytest.raises(failure):
+        scenario()
