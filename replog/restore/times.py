@@ -47,7 +47,7 @@ def _parse(text: str) -> datetime:
     if text.lower().endswith(" ago"):
         return datetime.now(UTC) - timedelta(seconds=parsing.duration("time", text[: -len(" ago")]))
     text = re.sub(r"(:[0-9]{2}(?: [AP]M)?) ([A-Z]{3,5}) ([0-9]{4})$", r"\1 \3 \2", text)  # `date` has the year last
-    text = re.sub(r"(?i)(?:UTC|GMT)([+-])([0-9]{1,2})\b", lambda offset: f"{offset[1]}{offset[2]:0>2}", text)
+    text = re.sub(r"(?i)(?<!/)(?:UTC|GMT)([+-])([0-9]{1,2})\b", lambda offset: f"{offset[1]}{offset[2]:0>2}", text)
     named = _NAMED_ZONE.fullmatch(text)
     moment = _parse_without_name(named[1] if named else text)
     if named is None or moment.tzinfo is not None:  # an offset is exact, as in Go's "+0100 CET"
@@ -63,6 +63,8 @@ def _parse_without_name(text: str) -> datetime:
             continue
     text = re.sub(r"^([0-9]{4})/([0-9]{2})/", r"\1-\2-", text.upper())
     text = re.sub(r"(?<=[0-9]{2}[ T])([0-9]:)", r"0\1", text)
+    if re.match(r"(?:[0-9]{4}-[0-9]{2}-[0-9]{2}|[0-9]{8}) ?[+-]", text):
+        raise ValueError(text)  # `fromisoformat` would read the offset as the time of day
     return datetime.fromisoformat(re.sub(r" (?=[+-][0-9]|Z$)", "", text))
 
 

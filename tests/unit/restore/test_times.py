@@ -37,6 +37,7 @@ def _in_central_europe():
         "2026-03-01 03:30 America/New_York",
         "2026-03-01T09:30:00+01:00[Europe/Berlin]",
         "2026-03-01 09:30",
+        "2026-03-01 09:30 Etc/GMT-1",
         "2026/03/01 09:30:00,000",
         "Sun Mar  1 08:30:00 UTC 2026",
         "Sun Mar  1 09:30:00 AM CET 2026",
@@ -49,6 +50,12 @@ def _in_central_europe():
 )
 def test_ordinary_spellings_mean_the_same_time(text):
     assert parse_time("--to-time", text) == datetime(2026, 3, 1, 8, 30, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("text", ["2026-03-01+02:00", "2026-03-01 +02:00", "2026-03-01 -0200"])
+def test_an_offset_after_a_date_is_not_taken_for_the_time_of_day(text):
+    with pytest.raises(ConfigError, match="a time such as"):
+        parse_time("--to-time", text)
 
 
 @pytest.mark.parametrize("text", ["90m ago", "1h30m ago", "90 minutes ago"])
