@@ -112,6 +112,8 @@ class Catalog:
         else:
             files, folders = store.children()
             for name, size in sorted(files.items()):
+                if name.startswith("."):  # as from macOS, or a transfer in progress
+                    continue
                 if name.endswith(SUFFIX) or (size >= len(MAGIC) and store.read(name, 0, len(MAGIC)) == MAGIC):
                     self._add(name, size)
             for folder in ["", *sorted(folders)] if {SNAPSHOTS, LOG} & set(folders) else sorted(folders):
@@ -229,7 +231,9 @@ class Catalog:
         name = name.rstrip("/")
         for unreadable, error in self.unreadable.items():
             if name in ("", unreadable):  # it may be the one that the caller wants
-                raise error
+                if name or not self.backups or isinstance(error, FormatUnknown):
+                    raise error
+                raise BackupCorrupt(f"{error}; to use another backup, name it, such as {self.backups[-1].path}")
         found = [backup for backup in self.backups if name in ("", backup.name)]
         if not found:
             names = ", ".join(backup.name for backup in self.backups[-5:])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import stat
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -64,8 +65,11 @@ class FolderStore:
     def size(self, name: str) -> int | None:
         path = self.describe(name)
         with _translated(path, "read"), suppress(FileNotFoundError):
-            size = os.stat(path).st_size
-            return None if os.path.isdir(path) else size
+            found = os.stat(path)
+            if stat.S_ISREG(found.st_mode):
+                return found.st_size
+            if not stat.S_ISDIR(found.st_mode):
+                raise BackupStoreFailed(f"{path}: not a regular file or a folder; pipes and devices are not supported")
         return None
 
     def read(self, name: str, offset: int, length: int) -> bytes:

@@ -42,6 +42,8 @@ def parse_location(source: str, value: object) -> Location:
         value = os.fspath(value)
     if not isinstance(value, str) or not parsing.trim(value):
         raise ConfigError(source, value, _ALLOWED)
+    if parsing.trim(value) == "-":
+        raise ConfigError(source, value, f"{_ALLOWED}; standard input and output are not supported")
     url = _URL.fullmatch(parsing.trim(value))
     if url is None:
         path = parsing.path(source, value)

@@ -18,7 +18,7 @@ from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
 from replog.cli.output import JSON_OPTION, Form, Json, emit, emit_one, format_size, progress, say, say_progress
 from replog.client.admin import AdminClient
-from replog.errors import NodeStopped, PeerRefused, ReplogError, TryLater
+from replog.errors import BackupCorrupt, FormatUnknown, NodeStopped, PeerRefused, ReplogError, TryLater
 from replog.security.discovery import DIRECTORY_DEFAULT
 
 _PROGRESS_SECONDS: Final = 5.0
@@ -129,7 +129,13 @@ def verify(source: SourceArgument, as_json: bool = JSON_OPTION) -> None:
     """Read every backup at a location and check it.
 
     Exits with 1 if a file is corrupt, truncated, missing or of a newer format.
+    It also checks a file from `etcdctl snapshot save` or `replog snapshot export`.
     """
+    from replog.restore.sources import is_snapshot_file
+
+    if is_snapshot_file(source):
+        _verify_snapshot_file(source, as_json=as_json)
+        return
     catalog = Catalog(source)
     with progress("verifying", sum(each.size_bytes for each in catalog.backups)) as advance:
         result = catalog.verify(advance)
@@ -145,6 +151,22 @@ def verify(source: SourceArgument, as_json: bool = JSON_OPTION) -> None:
             _print_backups(catalog)
             say("ok: all checksums match, and no file is missing")
     if result.defects:
+        raise typer.Exit(EXIT_DAMAGE)
+
+
+def _verify_snapshot_file(source: str, *, as_json: bool) -> None:
+    try:
+        lines, defects = backup_restore.plan_of(source, None, None).describe().splitlines(), []
+    except (BackupCorrupt, FormatUnknown) as error:
+        lines, defects = [], [str(error)]
+    if as_json:
+        emit_one(Form.JSON, {"ok": not defects, "defects": defects, "gaps": [], "backups": []})
+    elif defects:
+        say(f"! {defects[0]}", stderr=True)
+    else:
+        for line in (*lines, "ok: all checksums match"):
+            say(line)
+    if defects:
         raise typer.Exit(EXIT_DAMAGE)
 
 

@@ -12,6 +12,7 @@ import typer
 
 from replog.cli import values
 from replog.cli.output import JSON_OPTION, Form, emit, emit_one, say
+from replog.errors import ConfigError
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 
@@ -127,6 +128,11 @@ def restore(
     lines = plan.describe().splitlines()
     if target is not None:
         cluster, node = target.cluster, target.node
+        if config is not None and _lacks_machine(plan, target):
+            say(
+                f"! the node is configured as a key-value store, but the backup is of {plan.state_machine}; set app",
+                stderr=True,
+            )
         is_new = not os.path.exists(node.directory)
         replaces = _check_target(target, force=True)
         with keeping_owner(node.directory):
@@ -175,12 +181,21 @@ def _check_target(target: Configuration, *, force: bool) -> bool:
     return check_target(target.cluster, target.node, OS_FILE_SYSTEM, force=force)
 
 
+def _lacks_machine(plan: RestorePlan, target: Configuration) -> bool:
+    """Whether `replog serve` would run the key-value store on the data of another state machine."""
+    from replog.kv.store import KeyValueStore
+
+    return target.process.app == "kv" and plan.state_machine not in ("", KeyValueStore.__name__)
+
+
 def restore_local_nodes(plan: RestorePlan, config_paths: Iterable[str], *, force: bool) -> None:
     """Restore the nodes of `replog up`. All of them are checked before any is changed."""
     from replog.restore import restore_node
     from replog.server.config_file import load
 
     targets = [load(path, {}) for path in config_paths]
+    if any(_lacks_machine(plan, target) for target in targets):
+        raise ConfigError("--app", "kv", f"the backup's state machine, {plan.state_machine}, as module:Class")
     for dry_run in (True, False):
         for target in targets:
             restore_node(plan, target.cluster, target.node, force=force, dry_run=dry_run)

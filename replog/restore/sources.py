@@ -72,6 +72,16 @@ class Source:
         return time
 
 
+def is_snapshot_file(location: str) -> bool:
+    """Whether it is a file from `replog snapshot export` or `etcdctl snapshot save`."""
+    parsed = parse_location("SOURCE", location)
+    if parsed.bucket or not os.path.isfile(parsed.path):
+        return False
+    with _opened(parsed.path) as file:
+        start = file.pread(64, 0)
+    return start.startswith(snapshot_format.MAGIC) or is_bolt(start)
+
+
 def open_source(
     location: str | os.PathLike[str], *, index: Index | None, time: datetime | None, backup: str, skip_hash_check: bool
 ) -> Source:

@@ -14,12 +14,14 @@ from pathlib import Path
 
 import pytest
 
+from replog.cli.backup_restore import restore_local_nodes
+from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.restore import plan_restore, restore_node
 from replog.rpc.etcd import api_pb2 as pb
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
-from tests.integration.backup.support import shipped
+from tests.integration.backup.support import real_node, shipped
 from tests.integration.restore.clusters import configure, contents, replog, restore_all, running
 
 pytestmark = pytest.mark.slow
@@ -183,6 +185,28 @@ async def test_copied_directories_start_at_new_addresses_after_one_command_each(
 
     async with running(configs) as (_, store):
         assert await store.put(b"k", b"w") == revision + 1
+
+
+async def test_a_backup_of_another_state_machine_is_noticed_before_the_node_starts(tmp_path):
+    async with real_node(tmp_path / "register") as node:
+        backup = await node.create_backup(tmp_path / "register.rbk")
+    (config,) = configure(tmp_path / "new", "a")
+
+    previewed = replog("backup", "restore", backup.path, "--config", config, "--dry-run")
+    with pytest.raises(ConfigError, match="state machine, Register"):
+        restore_local_nodes(plan_restore(backup.path), [str(config)], force=True)
+
+    assert (previewed.code, "is of Register; set app" in previewed.err) == (0, True)
+
+
+def test_verify_reads_an_exported_snapshot(old, tmp_path):
+    assert replog("snapshot", "export", old / "a", tmp_path / "exported").code == 0
+    verified = replog("backup", "verify", tmp_path / "exported")
+    (tmp_path / "cut").write_bytes((tmp_path / "exported").read_bytes()[:-1])
+    cut = replog("backup", "verify", tmp_path / "cut", "--json")
+
+    assert (verified.code, "exported snapshot" in verified.out) == (0, True)
+    assert (cut.code, json.loads(cut.out)["ok"]) == (1, False)
 
 
 async def test_a_location_follows_a_cluster_to_its_restored_successor(tmp_path):

@@ -1,6 +1,7 @@
 """`replog backup create`, `list` and `verify`."""
 
 import json
+import os
 import shutil
 
 import pytest
@@ -66,3 +67,36 @@ def test_up_refuses_an_invalid_location_before_it_writes_anything(replog, tmp_pa
 
     assert (refused.code, "--backup-to" in refused.err) == (2, True)
     assert not (tmp_path / "cluster").exists()
+
+
+def test_a_dash_is_not_taken_for_a_file_name(replog):
+    refused = replog("backup", "create", "-", "--endpoints", f"127.0.0.1:{free_ports(1)[0]}")
+
+    assert (refused.code, "standard input and output" in refused.err) == (2, True)
+
+
+@pytest.mark.parametrize("command", [("verify",), ("restore", "--dry-run")])
+def test_a_pipe_is_not_reported_as_a_truncated_backup(replog, command, tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+
+    refused = replog("backup", *command, tmp_path / "pipe")
+
+    assert (refused.code, "not a regular file" in refused.err) == (1, True)
+
+
+def test_an_unreadable_backup_says_how_to_restore_another(replog, tmp_path):
+    shutil.copy(FIXTURE / "single.rbk", tmp_path / "good.rbk")
+    (tmp_path / "bad.rbk").write_bytes(b"junk")
+
+    refused = replog("backup", "restore", tmp_path, "--dry-run")
+
+    assert (refused.code, "bad.rbk" in refused.err, f"such as {tmp_path}/good.rbk" in refused.err) == (1, True, True)
+
+
+def test_hidden_copies_that_other_tools_leave_are_not_backups(replog, tmp_path):
+    shutil.copy(FIXTURE / "single.rbk", tmp_path / "good.rbk")
+    (tmp_path / "._good.rbk").write_bytes(b"\0\5\26\7")  # macOS
+    (tmp_path / ".next.rbk.Ab12Cd").write_bytes((FIXTURE / "single.rbk").read_bytes()[:-50])  # rsync
+
+    assert replog("backup", "verify", tmp_path).code == 0
+    assert "good.rbk" in replog("backup", "restore", tmp_path, "--dry-run").out
