@@ -104,7 +104,8 @@ def _is_prefix(codec: Codec, frame: bytes) -> bool:
 def _length_changed(codec: Codec, rest: bytes) -> int:
     """The position of the length byte whose correction makes the entry valid, or -1."""
     padded = rest + bytes(codec.check_bytes)  # a checksum may end in zeros
-    for position, head, length in _other_lengths(codec, rest):
+    # Shortest first: a corrupt high byte makes hundreds of candidates megabytes long.
+    for position, head, length in sorted(_other_lengths(codec, rest), key=lambda other: other[2]):
         start, end = len(head), len(head) + length + codec.check_bytes
         if (
             length <= codec.data_bytes_max

@@ -6,6 +6,10 @@ from replog.storage.corruption.blocks import find_blocks
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryId, EntryKind
+from replog.wal.format import Codec, Stop
+from replog.wal.options import ChecksumType, LengthEncoding
+from replog.wal.recovery.decisions import Found
+from replog.wal.recovery.torn_write import classify_bad_entry
 
 
 def intact(data, codec):
@@ -59,3 +63,14 @@ def test_two_logs_are_equal_up_to_the_lower_entry_of_their_last_common_term():
     assert not ours.has(EntryId(1, 3))
     assert ours.allows(EntryId(2, 4))
     assert not ours.allows(EntryId(2, 5))
+
+
+def test_a_flipped_high_bit_of_a_length_is_diagnosed_without_checksumming_the_whole_segment():
+    codec, checked = Codec(LengthEncoding.UINT32, ChecksumType.CRC32, 1 << 26), []
+    rest = bytearray(codec.encode_frame(b"x" * 100).ljust(1 << 20, b"\0"))
+    rest[2] ^= 8
+    crc = codec.crc
+    codec.crc = lambda data, *seed: checked.append(len(data)) or crc(data, *seed)
+
+    assert classify_bad_entry(codec, Stop.CHECKSUM, bytes(rest), 16, (8 << 16) + 108) is Found.LENGTH_CHANGED
+    assert sum(checked) < len(rest)
