@@ -46,7 +46,6 @@ from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.objects import NodeObjects
 from replog.node.reading import first_query, has_newest_state, lease_read, query, read_for
-from replog.node.scrubber import ScrubReport
 from replog.node.services.interfaces import MoreServices, WaitsFor, WaitsForResults
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
@@ -60,6 +59,7 @@ from replog.replica.sessions.interrupted import Interrupted
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
+from replog.storage.repairs import ScrubReport
 from replog.types import EntryId, Index, NodeId, Numbers, Page, PageOfEpoch, SnapshotMeta, Term, Time
 from replog.validation.arguments import (
     check_bytes,

@@ -7,45 +7,18 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import Executor
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
 from replog.errors import NodeStopped, StorageFailed
 from replog.node.driver.owner import Owner
 from replog.storage.corruption.scrub import STEP_BYTES, Finding, Step
-from replog.storage.repairs import Repair
+from replog.storage.repairs import ScrubReport
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
 
 _REPAIR_TIMEOUTS: Final = 3
 """How long a requested scrub waits for its repairs, in maximum election timeouts."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScrubReport:
-    """The outcome of `Node.scrub`."""
-
-    verified_bytes: int
-    """The bytes of log and snapshots that were read."""
-    repairs: tuple[Repair, ...] = ()
-    """The corruption that was found, and what was done about it."""
-    is_healthy: bool = True
-    """False if some corruption is not repaired yet. The node keeps trying."""
-
-    problem: str = ""
-    """Names the entries that no member has supplied so far."""
-
-    def describe(self) -> str:
-        """A summary, followed by the findings."""
-        state = (
-            (self.problem or "not repaired yet")
-            if not self.is_healthy
-            else "repaired"
-            if self.repairs
-            else "no corruption"
-        )
-        return " ".join([f"verified {self.verified_bytes:,} bytes: {state}.", *(each.text for each in self.repairs)])
 
 
 class Scrubber:

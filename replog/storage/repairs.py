@@ -54,6 +54,32 @@ class Repair:
     text: str
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScrubReport:
+    """The outcome of `Node.scrub`."""
+
+    verified_bytes: int
+    """The bytes of log and snapshots that were read."""
+    repairs: tuple[Repair, ...] = ()
+    """The corruption that was found, and what was done about it."""
+    is_healthy: bool = True
+    """False if some corruption is not repaired yet. The node keeps trying."""
+
+    problem: str = ""
+    """Names the entries that no member has supplied so far."""
+
+    def describe(self) -> str:
+        """A summary, followed by the findings."""
+        state = (
+            (self.problem or "not repaired yet")
+            if not self.is_healthy
+            else "repaired"
+            if self.repairs
+            else "no corruption"
+        )
+        return " ".join([f"verified {self.verified_bytes:,} bytes: {state}.", *(each.text for each in self.repairs)])
+
+
 def name_entries(first: Index, last: Index) -> str:
     """A range of entries, for a message. `last` is `INDEX_MAX` if the end is unknown."""
     if last == INDEX_MAX:

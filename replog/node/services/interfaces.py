@@ -14,11 +14,11 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
 from replog.node.event_log import Observations
-from replog.node.scrubber import ScrubReport
 from replog.node.services.request_metrics import RequestCounts
 from replog.raft.rules.membership import MembershipChange
 from replog.security.audit import AuditLog
 from replog.statemachine import QueryWaiters
+from replog.storage.repairs import ScrubReport
 from replog.types import CommandError, EntryId, Index, NodeId, Numbers, Page, SnapshotMeta, Time
 
 _T_contra = TypeVar("_T_contra", contravariant=True)
