@@ -20,6 +20,7 @@ nav:
       - Replicated objects: embedding.md
       - Evolving objects: evolution.md
       - State machines: state-machines.md
+      - SQLite and state on disk: state-on-disk.md
       - Key-value store and etcd API: etcd.md
       - Guarantees: promises.md
       - Testing: testing.md
@@ -49,6 +50,7 @@ nav:
           - replog.backup: reference/api/replog.backup.md
           - replog.restore: reference/api/replog.restore.md
           - replog.testing: reference/api/replog.testing.md
+          - replog.sqlite: reference/api/replog.sqlite.md
           - replog.wal: reference/api/replog.wal.md
           - replog.raft: reference/api/replog.raft.md
       - Changelog: changelog.md

@@ -48,6 +48,7 @@ PACKAGES: Final = (
     "replog.restore",
     "replog.tracing",
     "replog.testing",
+    "replog.sqlite",
     "replog.wal",
     "replog.raft",
 )

@@ -94,7 +94,7 @@ def local_failure(error: BaseException, path: str) -> LocalFailure | None:
     if code & 0xFF in _CORRUPT and code != sqlite3.SQLITE_CORRUPT_VTAB:  # SQL alone can cause that one
         return StateCorrupt(f"{path}: {error}")
     if code & 0xFF in _LOCAL or isinstance(error, MemoryError):
-        return LocalFailure(f"{path}: {error or 'out of memory'}")
+        return LocalFailure(f"{path}: {str(error) or 'out of memory'}")
     return None
 
 

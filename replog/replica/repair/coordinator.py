@@ -91,7 +91,8 @@ class CorruptionRepair:
         entries.is_corrupt = self._is_corrupt
         if self.mender.skipped_snapshot_index > snapshots.index:
             self._replace_from = self.mender.skipped_snapshot_index
-        if quarantine.restore_error is not None:  # the state of the checkpoint is gone
+        self._is_state_missing = quarantine.restore_error is not None
+        if self._is_state_missing:  # the checkpoint is useless without it
             snapshots.lose()
             self._replace_from = snapshots.index
 
@@ -229,6 +230,8 @@ class CorruptionRepair:
             return
         if snapshots.index >= self._replace_from and not snapshots.is_lost:
             text = f"replaced the corrupt snapshot at index {self._replace_from} with one at {snapshots.index}."
+            if self._is_state_missing:
+                text, self._is_state_missing = f"received the state at index {snapshots.index} from a peer.", False
             report(RepairKind.SNAPSHOT_REPLACED, text)
             self._replace_from = 0
             mender.prune_evidence()

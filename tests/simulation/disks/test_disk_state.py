@@ -175,6 +175,24 @@ def test_unusable_files_are_replaced_from_a_peer(damage):
 
 
 @virtual
+async def test_a_follower_that_got_its_state_from_another_follower_is_replicated_to_again():
+    async with cluster_of(Journal, **SMALL) as cluster:
+        leader, victim, _ = await whole(cluster)
+        await fill(cluster)
+        cluster.kill(victim)
+        await asyncio.sleep(2)
+        await fill(cluster)
+        remove(database(cluster, victim), None)
+        cluster.network.part([leader], [victim])
+        await cluster.start(victim)
+        await until(lambda: cluster.nodes[victim].state_machine.restores, "the other follower has sent its state")
+        cluster.heal()
+        await asyncio.sleep(5)
+        await cluster.nodes[leader].propose(b"too few for a checkpoint")
+        assert await counts(cluster) == {321}
+
+
+@virtual
 async def test_the_only_member_rebuilds_lost_files_from_its_snapshot_or_refuses_to_start():
     async with cluster_of(Journal, count=1, **SMALL) as cluster:
         await fill(cluster)

@@ -11,6 +11,7 @@ import pytest
 from replog import Entry, LocalFailure, StateCorrupt
 from replog.errors import QueryFailed
 from replog.sqlite import RefusedSQL, SQLiteStateMachine
+from tests.test_doc_samples import sample
 
 
 class Scripts(SQLiteStateMachine):
@@ -184,3 +185,11 @@ def test_a_corrupt_page_is_reported_by_a_query_and_never_sent(machine, tmp_path,
             rows(machine, "SELECT * FROM stamped")
     with pytest.raises(StateCorrupt, match=r"state\.sqlite3"):
         machine.snapshot().write(io.BytesIO()) if is_snapshot else machine.needs_checkpoint()
+
+
+def test_the_sample_of_the_guide_works(tmp_path):
+    exec(sample("docs/state-on-disk.md", "class Notes"), names := {})
+    with closing(names["Notes"]()) as notes:
+        notes.open(str(tmp_path))
+        assert [run(notes, text) for text in ("milk", "tea")] == [b"1", b"2"]
+        assert notes.query(b"te") == b'[[2, "tea"]]'
