@@ -95,11 +95,22 @@ class PeerMessages:
         if wanted := self._corruption.snapshot_wanted:
             behind = min(behind, wanted - 1)
         yield from self._snapshots.receive(message, committed_index=behind, arrived=arrived)
+        if (
+            isinstance(message, SnapshotChunk)
+            and not (message.requested or message.offset)
+            and message.meta.index <= self._core.committed_index
+        ):
+            # This node has caught up from another peer. Unless the core acknowledges its commit
+            # index, the leader offers the same snapshot forever.
+            yield from self.give(_install(message), applied_index)
         for last in arrived:
             if not last.requested and last.meta.index > self._core.committed_index:
-                install = InstallSnapshot(source=last.source, target=last.target, term=last.term, meta=last.meta)
-                yield from self.give(install, applied_index)
+                yield from self.give(_install(last), applied_index)
             elif self._state_repair.wrong_since is not None:
                 yield from self._restorer.repair(last.meta)
             else:
                 self._corruption.snapshot_arrived(last.meta)
+
+
+def _install(chunk: SnapshotChunk) -> InstallSnapshot:
+    return InstallSnapshot(source=chunk.source, target=chunk.target, term=chunk.term, meta=chunk.meta)

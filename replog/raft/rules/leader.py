@@ -205,7 +205,8 @@ def on_heartbeat_reply(state: State, message: HeartbeatReply) -> None:
 def on_snapshot_sent(state: State, target: NodeId, index: Index) -> None:
     """See `RaftCore.snapshot_sent`."""
     peer = state.peers.get(target)
-    if peer is not None and peer.state is SNAPSHOT and peer.pending_snapshot == index:
+    # The replica may have sent a newer snapshot, which it took for this follower.
+    if peer is not None and peer.state is SNAPSHOT and peer.pending_snapshot <= index <= state.log.committed_index:
         change_progress(state, peer, "snapshot sent", probe_from=index + 1)
         peer.paused = True
 

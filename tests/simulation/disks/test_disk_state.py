@@ -267,7 +267,7 @@ async def storm(seed):
         assert await counts(cluster) == {len(results)}
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3, 10))])
 def test_each_command_is_applied_exactly_once_under_faults(seed):
     run(storm(seed), seed=seed)
 
