@@ -36,7 +36,19 @@ from replog.testing.shell import VirtualCluster, run
 from replog.wal.metrics import WalMetrics
 
 LIST = Path(__file__).with_name("surface.txt")
-PUBLIC_PACKAGES = ("backup", "blocking", "client", "errors", "kv", "objects", "raft", "restore", "testing", "wal")
+PUBLIC_PACKAGES = (
+    "backup",
+    "blocking",
+    "client",
+    "errors",
+    "kv",
+    "objects",
+    "raft",
+    "restore",
+    "sqlite",
+    "testing",
+    "wal",
+)
 _SOURCE = Path(replog.__file__).parent
 
 
