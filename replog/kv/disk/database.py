@@ -1,0 +1,276 @@
+"""One RocksDB database. No other module uses the `rocksdict` package."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
+from threading import Lock, Thread
+from time import sleep
+from typing import Any, Final, Protocol
+from weakref import WeakSet
+
+from replog.config import MIB
+from replog.errors import ConfigError, LocalFailure, StateCorrupt, Unavailable
+from replog.text.loggers import named_logger
+
+DELETED: Final = b""
+"""In place of a value. No row is empty."""
+_INCOMPLETE: Final = b"!"
+"""This row exists only while a commit is being written."""
+_ROWS_AT_ONCE: Final = 1024
+_BYTES_AT_ONCE: Final = MIB
+"""RocksDB holds the GIL during a write, so a commit is written in parts of about 2 ms."""
+_PAUSE_SECONDS: Final = 100e-6
+"""The sleep between two parts, without which this thread would retake the GIL."""
+_SIGNS_OF_CORRUPTION: Final = (
+    "Corruption",
+    "NotFound",
+    "No such file",
+    "does not exist",
+    "Input/output error",
+    "Column famil",
+)
+Rows = list[tuple[bytes, bytes]]
+
+logger = named_logger("replog.kv")
+
+
+def load_rocksdb() -> Any:
+    """Import the engine. Raises `ConfigError` if it is not installed."""
+    try:
+        import rocksdict
+    except ImportError as error:
+        raise ConfigError("storage", "disk", "memory, or disk after `pip install 'replog[disk]'`") from error
+    return rocksdict
+
+
+class Source(Protocol):
+    """Stored rows. Reads raise `LocalFailure`, or `Unavailable` once the database is closed."""
+
+    def get(self, key: bytes) -> bytes | None: ...
+
+    def scan(self, low: bytes, high: bytes, limit: int, *, reverse: bool) -> Rows:
+        """The first `limit` rows from `low` up to but not including `high`, or the last ones."""
+        ...
+
+    def corrupt(self, problem: str) -> LocalFailure:
+        """Record that the rows contradict each other, and return the error to raise."""
+        ...
+
+
+class Database:
+    """A sorted map of bytes whose changes are atomic and durable."""
+
+    def __init__(self, path: str, cache_bytes: int, *, create: bool) -> None:
+        """Raises `StateCorrupt` or `LocalFailure`."""
+        self.path = path
+        self.failure: LocalFailure | None = None
+        """The first error, from any thread. The database must not be used after it."""
+        self._rocksdb = load_rocksdb()
+        self._committing = Lock()
+        self._reclaiming: Thread | None = None
+        self._views: WeakSet[View] = WeakSet()
+        try:
+            self._db = self._rocksdb.Rdict(path, _options(self._rocksdb, cache_bytes, create=create))
+        except Exception as error:  # noqa: BLE001 - rocksdict raises nothing more specific
+            raise self._failed(error) from None
+        try:
+            if self.get(_INCOMPLETE) is not None:
+                raise self.corrupt("a checkpoint is incomplete")
+        except LocalFailure:
+            self.close()
+            raise
+
+    def get(self, key: bytes) -> bytes | None:
+        try:
+            value: bytes | None = self._db.get(key)
+        except Exception as error:  # noqa: BLE001 - as above
+            raise self._failed(error) from None
+        return value
+
+    def scan(self, low: bytes, high: bytes, limit: int, *, reverse: bool) -> Rows:
+        try:
+            return _scan(self._db.iter(), low, high, limit, reverse=reverse)
+        except Exception as error:  # noqa: BLE001 - as above
+            failure = self._failed(error)
+        raise failure  # without a context, whose traceback would keep the database open
+
+    def view(self) -> View:
+        """The rows as they are now. It keeps their files on disk for as long as it exists."""
+        try:
+            options = self._rocksdb.ReadOptions()
+            options.fill_cache(False)
+            view = View(self, self._db.iter(options))
+        except Exception as error:  # noqa: BLE001 - as above
+            raise self._failed(error) from None
+        self._views.add(view)
+        return view
+
+    def commit(self, rows: Iterable[tuple[bytes, bytes]], *, reclaims: bool = False) -> None:
+        """Store `rows` atomically and durably. This is slow, so call it in a worker thread.
+
+        Readers may see some rows before others. The memtable is flushed only here, as a whole.
+        `reclaims`: also start to rewrite all files, which returns the space of deleted rows.
+        """
+        with self._committing:
+            if self.failure is not None:
+                raise self.failure
+            try:
+                self._write(iter(rows))
+                if reclaims:
+                    self._start_reclaiming()
+                self._db.flush(wait=True)
+            except Exception as error:  # noqa: BLE001 - as above
+                raise self._failed(error) from None
+
+    def _write(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        options = self._rocksdb.WriteOptions()
+        options.disable_wal = True
+        self._db.put(_INCOMPLETE, b"1", options)
+        while True:
+            batch, size_bytes = self._rocksdb.WriteBatch(raw_mode=True), 0
+            for key, value in islice(rows, _ROWS_AT_ONCE):
+                if value:
+                    batch.put(key, value)
+                else:
+                    batch.delete(key)
+                if (size_bytes := size_bytes + len(key) + len(value)) > _BYTES_AT_ONCE:
+                    break
+            if not size_bytes:
+                break
+            self._db.write(batch, options)
+            sleep(_PAUSE_SECONDS)
+        self._db.delete(_INCOMPLETE, options)
+
+    @property
+    def is_reclaiming(self) -> bool:
+        return self._reclaiming is not None and self._reclaiming.is_alive()
+
+    def _start_reclaiming(self) -> None:
+        # A manual compaction first flushes the memtable. That must be this commit's, and not half
+        # of the next one's, so wait for it.
+        self._reclaiming = Thread(target=self._reclaim, args=(self._db,), name="replog-reclaim", daemon=True)
+        self._reclaiming.start()
+        while self.is_reclaiming and self._db.property_int_value("rocksdb.num-entries-active-mem-table"):
+            sleep(0.001)
+
+    def _reclaim(self, db: Any) -> None:
+        """An error that matters also fails the next commit."""
+        options = self._rocksdb.CompactOptions()
+        options.set_exclusive_manual_compaction(False)
+        try:
+            db.compact_range(None, None, options)
+        except Exception as error:  # noqa: BLE001 - as above
+            logger.warning("%s: cannot reclaim disk space: %s", self.path, error)
+
+    def corrupt(self, problem: str) -> LocalFailure:
+        return self._fail(
+            StateCorrupt(
+                f"{self.path}: the key-value database is corrupt ({problem}). Check the disk and restart the node,"
+                " which then rebuilds its state from another member"
+            )
+        )
+
+    def _failed(self, error: Exception) -> Exception:
+        if getattr(self, "_db", ...) is None:
+            return Unavailable("this node's state was closed or replaced during the read; try again")
+        if any(sign in str(error) for sign in _SIGNS_OF_CORRUPTION):
+            return self.corrupt(str(error))
+        return self._fail(
+            LocalFailure(
+                f"{self.path}: the key-value database has failed ({error}). Free disk space or fix the disk, and"
+                " restart the node; its log still has all writes since the last checkpoint"
+            )
+        )
+
+    def _fail(self, failure: LocalFailure) -> LocalFailure:
+        self.failure = self.failure or failure
+        return failure
+
+    def close(self) -> None:
+        """Wait for a commit in flight, and abort compactions and views. Idempotent."""
+        with self._committing:
+            db, self._db = self._db, None
+            if db is None:
+                return
+            for view in self._views:
+                view._cursor = None  # it would keep the database open
+            db.cancel_all_background(False)
+            if self._reclaiming is not None:
+                self._reclaiming.join()
+            with suppress(Exception):  # it tries to flush, but all commits are durable already
+                db.close()
+
+
+class View:
+    """A `Source` of the rows at one moment, for one thread at a time."""
+
+    def __init__(self, database: Database, cursor: Any) -> None:
+        self._database = database
+        self._cursor = cursor
+        self.corrupt = database.corrupt
+
+    def get(self, key: bytes) -> bytes | None:
+        rows = self.scan(key, key + b"\0", 1, reverse=False)
+        return rows[0][1] if rows else None
+
+    def scan(self, low: bytes, high: bytes, limit: int, *, reverse: bool) -> Rows:
+        try:
+            return _scan(self._cursor, low, high, limit, reverse=reverse)
+        except Exception as error:  # noqa: BLE001 - as above
+            failure = self._database._failed(error)
+        raise failure  # as in `Database.scan`
+
+
+def _scan(cursor: Any, low: bytes, high: bytes, limit: int, *, reverse: bool) -> Rows:
+    if reverse:
+        cursor.seek_for_prev(high)
+        if cursor.key() == high:
+            cursor.prev()
+    else:
+        cursor.seek(low)
+    rows: Rows = []
+    key_of, value_of, advance = cursor.key, cursor.value, cursor.prev if reverse else cursor.next
+    while (key := key_of()) is not None and low <= key < high:
+        rows.append((key, value_of()))
+        if len(rows) == limit:
+            break
+        advance()
+    cursor.status()  # after a read error the cursor looks as if it were at the end
+    return rows
+
+
+def _options(rocksdb: Any, cache_bytes: int, *, create: bool) -> Any:
+    tables = rocksdb.BlockBasedOptions()
+    tables.set_block_cache(rocksdb.Cache(cache_bytes))
+    tables.set_bloom_filter(10, False)
+    # Indexes and filters are partitioned and share the cache, so memory use stays flat.
+    tables.set_cache_index_and_filter_blocks(True)
+    tables.set_index_type(rocksdb.BlockBasedIndexType.two_level_index_search())
+    tables.set_partition_filters(True)
+    tables.set_pin_top_level_index_and_filter(True)
+    tables.set_pin_l0_filter_and_index_blocks_in_cache(True)
+    tables.set_format_version(5)  # a newer RocksDB must not write files that this one cannot read
+    options = rocksdb.Options(raw_mode=True)
+    options.set_block_based_table_factory(tables)
+    options.create_if_missing(create)
+    options.set_compression_type(rocksdb.DBCompressionType.none())
+    options.set_write_buffer_size(2**36)  # never reached: an automatic flush would split a commit
+    options.set_arena_block_size(MIB)
+    options.set_max_total_wal_size(MIB)  # limits the preallocation of the unused log
+    options.set_manifest_preallocation_size(MIB // 16)
+    options.set_max_manifest_file_size(16 * MIB)
+    options.set_level_compaction_dynamic_level_bytes(True)
+    options.set_max_bytes_for_level_base(128 * MIB)
+    # A stalled write would hold the GIL. Flushes wait for compactions instead, without it.
+    options.set_level_zero_slowdown_writes_trigger(32)
+    options.set_level_zero_stop_writes_trigger(64)
+    options.set_bytes_per_sync(MIB)  # or the log's fsync would wait behind a whole file
+    options.set_max_open_files(512)
+    options.set_avoid_unnecessary_blocking_io(True)
+    options.set_max_log_file_size(MIB)
+    options.set_keep_log_file_num(2)
+    options.set_stats_dump_period_sec(0)
+    options.add_compact_on_deletion_collector_factory(16_384, 16_000, 0.0)  # scans must skip them
+    return options

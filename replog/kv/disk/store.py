@@ -1,0 +1,141 @@
+"""The key-value state machine on the disk engine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from threading import Event
+from typing import BinaryIO, Final
+
+import msgspec
+
+from replog.config import MIB, check_whole
+from replog.errors import SnapshotDamaged
+from replog.kv.commands import PUT, PUT_HEAD_BYTES
+from replog.kv.disk import versions as engine
+from replog.kv.disk.database import Database, load_rocksdb
+from replog.kv.disk.generations import Generations
+from replog.kv.disk.rows import SAVED_KEY, Saved, encode
+from replog.kv.disk.transactions import DiskTransactions
+from replog.kv.disk.versions import DiskVersions
+from replog.kv.snapshot import read_state
+from replog.kv.store import KeyValueStore
+from replog.statemachine import Checkpoint, CommandError, DiskStateMachine
+from replog.types import Index, Term, Time
+
+CACHE_BYTES_DEFAULT: Final = 64 * MIB
+CACHE_BYTES_RANGE: Final = MIB, 2**44
+_FLUSH_WAIT_SECONDS: Final = 0.005
+"""Backpressure: the wait per batch while commands fill the buffers faster than they are flushed."""
+
+
+class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
+    """A `KeyValueStore` whose keys and values are on disk, so they need not fit in memory.
+
+    It has the same results and snapshots, so one cluster may have nodes of both classes. It needs
+    the `disk` extra, and raises `ConfigError` without it.
+    """
+
+    _counts_as = KeyValueStore
+    _gets_max = 2 * engine.STEP
+
+    def __init__(self, *, cache_bytes: int = CACHE_BYTES_DEFAULT) -> None:
+        """`cache_bytes` is the size of the read cache. The page cache adds to it."""
+        check_whole("cache_bytes", cache_bytes, *CACHE_BYTES_RANGE)
+        load_rocksdb()
+        super().__init__()
+        self._cache_bytes = cache_bytes
+        self._disk: DiskVersions | None = None
+        """`versions`, once the store is open."""
+        self._generations: Generations | None = None
+        self._flushed = Event()
+        """Clear while a flush runs."""
+        self._flushed.set()
+
+    def _opened(self) -> tuple[DiskVersions, Generations]:
+        assert self._disk is not None, "the node opens the store"
+        assert self._generations is not None
+        return self._disk, self._generations
+
+    def open(self, directory: str) -> bytes | None:
+        self._generations = generations = Generations(directory)
+        path = generations.current
+        versions = DiskVersions(Database(path or generations.add(), self._cache_bytes, create=path is None))
+        try:
+            saved = _load(versions) if path is not None else None
+            self._install(saved.head if saved is not None else KeyValueStore()._head(0), versions, DiskTransactions)
+        except BaseException as error:
+            versions.let_go()
+            if isinstance(error, SnapshotDamaged):
+                raise versions.database.corrupt(str(error)) from None
+            raise
+        self._disk = versions
+        return saved.record if saved is not None else None
+
+    def close(self) -> None:
+        self.versions.let_go()
+
+    def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
+        versions, generations = self._opened()
+        head, (totals, commit) = self._head(versions.stored), versions.seal()
+
+        def flush() -> None:
+            self._flushed.clear()
+            try:
+                commit([(SAVED_KEY, encode(Saved(checkpoint.encode(), head, totals)))])
+                generations.switch_to(versions.database.path)
+            finally:
+                self._flushed.set()
+
+        return flush
+
+    def needs_checkpoint(self) -> bool:
+        versions, _ = self._opened()
+        if versions.database.failure is not None:
+            raise versions.database.failure
+        return versions.buffered_bytes >= engine.BUFFER_BYTES or versions.has_garbage
+
+    def restore(self, source: BinaryIO) -> None:
+        """The snapshot is loaded into a new database, which the next checkpoint makes current."""
+        _, generations = self._opened()
+        path = generations.add()
+        versions = DiskVersions(Database(path, self._cache_bytes, create=True))
+        try:
+            self._install(read_state(source, versions), versions, DiskTransactions)
+        except BaseException:
+            versions.let_go()
+            generations.remove(path)
+            raise
+        self._disk = versions
+
+    def _apply_some(
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
+    ) -> list[bytes | CommandError]:
+        if not self._flushed.is_set() and self._opened()[0].buffered_bytes > 2 * engine.BUFFER_BYTES:
+            self._flushed.wait(_FLUSH_WAIT_SECONDS)
+        return super()._apply_some(first_index, term, time, payloads, is_over)
+
+    def _put_plainly(self, payloads: Sequence[bytes]) -> Iterable[bytes]:
+        """At most one step of puts, so that the caller checks its time."""
+        versions, results = self._opened()[0], []
+        for payload in payloads[: engine.STEP]:
+            size = payload[1] if len(payload) > 1 and payload[0] == PUT else 0
+            key = payload[PUT_HEAD_BYTES : PUT_HEAD_BYTES + size]
+            if not size or len(key) != size:
+                break
+            if lease := versions.append(key, payload, self.revision + 1):
+                self.leases.by_id[lease].keys.discard(key)
+            self.revision += 1
+            results.append(self.revision.to_bytes(8, "little"))
+        return results
+
+
+def _load(versions: DiskVersions) -> Saved:
+    """Read the last checkpoint into the empty `versions`."""
+    try:
+        saved = msgspec.msgpack.decode(versions.database.get(SAVED_KEY) or b"", type=Saved)
+    except msgspec.MsgspecError:
+        raise versions.database.corrupt("its checkpoint is missing or invalid") from None
+    head = saved.head
+    versions.resume(saved.totals, head.count)
+    versions.compacted, versions.kept, versions.sum = head.compacted, head.kept or 0, head.sum
+    return saved

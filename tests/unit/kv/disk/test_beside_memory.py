@@ -1,0 +1,204 @@
+"""The disk engine gives the results, digests and snapshots of the memory engine.
+
+It is checkpointed, crashed and restored at random points, also in the middle of a command.
+"""
+
+from __future__ import annotations
+
+import io
+from contextlib import nullcontext
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from replog.cluster_version import VERSION_2, VERSION_3
+from replog.kv import transactions
+from replog.kv.commands import (
+    TO_THE_END,
+    Changes,
+    Compact,
+    Compare,
+    Delete,
+    Field,
+    Grant,
+    Keep,
+    Order,
+    Put,
+    Range,
+    Relation,
+    Renew,
+    Revoke,
+    Transaction,
+    encode_command,
+    encode_put,
+    encode_query,
+)
+from replog.kv.disk.rows import INLINE_BYTES_MAX
+from replog.kv.store import KeyValueStore
+from tests.unit.kv.engines import Record, checkpoint, opened, tiny_disk_steps
+from tests.unit.kv.steps import tiny_steps
+
+KEYS = [b"\0", b"\0\0", b"a", b"a\0", b"\xff", b"\xff\xff", b"l" * 300, *(b"k%02d" % number for number in range(24))]
+
+
+class Commands:
+    def __init__(self, random, store):
+        self.random, self.store = random, store
+
+    def key(self):
+        return self.random.choice(KEYS)
+
+    def bounds(self):
+        return self.key(), self.random.choice((b"", TO_THE_END, self.key(), self.key()))
+
+    def value(self):
+        return self.random.randbytes(self.random.choice((0, 1, 1, INLINE_BYTES_MAX - 5, INLINE_BYTES_MAX)))
+
+    def revision(self):
+        return self.random.randint(max(1, self.store.versions.compacted - 1), self.store.revision + 1)
+
+    def flag(self):
+        return self.random.random() < 0.3
+
+    def range(self):
+        key, end = self.bounds()
+        return Range(
+            key=key,
+            end=end,
+            limit=self.random.choice((0, 1, 3)),
+            revision=self.random.choice((0, self.revision())),
+            order=self.random.choice([*Order]),
+            field=self.random.choice([Field.KEY, self.random.choice([*Field])]),
+            keys_only=self.flag(),
+        )
+
+    def put(self):
+        value, lease = self.random.choice((None, *[self.value()] * 5)), self.random.choice((None, 0, 0, 1, 1, 2))
+        return Put(self.key(), value, lease, self.flag())
+
+    def delete(self):
+        return Delete(*self.bounds(), self.flag())
+
+    def transaction(self):
+        kinds = (self.range, self.put, self.put, self.delete, lambda: Transaction([], [self.put()], []))
+        kinds += (lambda: Transaction([], [self.delete()], []),)
+        key, end = self.bounds()
+        compare = [Compare(key, Relation.LESS, Field.VERSION, 3, end)] * self.flag()
+        return Transaction(compare, *([self.random.choice(kinds)() for _ in range(count)] for count in (4, 1)))
+
+    def payload(self):
+        lease = self.random.randint(1, 2)
+        others = Grant(lease, 9), Grant(lease, 90), Renew(lease), Revoke(lease), Keep(self.random.choice((0, 60)), 0)
+        kinds = (
+            self.put,
+            self.transaction,
+            self.delete,
+            lambda: Compact(self.revision()),
+            lambda: self.random.choice(others),
+        )
+        if self.random.random() < 0.4:
+            return encode_put(self.key(), self.value())
+        return encode_command(self.random.choices(kinds, (8, 6, 1, 1, 3))[0]())
+
+    def query(self):
+        if self.flag():
+            since = self.random.randint(max(1, self.store.versions.compacted), self.store.revision)
+            return encode_query(Changes(*self.bounds(), since))
+        return encode_query(self.random.choice((self.key(), self.range(), self.range())))
+
+
+def body_of(snapshot):
+    sink = io.BytesIO()
+    snapshot.write(sink)
+    return sink.getvalue()
+
+
+def settled(store):
+    while store.versions.hurry() or store.versions.removals:
+        store.versions.clean(1)
+    return store
+
+
+def apply(store, index, time, payloads, between_steps=None):
+    store.advance(time)
+    results = []
+    while len(results) < len(payloads):
+        is_over = lambda: between_steps is not None  # noqa: E731
+        results += store._apply_some(index + len(results), 1, time, payloads[len(results) :], is_over)
+        if between_steps is not None:
+            between_steps()
+    return repr(results)
+
+
+def compare(seed, directory):
+    random, memory, disk = Random(seed), KeyValueStore(), opened(directory, None)
+    commands, version = Commands(random, memory), VERSION_3 if seed % 4 else VERSION_2
+    memory.cluster_version = disk.cluster_version = version
+    log, durable, flush, frozen, time = [], 0, None, None, 0
+
+    def answers(store, queries):
+        return repr(store.query_batch(queries))
+
+    def while_paused():
+        """What a node does between two steps of a command."""
+        assert answers(disk, unchanged) == expected or disk.revision != revision
+        if random.random() < 0.1:
+            disk.versions.clean(1)
+        if random.random() < 0.02:
+            disk.checkpoint(Record(0))  # a flush that never runs
+
+    try:
+        for _ in range(120):
+            time += random.choice((0, 0, 1_000))
+            batch = memory.applied_index + 1, time, [commands.payload() for _ in range(random.randint(1, 5))]
+            log.append(batch)
+            unchanged, revision = [encode_query(Range(key=b"\0", end=TO_THE_END))], memory.revision
+            expected = answers(memory, unchanged)
+            assert apply(disk, *batch, random.choice((None, while_paused))) == apply(memory, *batch)
+
+            event = random.random()
+            if event < 0.15 and flush is not None:
+                durable, flush = flush[0], flush[1]()
+            elif event < 0.15:
+                flush = len(log), disk.checkpoint(Record(len(log)))
+            elif event < 0.18:
+                disk.close()
+                disk, flush, frozen = opened(directory, b"%d" % durable if durable else None), None, None
+                disk.cluster_version = version
+                for each in log[durable:]:
+                    apply(disk, *each)
+            elif event < 0.20:
+                bodies = body_of(memory.snapshot()), body_of(disk.snapshot())
+                disk.restore(io.BytesIO(bodies[0]))
+                memory.restore(io.BytesIO(bodies[1]))
+                disk.checkpoint(Record(len(log)))()
+                durable, flush, frozen = len(log), None, None
+            elif event < 0.24:
+                if frozen is not None:
+                    assert body_of(frozen[0]) == frozen[1]
+                frozen = settled(disk).snapshot(), body_of(settled(memory).snapshot())
+                assert disk.versions.size_bytes == memory.versions.size_bytes
+
+            queries = [commands.query() for _ in range(4)]
+            assert answers(disk, queries) == answers(memory, queries)
+            assert (disk.state_digest(), len(disk), disk.history) == (
+                memory.state_digest(),
+                len(memory),
+                memory.history,
+            )
+        assert body_of(settled(disk).snapshot()) == body_of(settled(memory).snapshot())
+        assert disk.leases.by_id == memory.leases.by_id
+        checkpoint(disk)
+    finally:
+        disk.close()
+
+
+@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 24))])
+def test_both_engines_agree(seed, tmp_path):
+    with (
+        tiny_steps() if seed % 2 else patch.object(transactions, "LARGE_MIN", 6),
+        tiny_disk_steps() if seed % 5 != 4 else nullcontext(),
+        patch.object(transactions, "KEYS_LOOKED_AT_MAX", 30),
+    ):
+        compare(seed, tmp_path)
