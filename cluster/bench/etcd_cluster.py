@@ -23,7 +23,9 @@ def etcd_version(binary: str) -> str:
 class EtcdCluster:
     """Members are started by `start`, and killed at the end of the `with` block."""
 
-    def __init__(self, binary: str, directory: Path, tls: CertificateFiles | None = None) -> None:
+    def __init__(
+        self, binary: str, directory: Path, tls: CertificateFiles | None = None, *, quota_bytes: int = 0
+    ) -> None:
         """With `tls`, members present it to clients, require theirs, and use TLS between peers."""
         ports, scheme = free_ports(6), "https" if tls else "http"
         peers = {f"n{number}": f"{scheme}://127.0.0.1:{port}" for number, port in enumerate(ports[:3], 1)}
@@ -41,6 +43,7 @@ class EtcdCluster:
                 "initial-cluster": ",".join(map("=".join, peers.items())),
                 "initial-cluster-state": "new",
                 "log-level": "fatal",
+                "quota-backend-bytes": str(quota_bytes),  # 0: the default
             }
             if tls is not None:
                 options |= {"cert-file": tls.certificate, "key-file": tls.key, "trusted-ca-file": tls.authority}

@@ -14,12 +14,12 @@ def cpu_seconds(pid: int) -> float:
     return 0.0
 
 
-def rss_bytes(pid: int) -> int:
-    """Memory in use now."""
+def rss_bytes(pid: int, kind: str = "VmRSS") -> int:
+    """Memory in use now. The kind `RssAnon` is private memory, without mapped files."""
     with suppress(OSError), open(f"/proc/{pid}/status", encoding="utf-8") as file:
         for line in file:
             name, _, value = line.partition(":")
-            if name == "VmRSS":
+            if name == kind:
                 return int(value.split()[0]) * 1024
     return 0
 
