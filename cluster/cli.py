@@ -11,7 +11,7 @@ import os
 import tempfile
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated, Literal, TypeVar
 
 import typer
 
@@ -195,6 +195,9 @@ def chaos(
     report: Annotated[
         str | None, typer.Option("--report", parser=values.path, help="Also write the report to this file, as JSON.")
     ] = None,
+    storage: Annotated[
+        Literal["memory", "disk"], typer.Option("--storage", help="Engine of the key-value store.")
+    ] = "memory",
     plant: Plant = "",
     as_json: AsJson = False,
 ) -> None:
@@ -224,6 +227,7 @@ def chaos(
             report_path=report,
             loopback=loopback,
             plant=plant,
+            storage=storage,
         )
     )
 

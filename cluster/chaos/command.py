@@ -40,6 +40,7 @@ def run_chaos(
     report_path: str | None,
     loopback: bool = False,
     plant: str = "",
+    storage: str = "memory",
 ) -> int:
     """Perform a run. Returns the exit code: 0 passed, 1 failed, 130 interrupted.
 
@@ -72,6 +73,7 @@ def run_chaos(
             kinds=tuple(kinds),
             left_out=left_out,
             plant=plant,
+            storage=storage,
         )
 
         async def until_done_or_signalled() -> object:

@@ -14,10 +14,9 @@ from cluster.chaos.planted import ForgetfulStore, open_lying_storage
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError
 from replog.kv.etcd.api import EtcdApi
-from replog.kv.store import KeyValueStore
 from replog.node.node import Node
 from replog.server.config_file import Configuration
-from replog.server.process import MakeNode
+from replog.server.process import MakeNode, configured_machine
 from replog.storage.interface import Storage
 from replog.text.loggers import named_logger
 
@@ -50,7 +49,7 @@ def maker(plant: str = "", *, switched_disk: bool = False) -> MakeNode:
 
     def make(configuration: Configuration) -> Node:
         node_id = configuration.node.node_id
-        state_machine = KeyValueStore()
+        state_machine = configured_machine(configuration.process)
         open_storage: Callable[[ClusterConfig, NodeConfig], Storage] | None = (
             open_switched_storage if switched_disk else None
         )

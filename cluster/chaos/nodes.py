@@ -69,10 +69,18 @@ class ChaosNodes:
     """The members of the cluster, on the loopback or each in a namespace of `network`."""
 
     def __init__(
-        self, directory: str, count: int, network: Network | None, say: Callable[[str], None], *, plant: str = ""
+        self,
+        directory: str,
+        count: int,
+        network: Network | None,
+        say: Callable[[str], None],
+        *,
+        plant: str = "",
+        storage: str = "memory",
     ) -> None:
         self.network = network
         self.say = say
+        self._storage = storage
         self.failures: list[str] = []
         self.crashes = 0
         """Unexpected exits that no fault explains."""
@@ -113,7 +121,10 @@ class ChaosNodes:
 
     def _configure(self, local: LocalNode, members: Mapping[NodeId, str]) -> None:
         self.cluster.configure(
-            local, {**_CLUSTER_LIMITS, "initial_members": members}, _NODE_LIMITS, {"log_level": "info"}
+            local,
+            {**_CLUSTER_LIMITS, "initial_members": members},
+            _NODE_LIMITS,
+            {"log_level": "info", "storage": self._storage},
         )
         inside = self.network.command_prefix(local.node_id) if self.network is not None else ()
         self.cluster.command_prefixes[local.node_id] = (*leash(), *inside)

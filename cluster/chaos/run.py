@@ -72,6 +72,8 @@ class ChaosOptions:
     """Kinds that cannot be injected here, and why."""
     plant: str = ""
     """A bug injected into the nodes, to test the checkers."""
+    storage: str = "memory"
+    """The engine of the key-value store."""
 
 
 class Chaos:
@@ -89,7 +91,9 @@ class Chaos:
         self._histories = Path(directory) / "histories"
         self._histories.mkdir(parents=True)
         self._directory = directory
-        self.nodes = ChaosNodes(directory, options.nodes, network, self._say, plant=options.plant)
+        self.nodes = ChaosNodes(
+            directory, options.nodes, network, self._say, plant=options.plant, storage=options.storage
+        )
         self._injector = Injector(self.nodes)
         self._checker = HistoryChecker()
         self._workload = Workload(
