@@ -34,6 +34,7 @@ if TYPE_CHECKING:
         Written,
         end_of,
     )
+    from replog.kv.disk.store import DiskKeyValueStore
     from replog.kv.errors import (
         AnswerTooLarge,
         KeyUnknown,
@@ -75,6 +76,7 @@ else:
                 "Written",
                 "end_of",
             ],
+            "disk.store": ["DiskKeyValueStore"],
             "errors": [
                 "StoreRefusal",
                 "RevisionCompacted",
@@ -104,6 +106,7 @@ __all__ = [
     "Decided",
     "Delete",
     "Deleted",
+    "DiskKeyValueStore",
     "EtcdApi",
     "EtcdOptions",
     "Field",

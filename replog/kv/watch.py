@@ -24,6 +24,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from replog.config import CALLER_BYTES_DEFAULT
+from replog.errors import LocalFailure, Unavailable
 from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
 from replog.kv.versions import Cursor, KeySpace, Removal, Version, written_between, written_to
 from replog.kv.watchers import ByKey, Watchers
@@ -125,6 +126,14 @@ class WatchHub:
             asyncio.get_running_loop().call_soon(self._deliver)
 
     def _deliver(self) -> None:
+        try:
+            self._deliver_some()
+        except (LocalFailure, Unavailable):
+            # The store has failed or was closed, so the node stops. Until then no watch may get a
+            # later revision, which would hide that it has missed this one.
+            self._is_due = True
+
+    def _deliver_some(self) -> None:
         """Run one step of a round."""
         self._is_due = False
         with self.store.changing:

@@ -148,7 +148,8 @@ def machine_name(state_machine: StateMachine) -> str:
     """A readable name, also used to compare nodes (`replog.objects.versions.are_alike`)."""
     if isinstance(state_machine, VersionedStateMachine):
         return state_machine.description
-    return type(state_machine).__name__
+    kind = type(state_machine)
+    return str(vars(kind).get("_counts_as", kind).__name__)  # engines of one state machine may be mixed
 
 
 def describe(

@@ -48,8 +48,9 @@ from urllib.parse import urlsplit
 from replog.compat import settings as old_settings
 from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_whole
 from replog.errors import ConfigError
+from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.etcd.options import EtcdOptions
-from replog.server.state_machine import check_machine
+from replog.server.state_machine import KEY_VALUE, check_machine
 from replog.system.permissions import writers_of_open
 from replog.validation import parsing
 
@@ -64,6 +65,13 @@ class ProcessConfig:
 
     app: str = "kv"
     """State machine: kv (the key-value store), or module:Class of yours."""
+    storage: str = "memory"
+    """Engine of the key-value store: memory, or disk for more data than fits in memory.
+
+    `disk` needs the extra of that name. The nodes of a cluster may use different engines.
+    """
+    storage_cache_bytes: int = CACHE_BYTES_DEFAULT
+    """Size of the disk engine's read cache. The operating system's page cache adds to it."""
     log_level: str = "info"
     """Minimum level logged to stderr: debug, info, warning or error."""
     log_format: str = "text"
@@ -98,6 +106,10 @@ class ProcessConfig:
 
     def __post_init__(self) -> None:
         check_machine("app", self.app)
+        check_choice("storage", self.storage, ("memory", "disk"))
+        if self.storage == "disk" and self.app != KEY_VALUE:
+            raise ConfigError("storage", self.storage, "memory, because only the key-value store has a disk engine")
+        check_whole("storage_cache_bytes", self.storage_cache_bytes, *CACHE_BYTES_RANGE)
         check_choice("log_level", self.log_level, parsing.LOG_LEVELS)
         check_choice("log_format", self.log_format, ("text", "json"))
         if self.otlp_endpoint and not _is_http_url(self.otlp_endpoint):
@@ -155,7 +167,7 @@ def _keyword(source: str, value: object) -> str:
 _PARSERS: Final[Mapping[str, _Parser]] = {
     "app": _app,
     "log_level": parsing.log_level,
-    "length_encoding|checksum_type|sync_mode|log_format": _keyword,
+    "length_encoding|checksum_type|sync_mode|log_format|storage": _keyword,
     "data_dir|certificates|tls_.*|.*_file": parsing.path,
     "advertise_address": parsing.address,
     ".*_address": partial(parsing.address, default_host=parsing.ALL_INTERFACES),

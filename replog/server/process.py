@@ -34,19 +34,21 @@ from replog.backup.location import parse_location
 from replog.compat import settings as old_settings
 from replog.errors import CallerError, OperatorError
 from replog.filesystem import join
+from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
 from replog.net.certificates import Certificates
 from replog.node.node import Node
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
-from replog.server.config_file import Configuration, unknown_variables
+from replog.server.config_file import Configuration, ProcessConfig, unknown_variables
 from replog.server.local_files import write_atomically
 from replog.server.logs import log_to_stderr, print_always
 from replog.server.reload import Reloader
 from replog.server.state_machine import make_machine
 from replog.server.systemd import notify
 from replog.server.traces import check_installed, exporting_traces
+from replog.statemachine import StateMachine
 from replog.text.loggers import named_logger
 
 EXIT_FAILED = 1
@@ -70,9 +72,16 @@ MakeNode = Callable[[Configuration], Node]
 """Makes the node that the process runs. What it raises is a refusal to start."""
 
 
+def configured_machine(process: ProcessConfig) -> StateMachine:
+    """The state machine that `process` names, on its engine. Raises `ConfigError`."""
+    if process.storage == "disk":
+        return DiskKeyValueStore(cache_bytes=process.storage_cache_bytes)
+    return make_machine(process.app)
+
+
 def make_node(configuration: Configuration) -> Node:
     """The node that a configuration describes. Raises `ConfigError`."""
-    machine = make_machine(configuration.process.app)
+    machine = configured_machine(configuration.process)
     polling = BusyPoller(configuration.process.poll_us / 1e6)
     etcd = partial(EtcdApi, options=configuration.etcd, on_lone_read=polling.on_call)
     services = etcd if isinstance(machine, KeyValueStore) else None
@@ -84,7 +93,7 @@ def make_node(configuration: Configuration) -> Node:
 def check(configuration: Configuration, *, reads_certificates: bool = True) -> None:
     """Raise the `ConfigError` that would stop the node from starting, without starting it."""
     node = configuration.node
-    make_machine(configuration.process.app)
+    configured_machine(configuration.process)
     configuration.check_plain_text()
     node.check_plain_text()
     check_installed(configuration)

@@ -32,17 +32,22 @@ def test_what_users_of_the_store_saw_holds_after_a_storm() -> None:
     assert met["compact ok"]
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_disk_engine_holds_in_a_storm(seed: int) -> None:
+    assert hold(seed, on_disk=True)["txn ok"]
+
+
 @pytest.mark.timeout(0)
 def test_sweep_for_a_storm_that_breaks_a_promise_of_the_store() -> None:
     for seed in fresh_seeds():
-        hold(seed)
+        hold(seed, on_disk=seed % 5 == 0)
 
 
-def hold(seed: int) -> Counter[str]:
+def hold(seed: int, *, on_disk: bool = False) -> Counter[str]:
     try:
-        return store_storm(seed)
+        return store_storm(seed, on_disk=on_disk)
     except Exception as error:
-        error.add_note(f"again: store_storm({seed})")
+        error.add_note(f"again: store_storm({seed}, {on_disk=})")
         raise
 
 

@@ -11,3 +11,10 @@ The Raft log is the write-ahead log, so RocksDB's own is off. Writes collect in 
 reach RocksDB only in a checkpoint, which is atomic. After a crash the database is exactly at the
 last checkpoint, and the node replays its log from there.
 """
+
+from typing import Final
+
+from replog.config import MIB
+
+CACHE_BYTES_DEFAULT: Final = 64 * MIB
+CACHE_BYTES_RANGE: Final = MIB, 2**44

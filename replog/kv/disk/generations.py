@@ -2,9 +2,9 @@
 
 ::
 
-    state/engine.json    {"format": 1, "generation": 3}
-    state/kv-3/          the current database
-    state/kv-4/          a snapshot that is being restored
+    engine.json    {"format": 1, "generation": 3}
+    kv-3/          the current database
+    kv-4/          a snapshot that is being restored
 
 A new database becomes current after its first checkpoint. So a crash during a restore leaves the
 old state, and a missing file is never mistaken for an empty store.
@@ -40,13 +40,11 @@ class Generations:
     """The databases of one directory. All methods raise `LocalFailure` if the disk fails."""
 
     def __init__(self, directory: str) -> None:
-        """Raises `StateCorrupt` or `FormatUnknown`. Removes unfinished databases."""
+        """Raises `StateCorrupt` or `FormatUnknown`."""
         self._directory = Path(directory)
         with self._reporting():
             number = self._read()
             self.current = self._path(number) if number else None
-            self._last = number
-            self._remove_others()
 
     def _read(self) -> int:
         path = self._directory / _NAME
@@ -66,10 +64,11 @@ class Generations:
 
     def add(self) -> str:
         """Make the directory of a new database."""
-        self._last += 1
         with self._reporting():
-            os.mkdir(self._path(self._last), 0o700)
-        return self._path(self._last)
+            numbers = [each.name[3:] for each in self._directory.glob("kv-*")]
+            path = self._path(1 + max((int(each) for each in numbers if each.isdecimal()), default=0))
+            os.mkdir(path, 0o700)
+        return path
 
     def switch_to(self, path: str) -> None:
         """Durably make `path` current, and remove the other databases."""
@@ -85,9 +84,10 @@ class Generations:
             temporary.replace(self._directory / _NAME)
             sync_directory(str(self._directory))
             self.current = path
-            self._remove_others()
+            self.remove_others()
 
-    def _remove_others(self) -> None:
+    def remove_others(self) -> None:
+        """Call this only when the current database is known to be intact."""
         for path in self._directory.glob("kv-*"):
             if str(path) != self.current:
                 self.remove(str(path))

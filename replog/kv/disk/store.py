@@ -8,9 +8,10 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from replog.config import MIB, check_whole
+from replog.config import check_whole
 from replog.errors import SnapshotDamaged
 from replog.kv.commands import PUT, PUT_HEAD_BYTES
+from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.disk import versions as engine
 from replog.kv.disk.database import Database, load_rocksdb
 from replog.kv.disk.generations import Generations
@@ -22,8 +23,6 @@ from replog.kv.store import KeyValueStore
 from replog.statemachine import Checkpoint, CommandError, DiskStateMachine
 from replog.types import Index, Term, Time
 
-CACHE_BYTES_DEFAULT: Final = 64 * MIB
-CACHE_BYTES_RANGE: Final = MIB, 2**44
 _FLUSH_WAIT_SECONDS: Final = 0.005
 """Backpressure: the wait per batch while commands fill the buffers faster than they are flushed."""
 
@@ -36,6 +35,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
     """
 
     _counts_as = KeyValueStore
+    """See `replog.node.status.machine_name`."""
     _gets_max = 2 * engine.STEP
 
     def __init__(self, *, cache_bytes: int = CACHE_BYTES_DEFAULT) -> None:
@@ -69,7 +69,10 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
                 raise versions.database.corrupt(str(error)) from None
             raise
         self._disk = versions
-        return saved.record if saved is not None else None
+        if saved is None:
+            return None
+        generations.remove_others()
+        return saved.record
 
     def close(self) -> None:
         self.versions.let_go()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final
 
-from replog.errors import CommandFailed, OutcomeUnknown, QueryFailed, ReplogError, TryElsewhere, TryLater
+from replog.errors import CommandFailed, DiskFull, OutcomeUnknown, QueryFailed, ReplogError, TryElsewhere, TryLater
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import (
     Compact,
@@ -51,7 +51,7 @@ class NativeStore:
             if error.kind in STATE_ERRORS:
                 return error.kind
             raise Refused(str(error)) from error
-        except (TryLater, TryElsewhere) as error:
+        except (TryLater, TryElsewhere, DiskFull) as error:
             raise Refused(str(error)) from error
         except OutcomeUnknown as error:
             raise Unclear(str(error)) from error

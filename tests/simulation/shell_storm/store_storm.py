@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
 from contextlib import nullcontext
 from random import Random
 from typing import Final
@@ -12,17 +13,20 @@ from unittest.mock import patch
 from replog.config import TEST_MIN
 from replog.kv import watch
 from replog.kv.client import KeyValueClient
+from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
 from replog.testing.histories import Verdict, check_store
 from replog.testing.shell import VirtualLoop, run
 from replog.testing.shell.cluster import PORT, VirtualCluster
+from replog.testing.shell.hosts import HOST
 from replog.testing.shell.running import virtual_loop
 from replog.testing.stores import EtcdStore, NativeStore, SharedKeys, Store
 from tests.simulation.shell_storm.grpc_client import GrpcClient
 from tests.simulation.shell_storm.ledger import Broken, Witness
 from tests.simulation.shell_storm.weather import Weather, end
+from tests.unit.kv.engines import tiny_disk_steps
 from tests.unit.kv.steps import tiny_steps
 
 HEALING_SECONDS_MAX: Final = 30.0
@@ -32,15 +36,25 @@ _LEASES_LATE_SECONDS_MAX: Final = 3.0
 _SECONDS_MAX: Final = 600.0
 
 
-def store_storm(seed: int, seconds: float = 5.0) -> Counter[str]:
-    """Run the storm of `seed`; returns what it met. Raises `Broken` and its kin."""
+def store_storm(seed: int, seconds: float = 5.0, *, on_disk: bool = False) -> Counter[str]:
+    """Run the storm of `seed`; returns what it met. Raises `Broken` and its kin.
+
+    `on_disk`: all nodes but n2 use the disk engine, so that the engines also meet each other.
+    """
     witness = Witness()
     loop = VirtualLoop(seed)
     random = Random(f"store storm {seed}")
     queued_bytes_max = random.choice((watch.QUEUED_BYTES_MAX, 1_000))
     deletes_in_steps = tiny_steps() if seed % 2 else nullcontext()
-    with witness, patch.object(watch, "QUEUED_BYTES_MAX", queued_bytes_max), deletes_in_steps:
-        keys = run(_storm(random, witness, seconds, lease_reads=seed % 3 == 1), loop=loop, seconds_max=_SECONDS_MAX)
+    steps_on_disk = tiny_disk_steps() if on_disk else nullcontext()
+
+    def make() -> KeyValueStore:
+        return DiskKeyValueStore() if on_disk and HOST.get().name != "n2" else KeyValueStore()
+
+    with steps_on_disk, witness, patch.object(watch, "QUEUED_BYTES_MAX", queued_bytes_max), deletes_in_steps:
+        keys = run(
+            _storm(make, random, witness, seconds, lease_reads=seed % 3 == 1), loop=loop, seconds_max=_SECONDS_MAX
+        )
     judged = check_store(keys.operations, configurations_max=300_000)
     if judged.verdict is not Verdict.LINEARIZABLE:
         witness.broken += [key.explain() for key in judged.failed]
@@ -50,9 +64,11 @@ def store_storm(seed: int, seconds: float = 5.0) -> Counter[str]:
     return witness.met
 
 
-async def _storm(random: Random, witness: Witness, seconds: float, *, lease_reads: bool) -> SharedKeys:
+async def _storm(
+    make: Callable[[], KeyValueStore], random: Random, witness: Witness, seconds: float, *, lease_reads: bool
+) -> SharedKeys:
     cluster = VirtualCluster(
-        KeyValueStore,
+        make,
         count=random.choice((1, 3, 3, 3, 5)),
         cluster_options={"state_digest_entries": random.choice((0, 16))},
         node_options={

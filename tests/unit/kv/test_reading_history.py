@@ -20,6 +20,7 @@ from replog.kv.store import KeyValueStore
 from replog.kv.versions import LARGE_MIN, all_at
 from replog.kv.watch import WatchHub, WatchQueue
 
+from .engines import on_both_engines  # noqa: F401
 from .operations import ends, keys, payloads
 from .steps import tiny_steps
 
@@ -80,7 +81,7 @@ def test_a_deletion_of_very_many_keys_is_read_in_parts_while_it_is_under_way() -
     while queue.behind:
         parts.append([version.item for version in queue.catch_up(watch)])
 
-    assert store.versions.removals, "nobody has to wait for it"
+    assert store.versions.removals or store.versions.read_cost > 1, "nobody has to wait for it"
     assert max(map(len, parts)) <= 2048
     read = [item for part in parts for item in part]
     assert [(item.key, item.version) for item in read] == [*((b"%06d" % n, 0) for n in range(LARGE_MIN)), (b"x", 1)]

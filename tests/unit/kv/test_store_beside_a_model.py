@@ -23,6 +23,7 @@ from replog.kv.store import KeyValueStore
 from replog.kv.transactions import check_operation
 from replog.types import CommandError
 
+from .engines import on_both_engines  # noqa: F401
 from .model import Model, Refused
 from .operations import any_command, payloads, ranges, transactions
 from .steps import tiny_steps

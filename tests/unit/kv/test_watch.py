@@ -30,6 +30,7 @@ from replog.kv.versions import KEPT_MS, LARGE_MIN, Version
 from replog.kv.watch import QUEUED_BYTES_MAX, Watch, WatchHub, WatchQueue, in_parts
 from replog.net.quotas import PARTS
 
+from .engines import on_both_engines  # noqa: F401
 from .operations import ends, keys, payloads
 from .steps import tiny_steps
 
@@ -42,6 +43,11 @@ def shown(version: Version) -> Seen:
 
 def write(store: KeyValueStore, *commands: bytes) -> None:
     store.apply_batch(store.applied_index + 1, 1, 0, commands)
+
+
+def rounds_of(store: KeyValueStore) -> int:
+    """The loop iterations that the hub may take for a large deletion. From disk it reads it all."""
+    return 3 if store.versions.read_cost == 1 else 64
 
 
 class Reader:
@@ -101,7 +107,7 @@ async def test_watches_that_have_begun_get_what_is_compacted_before_they_look() 
         assert isinstance(changed, Changed)
         polled += changed.items
         following, skipped = changed.following, changed.skipped
-    for _ in range(3):
+    for _ in range(rounds_of(store)):
         await asyncio.sleep(0)
         assert reader.queue.hub.has_history_of(pushed)
         while reader.step():
@@ -115,7 +121,7 @@ async def test_watches_that_have_begun_get_what_is_compacted_before_they_look() 
     for time in range(0, 4 * KEPT_MS, KEPT_MS):
         for _ in range(100):
             store.advance(time)
-    assert len(store.versions.log) == 1, "it is not kept for ever"
+    assert len(store.versions.freeze()) == 1, "it is not kept for ever"
     with pytest.raises(RevisionCompacted):
         store.find(Changes(b"\0", TO_THE_END, begun, goes_on=True))
 
@@ -242,7 +248,7 @@ async def test_a_watch_gets_a_deletion_of_very_many_keys_before_what_was_written
     with tiny_steps() if count < LARGE_MIN else nullcontext():
         write(store, encode_put(b"k00001", b"1"), encode_command(Delete(b"k", b"l")), encode_put(b"k00002", b"2"))
         write(store, encode_put(b"x", b"3"))
-        for _ in range(3):
+        for _ in range(rounds_of(store)):
             await asyncio.sleep(0)
         reader.step()
         assert reader.seen[another], "it does not wait for those who watch many of the keys"

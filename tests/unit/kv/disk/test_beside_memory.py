@@ -31,6 +31,7 @@ from replog.kv.commands import (
     Revoke,
     Transaction,
     encode_command,
+    encode_get,
     encode_put,
     encode_query,
 )
@@ -105,7 +106,7 @@ class Commands:
         if self.flag():
             since = self.random.randint(max(1, self.store.versions.compacted), self.store.revision)
             return encode_query(Changes(*self.bounds(), since))
-        return encode_query(self.random.choice((self.key(), self.range(), self.range())))
+        return encode_get(self.key()) if self.flag() else encode_query(self.range())
 
 
 def body_of(snapshot):

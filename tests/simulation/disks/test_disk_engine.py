@@ -1,0 +1,127 @@
+"""The key-value store's disk engine on whole nodes: switching engines, and failing files."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from replog import LocalFailure, ReplogError, StateCorrupt
+from replog.kv import DiskKeyValueStore, KeyValueStore
+from replog.kv.commands import TO_THE_END, Range, encode_get, encode_put, encode_query
+from replog.kv.disk.database import Database
+from replog.testing.shell.hosts import HOST
+from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole
+
+SMALL = {"snapshot_entries": 20, "trailing_entries": 0, "trailing_bytes": 0, "segment_bytes_max": 4096}
+ALL = encode_query(Range(key=b"\0", end=TO_THE_END))
+
+
+async def fill(cluster, prefix):
+    """Write 60 keys, which compacts the log."""
+    leader = cluster.nodes[await cluster.leader()]
+    for first in range(0, 60, 20):
+        await leader.propose_many([encode_put(b"%b%d" % (prefix, first + each), bytes(300)) for each in range(20)])
+        await asyncio.sleep(0.1)
+
+
+async def keys_of_all(cluster):
+    """The number of keys. All nodes must have the same state."""
+    await whole(cluster)
+    nodes = cluster.nodes.values()
+    states = {(await node.query(ALL, "stale"), node.state_machine.state_digest()) for node in nodes}
+    assert len(states) == 1
+    return len(cluster.nodes["n1"].state_machine)
+
+
+@virtual
+async def test_a_cluster_switches_its_engine_node_by_node_and_back():
+    engines = dict.fromkeys(("n1", "n2", "n3"), KeyValueStore)
+    async with cluster_of(lambda: engines[HOST.get().name](), **SMALL) as cluster:
+        written = 0
+        for engine in (DiskKeyValueStore, KeyValueStore, DiskKeyValueStore):
+            for name in engines:
+                await whole(cluster)
+                await fill(cluster, b"%d/" % written)
+                written += 60
+                engines[name] = engine
+                await cluster.restart(name)
+                assert await keys_of_all(cluster) == written
+                assert {node.status().state_machine for node in cluster.nodes.values()} == {"KeyValueStore"}
+
+
+@virtual
+async def test_a_restart_after_a_power_failure_needs_no_snapshot():
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        await whole(cluster)
+        await fill(cluster, b"a")
+        for name in cluster.names:
+            cluster.kill(name, power=True)
+        with patch.object(DiskKeyValueStore, "restore", side_effect=AssertionError):
+            await cluster.start()
+            assert await keys_of_all(cluster) == 60
+
+
+@pytest.mark.parametrize("pattern", ["*.sst", "MANIFEST-*", "CURRENT", "engine.json"])
+@virtual
+async def test_a_corrupt_file_is_repaired_from_a_peer(pattern):
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        _, victim, _ = await whole(cluster)
+        await fill(cluster, b"a")
+        cluster.kill(victim)
+        for path in Path(cluster.state_directory(victim)).rglob(pattern):
+            data = path.read_bytes()
+            path.write_bytes(data[:10] + b"\xff" * 4 + data[14:])
+
+        await cluster.start(victim)
+        assert await keys_of_all(cluster) == 60
+        assert repairs(cluster.nodes[victim])["state_rebuilt"] == 1
+
+
+@virtual
+async def test_a_node_whose_flush_finds_the_disk_full_stops_and_loses_nothing():
+    write = Database._write
+
+    def write_unless_full(self, rows):
+        if HOST.get().name == victim:
+            raise Exception("IO error: No space left on device")  # noqa: TRY002 - as rocksdict does
+        write(self, rows)
+
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        _, victim, _ = await whole(cluster)
+        await fill(cluster, b"a")
+        node = cluster.nodes[victim]
+        with patch.object(Database, "_write", write_unless_full):
+            await fill(cluster, b"b")
+            await until(lambda: node.failure, "the node stops")
+        assert type(node.failure) is LocalFailure
+        assert "No space left on device" in str(node.failure)
+        await cluster.restart(victim)
+        assert await keys_of_all(cluster) == 120
+        assert not repairs(cluster.nodes[victim]).get("state_rebuilt")
+
+
+@virtual
+async def test_corruption_that_a_read_finds_stops_the_node_and_is_repaired_at_its_restart():
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        leader, victim, _ = await whole(cluster)
+        await cluster.nodes[leader].propose(encode_put(b"first", bytes(5_000)))
+        await cluster.nodes[leader].propose(encode_put(b"large", b"needle" * 2_000))
+        await cluster.nodes[leader].propose(encode_put(b"other", bytes(5_000)))
+        await fill(cluster, b"a")
+        cluster.kill(victim)
+        for path in Path(cluster.state_directory(victim)).rglob("*.sst"):
+            path.write_bytes(path.read_bytes().replace(b"needle", b"noodle"))
+        await cluster.start(victim)
+        await whole(cluster)
+        node = cluster.nodes[victim]
+
+        with pytest.raises(ReplogError, match="corrupt"):
+            await node.query(encode_get(b"large"), "stale")
+
+        await until(lambda: node.failure, "the node stops")
+        assert isinstance(node.failure, StateCorrupt)
+        await cluster.restart(victim)
+        assert await keys_of_all(cluster) == 63

@@ -1,0 +1,180 @@
+"""The disk engine's files: their format, their size, and what happens when they fail."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from replog import StateCorrupt
+from replog.errors import ConfigError, FormatUnknown, SnapshotDamaged
+from replog.kv import DiskKeyValueStore, KeyValueStore
+from replog.kv.commands import TO_THE_END, Compact, Delete, Put, Range, Transaction, encode_command, encode_put
+from replog.kv.disk.database import Database
+from replog.kv.disk.rows import FORMAT
+from replog.kv.watch import WatchHub, WatchQueue
+from replog.server.config_file import load
+from replog.server.process import configured_machine
+from tests.unit.kv.disk.test_beside_memory import body_of, settled
+from tests.unit.kv.engines import checkpoint, opened
+
+FIXTURES = Path(__file__).parents[3] / "data" / "compat"
+NODE = {"REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "data"}
+
+
+def write(store, *commands):
+    return store.apply_batch(store.applied_index + 1, 1, 0, commands)
+
+
+@pytest.mark.parametrize("version", range(1, FORMAT + 1))
+def test_the_files_of_every_format_open(version, tmp_path):
+    fixture = FIXTURES / f"disk-engine-{version}"
+    disk, memory = opened(shutil.copytree(fixture / "state", tmp_path / "state"), b"526"), KeyValueStore()
+    memory.restore(io.BytesIO((fixture / "snapshot").read_bytes()))
+
+    assert disk.leases.by_id[7].keys == {b"leased"}
+    assert disk.find(Range(key=b"key/1", end=b"key/4", count_only=True)).result.count == 300
+    commands = encode_put(b"key/002", b""), encode_put(b"key/001", b""), encode_command(Compact(527))
+    assert write(disk, *commands) == write(memory, *commands)
+    assert body_of(settled(disk).snapshot()) == body_of(settled(memory).snapshot())
+    disk.close()
+
+
+def test_a_newer_format_is_refused_and_left_alone(tmp_path):
+    (tmp_path / "engine.json").write_text('{"format": 99}')
+    (tmp_path / "kv-1").mkdir()
+
+    with pytest.raises(FormatUnknown, match="disk engine format 99 is newer"):
+        opened(tmp_path)
+    assert (tmp_path / "kv-1").exists()
+
+
+def test_compaction_returns_disk_space(tmp_path):
+    def on_disk():
+        return sum(path.stat().st_size for path in tmp_path.rglob("*.sst"))
+
+    store, random = opened(tmp_path), Random(1)
+    write(store, *(encode_put(b"%d" % number, random.randbytes(100_000)) for number in range(60)))
+    checkpoint(store)
+    assert on_disk() > 6_000_000
+
+    write(store, encode_command(Delete(b"\0", TO_THE_END)), encode_put(b"k", b""), encode_command(Compact(63)))
+    assert settled(store).needs_checkpoint()
+    checkpoint(store)
+    store.versions.database._reclaiming.join()
+    assert not store.needs_checkpoint()
+    store.close()
+    assert on_disk() < 100_000
+
+
+def test_a_large_deletion_runs_in_steps_and_appears_at_once(tmp_path):
+    store = opened(tmp_path)
+    write(store, *(encode_put(b"%d" % number, b"") for number in range(2_000)))
+    sizes = []
+
+    while not store._apply_some(2_001, 1, 0, [encode_command(Delete(b"\0", TO_THE_END))], lambda: True):
+        sizes.append(store.find(Range(key=b"\0", end=TO_THE_END, limit=1)).result.count)
+
+    assert len(sizes) > 10
+    assert set(sizes) == {2_000}
+    assert len(store) == 0
+    store.close()
+
+
+def test_an_unfinished_restore_leaves_the_old_state(tmp_path):
+    store, other = opened(tmp_path), KeyValueStore()
+    write(store, encode_put(b"old", b""))
+    checkpoint(store)
+    write(other, encode_put(b"a", b""), encode_put(b"b", b""))
+
+    with pytest.raises(SnapshotDamaged):
+        store.restore(io.BytesIO(body_of(other.snapshot())[:-1]))
+    assert store.versions.live(b"old")
+    store.restore(io.BytesIO(body_of(other.snapshot())))
+    store.close()
+
+    store = opened(tmp_path, b"1")
+    assert [item.key for item in store.find(Range(key=b"\0", end=TO_THE_END)).result.items] == [b"old"]
+    assert len([*tmp_path.glob("kv-*")]) == 1
+    store.close()
+
+
+def test_half_a_checkpoint_is_never_taken_for_a_whole_one(tmp_path):
+    def rows():
+        yield b"ka", b"x"
+        raise OSError("interrupted")
+
+    database = Database(str(tmp_path), 2**20, create=True)
+    with pytest.raises(Exception, match="interrupted"):
+        database.commit(rows())
+    database.close()
+
+    with pytest.raises(StateCorrupt, match="incomplete"):
+        Database(str(tmp_path), 2**20, create=False)
+
+
+FILLS_THE_DISK = """
+import resource, sys
+from replog import LocalFailure
+from replog.kv.commands import encode_put
+from tests.unit.kv.engines import checkpoint, opened
+store = opened(sys.argv[1])
+store.apply_batch(1, 1, 0, [encode_put(b"a", b"")])
+checkpoint(store)
+store.apply_batch(2, 1, 0, [encode_put(b"b", bytes(900_000))])
+resource.setrlimit(resource.RLIMIT_FSIZE, (500_000, 500_000))
+try:
+    checkpoint(store)
+except LocalFailure as error:
+    print(type(error).__name__, error)
+store.close()
+"""
+
+
+@pytest.mark.long
+def test_a_flush_that_finds_no_space_fails_clearly_and_keeps_the_last_checkpoint(tmp_path):
+    command = [sys.executable, "-c", FILLS_THE_DISK, tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True, cwd=FIXTURES.parents[2])
+
+    assert done.stdout.startswith("LocalFailure")
+    assert "File too large" in done.stdout
+    store = opened(tmp_path, b"1")
+    assert len(store) == 1
+    store.close()
+
+
+def test_one_setting_selects_the_engine():
+    assert type(configured_machine(load(None, NODE).process)) is KeyValueStore
+    process = load(None, NODE | {"REPLOG_STORAGE": "Disk", "REPLOG_STORAGE_CACHE_BYTES": "8MiB"}).process
+    assert type(configured_machine(process)) is DiskKeyValueStore
+
+    with patch.dict(sys.modules, rocksdict=None), pytest.raises(ConfigError, match=r"replog\[disk\]"):
+        configured_machine(process)
+    with pytest.raises(ConfigError, match="only the key-value store"):
+        load(None, NODE | {"REPLOG_STORAGE": "disk", "REPLOG_APP": "shop:Orders"})
+
+
+async def test_no_watch_skips_an_event_that_could_not_be_read(tmp_path):
+    store = opened(tmp_path)
+    queue = WatchQueue(WatchHub(store))
+    queue.watch(b"k", b"", 0)
+    large = Transaction([], [Put(b"%d" % number, b"") for number in range(3_000)] + [Put(b"k", b"")], [])
+
+    write(store, encode_command(large))
+    await asyncio.sleep(0)
+    with patch.object(Database, "scan", side_effect=StateCorrupt("checksum mismatch")):
+        await asyncio.sleep(0)
+    write(store, encode_put(b"k", b"later"))
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+    assert not queue
+    assert not queue.hub.has_handed_on(queue)
+    store.close()
