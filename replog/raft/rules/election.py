@@ -214,6 +214,11 @@ def refuses_by_stickiness(state: State, message: VoteRequest | PreVoteRequest) -
     return state.quiet_ticks_left > 0 or failover.shares_outage(state, message.source)
 
 
+def owes_lease(state: State) -> bool:
+    """Whether a leader, even of an earlier term, may still rely on this node not to vote."""
+    return state.config.check_quorum and (state.lease_ticks_left > 0 or abstains(state))
+
+
 def on_sticky_request(state: State, message: VoteRequest | PreVoteRequest) -> None:
     state.ignore(message, "leader stickiness")
     if state.role is Role.LEADER:
@@ -235,6 +240,10 @@ def evaluate_vote(state: State, message: VoteRequest | PreVoteRequest, *, may_vo
 def on_vote_request(state: State, message: VoteRequest) -> None:
     """Grant at most one vote per term, conditional or not, first come first served."""
     may_vote = state.vote == message.source or (state.vote is None and state.leader is None)
+    if may_vote and state.vote is None and owes_lease(state) and not message.transfer:
+        # Another message has raised our term already, so stickiness was not checked.
+        state.ignore(message, "leader stickiness")
+        return
     granted, conditional = evaluate_vote(state, message, may_vote=may_vote)
     if granted or conditional:
         state.vote = message.source

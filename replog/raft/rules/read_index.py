@@ -12,8 +12,8 @@ confirmed. A follower batches its reads in the same way, into one request to the
 A confirmed round also grants a lease. No node in that quorum votes for the minimum election timeout
 after the round was *sent* (`State.lease_ticks_left`). For that time, less the clock drift, no other
 leader can exist, and reads are served immediately. A leadership transfer lets nodes vote earlier,
-so the first `TimeoutNow` ends all leases of the term. A leader may also waive its lease
-(`replog.raft.rules.lease`).
+so the first `TimeoutNow` ends all leases of the term. A membership change ends the current lease,
+and a leader may also waive it (`replog.raft.rules.lease`).
 """
 
 from __future__ import annotations

@@ -150,6 +150,7 @@ def append_membership(state: State, membership: Membership) -> EntryId:
 def index_voters(state: State) -> None:
     """Rebuild the lists of peers that count toward each half's quorum."""
     thrifty.ask_all(state)
+    state.reads.lease_start = None  # a quorum of the new voters may exclude all who promised it
     peers = state.peers
     state.voter_peers = [peers[node] for node in state.membership.voters if node != state.node_id]
     state.voter_peers_outgoing = [peers[node] for node in state.membership.voters_outgoing if node != state.node_id]

@@ -54,6 +54,18 @@ FAILOVER: tuple[Mutant, ...] = (
         kills=(Scenario(scenarios.waiver_arrives_after_a_restart, ("S12",)),),
     ),
     Mutant(
+        name="lease forgotten with the term",
+        breaks="a follower that has learned of a higher term votes during the lease that it has promised",
+        edits=(Edit(_ELECTION, "on_vote_request", "owes_lease(state)", "False"),),
+        kills=(Scenario(scenarios.term_arrives_before_the_vote_request, ("S12",)),),
+    ),
+    Mutant(
+        name="lease of the old voters used",
+        breaks="a leader keeps its lease when the voters change",
+        edits=(Edit("replog.raft.rules.reconfiguration", "index_voters", "state.reads.lease_start = None", "pass"),),
+        kills=(Scenario(scenarios.voters_change_during_a_lease, ("S12",)),),
+    ),
+    Mutant(
         name="sticky only during a lease",
         breaks="a follower that still hears its leader joins an early election",
         edits=(Edit(_ELECTION, "refuses_by_stickiness", "state.quiet_ticks_left > 0", "state.lease_ticks_left > 0"),),

@@ -22,7 +22,7 @@ _RESET = "cut 1; down 2->1; down 3->1; tick 2 2; stabilize 2 3; tick 3 4; stabil
 
 def _check_lease(runner: Script) -> None:
     old = runner.node("1").core
-    successors = [name for name in "23" if runner.node(name).core.is_leader]
+    successors = [name for name, node in runner.cluster.nodes.items() if name != "1" and node.core.is_leader]
     assert not (old.lease_is_valid() and successors), f"S12: node 1 serves lease reads, but {successors} was elected"
 
 
@@ -73,6 +73,21 @@ def waiver_arrives_after_a_restart() -> None:
     """The followers have forgotten which round they promised."""
     restart = "restart 2; restart 3; time 2 0; time 3 0; deliver 1->2; deliver 1->3;"
     _check_lease(play(START + "time 2 5; time 3 5;" + ROUND + _OVERTAKEN + restart + _RESET))
+
+
+def term_arrives_before_the_vote_request() -> None:
+    """Node 2 grants a pre-vote, promises a lease, and then learns the new term from a rejection."""
+    pre_votes = "down 2->1; down 3->1; tick 3 4; ready 3; deliver 3->2; ready 2; tick 2 4; ready 2;"
+    lease = "lease-read 1 1; stabilize 1 2; cut 1;"
+    _check_lease(play(START + pre_votes + lease + "deliver 2->3; ready 3; deliver 3->2 last; stabilize 2 3"))
+
+
+def voters_change_during_a_lease() -> None:
+    """The new voters have missed the round that took the lease, and are a quorum by themselves."""
+    start = START.replace("nodes 1 2 3", "nodes 1 2 3 learners=4,5").replace("time 1 1", "time 1 1; time 4 1; time 5 1")
+    lease = "lease-read 1 1; ready 1; drop 1->4; drop 1->5; stabilize;"
+    reset = "cut 1; down 4->1; down 5->1; tick 4 2; stabilize 4 5"
+    _check_lease(play(start + lease + "change 1 v4 v5 r2 r3; stabilize;" + reset))
 
 
 def one_link_breaks() -> None:
