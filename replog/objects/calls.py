@@ -102,6 +102,7 @@ class Method:
                 command.optional.append(len(fields))
             fields.append((parameter.name, hint))
         self.parameters = tuple(name for name, _ in fields)
+        self.defaults = {each.name: each.default for each in parameters if each.default is not each.empty}
         self.command = command
         """The signature, as announced to other application versions."""
         keywords = list(command.named)
@@ -281,10 +282,9 @@ class Method:
         return call if all(map(brings_back_tagged, again, encoded)) else None
 
     def _default(self, name: str) -> Any:
-        parameter = self._signature.parameters[name]
-        if parameter.default is parameter.empty:
+        if name not in self.defaults:
             raise TypeError(f"`{name}` is missing")
-        return parameter.default
+        return self.defaults[name]
 
     def decode_result(self, answer: bytes) -> Any:
         """Raises `TypeError` if the result does not match the method's return annotation."""

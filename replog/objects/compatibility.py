@@ -19,7 +19,17 @@ from replog.objects import remedies, tags
 from replog.objects.calls import EXACT, Method, is_exact
 from replog.objects.conversion import downgrader
 from replog.objects.lineage import CallReader, Generation, Lineage, check_names
-from replog.objects.schema import Schema, accepts, bare, current_name, differences, names_in, query_key, split
+from replog.objects.schema import (
+    Schema,
+    accepts,
+    added_defaults,
+    bare,
+    current_name,
+    differences,
+    names_in,
+    query_key,
+    split,
+)
 from replog.objects.shapes import Command, Shape, extends
 from replog.objects.versions import Announcement, Tag, Versions, name_of, object_of
 from replog.types import Index
@@ -50,6 +60,12 @@ class Code:
         """Parameters that the log records only after the first calls with them."""
         self._assumed: dict[Tag, list[str]] = {}
         """The names that this node gave to arguments for which none were recorded."""
+        self._first_defaults: dict[tuple[Tag, str], set[str]] = {}
+        """The earliest known entries of `Versions.defaults`."""
+        self._assumed_defaults: dict[tuple[Tag, str], str] = {}
+        """The defaults that this node applied before any member had announced one."""
+        self._verified: dict[Tag, object] = {}
+        """By tag, the `Versions.schemas` with which `_misreadings` last found none."""
 
     # -- calls of other versions ------------------------------------------------------------------
 
@@ -72,6 +88,10 @@ class Code:
         parameters = recorded or by_position(versions.admitted[name][tag], method)
         if recorded is None:
             self._assumed[tag] = names_in(parameters)
+        if self._verified.get(tag) is not versions.schemas:
+            if problems := list(self._misreadings(versions, tag, parameters, generation.schema_of(method).parameters)):
+                raise IncompatibleSchema(problems)
+            self._verified[tag] = versions.schemas
         call = generation.reader(method).read(dict(zip(names_in(parameters), given, strict=True)), exact=exact)
         if call is None:
             found = differences(parameters, generation.schema_of(method).parameters, f"{name}()")
@@ -81,6 +101,17 @@ class Code:
                 reason += ". It predates the recorded parameter names; if you only moved one, restart this node"
             raise IncompatibleSchema([f"the log has a call of {name} with other parameters: {reason}"])
         return call
+
+    def _misreadings(self, versions: Versions, tag: Tag, parameters: Shape, own: Shape) -> Iterator[str]:
+        """How a call with `tag` would mean something else here than on the other members."""
+        yield from _misread(parameters, own, name_of(tag))
+        current = versions.defaults(tag)
+        for path, default in added_defaults(parameters, own, f"{name_of(tag)}()").items():
+            theirs = current.get(path) or self._first_defaults.get((tag, path))
+            if theirs is None:
+                self._assumed_defaults[tag, path] = default
+            elif default not in theirs:
+                yield remedies.changed_default(path, min(theirs), default)
 
     def read_query(
         self, versions: Versions, generation: Generation, name: str, request: bytes
@@ -141,7 +172,9 @@ class Code:
                 found.append(tag)
             elif own.method.tag != tag:
                 parameters = versions.parameters.get(tag) or self.foreseen.get(tag) or by_position(command, own.method)
-                if not accepts(own.schema.parameters, parameters):
+                if not accepts(own.schema.parameters, parameters) or any(
+                    self._misreadings(versions, tag, parameters, own.schema.parameters)
+                ):
                     found.append(tag)
         return found
 
@@ -181,6 +214,7 @@ class Code:
                 if tag in doubtful and (given := each.admitted[name_of(tag)][tag].read(arguments)) is not None:
                     self.read_command(each, tag, given, exact=is_exact(payload))
         self._assumed.clear()
+        self._assumed_defaults.clear()
 
     def refusals(self, versions: Versions, before: Versions | None = None) -> list[str]:
         """Why this code cannot hold the state that `versions` describes.
@@ -189,6 +223,7 @@ class Code:
         """
         known = {*self.by_any_name, *self.schema.removed}
         found = [remedies.missing_object(name) for name in versions.recorded if name not in known]
+        found += self._learn_defaults(versions)
         for lineage in self.lineages.values():
             stored = versions.stored(lineage.names)
             if stored is None:
@@ -206,10 +241,21 @@ class Code:
                     old = before.stored(lineage.names)
                     had = {current_name(generation.schema.state, each) for each in names_in((old and old.state) or [])}
                     found += _initial_values(versions, stored.name, generation, had)
+                    if old is not None and old.state not in (None, stored.state):
+                        found += _changed_defaults(versions, stored.name, old.state or [], generation)
             for each in (generation, lineage.newest):
                 found += _reused_signatures(versions, each)
             found += self._wrong_assumptions(versions, lineage, generation)
         return list(dict.fromkeys(found))
+
+    def _learn_defaults(self, versions: Versions) -> Iterator[str]:
+        """Note the members' defaults, and report those for which this node has applied another."""
+        for tag, _ in versions.commands():
+            for path, theirs in versions.defaults(tag).items():
+                self._first_defaults.setdefault((tag, path), theirs)
+                own = self._assumed_defaults.pop((tag, path), None)
+                if own is not None and own not in theirs:
+                    yield remedies.changed_default(path, min(theirs), own)
 
     def _wrong_assumptions(self, versions: Versions, lineage: Lineage, generation: Generation) -> Iterator[str]:
         for tag, assumed in self._assumed.items():
@@ -293,6 +339,11 @@ class Code:
         for each in differences(old, own.parameters, f"{name}()"):
             if each.is_fatal or each.kind == "narrowed":
                 yield Finding(remedies.of_parameters(each), each.is_fatal)
+        theirs = versions.defaults(tag)
+        for path, default in added_defaults(old, own.parameters, f"{name}()").items():
+            if default not in theirs.get(path, [default]):
+                message = f"the default of {path} changed; callers and logged calls that lack it are refused"
+                yield Finding(message, False)
         mapped, names = [current_name(own.parameters, each) for each in names_in(old)], names_in(own.parameters)
         if ":" not in tag and method.tag == tag and mapped != names and sorted(mapped) == sorted(names):
             yield Finding(f"the parameters of the query {name} changed their order; give it a new name")
@@ -352,10 +403,16 @@ def _wrong_version(lineage: Lineage, version: int) -> str:
 def _initial_values(versions: Versions, name: str, generation: Generation, skipped: set[str]) -> Iterator[str]:
     """A node that replays the log must start each attribute as the other nodes did."""
     record, own = versions.recorded[name], generation.schema
-    shapes = {attribute: shape for attribute, _, shape in generation.state[2:]}
+    shapes = {attribute: shape for attribute, _, shape in own.state[2:]}
     for attribute, _, shape in record.state[2:]:
-        now, digest = current_name(own.state, attribute), record.initial.get(attribute)
-        if now not in skipped and shapes.get(now) == shape and digest and own.initial.get(now) != digest:
+        now = current_name(own.state, attribute)
+        if (
+            now in skipped
+            or now not in generation.initial
+            or any(it.is_fatal for it in differences(shape, shapes[now], ""))
+        ):
+            continue
+        if generation.initial[now].differs(record.initial.get(attribute, b""), shape, shapes[now]):
             yield (
                 f"the initial value of {name}.{attribute} changed, so a node that replays the log from its start would"
                 " diverge. Restore it and set the new value in a migration, or first run `replog snapshot take` on"
@@ -363,10 +420,30 @@ def _initial_values(versions: Versions, name: str, generation: Generation, skipp
             )
 
 
+def _changed_defaults(versions: Versions, name: str, old: Shape, generation: Generation) -> Iterator[str]:
+    """The fields added to the state `old` must get the defaults that they got on the members."""
+    members = [
+        added_defaults(old, each.objects[name].state, name)
+        for each in versions.schemas.values()
+        if name in each.objects
+    ]
+    for path, default in added_defaults(old, generation.schema.state, name).items():
+        theirs = {each[path] for each in members if path in each}
+        if theirs and default not in theirs:
+            yield remedies.changed_default(path, min(theirs), default)
+
+
+def _misread(old: Shape, own: Shape, name: str) -> Iterator[str]:
+    """The parameters of the method `name` whose logged values would decode to other values."""
+    return (remedies.of_parameters(each) for each in differences(old, own, f"{name}()") if each.kind == "misread")
+
+
 def _reused_signatures(versions: Versions, generation: Generation) -> Iterator[str]:
     """Calls with equal tags look alike, so their parameters must mean the same in each position."""
     for own in generation.schema.methods.values():
         old = versions.parameters.get(own.tag) if versions.admits(own.tag) else None
+        if old is not None:
+            yield from _misread(old, own.parameters, name_of(own.tag))
         if old is None or [current_name(own.parameters, name) for name in names_in(old)] == names_in(own.parameters):
             continue
         name = name_of(own.tag)

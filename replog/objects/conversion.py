@@ -1,6 +1,7 @@
 """Converts encoded values between two versions of a shape, following the declared renames.
 
-Only the names of fields change. Everything else is moved as raw msgpack, so no value is altered.
+Only the names of fields change, and the type tags of ints. Everything else is moved as raw msgpack,
+so no value is altered.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
+from replog.objects.records import UNSET_KEY
 from replog.objects.schema import counterpart, current_name, members, names_in
 from replog.objects.shapes import RECORDS, Shape, type_of
-from replog.objects.tags import convert_content
+from replog.objects.tags import convert_content, int_content
 
 Convert = Callable[[Raw], Raw]
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -93,20 +95,23 @@ def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert
     if old is not None and (old[0] == "Any" or (shape == old and not _is_recursive(shape))):
         return None
     choices: list[tuple[Shape, Convert]] = []
+    was_int = old is not None and any(
+        each[0] == "Int" and (counterpart(each, shape) or each)[0] == "Float" for each in members(old)
+    )
     for each in members(shape):
         other = next((one for one in members(old) if counterpart(one, shape) is each), None) if old else None
         if old is None or other is not None:
             convert = _compile_one(each, other, path, enclosing)
             if convert is not None:
                 choices.append((each, convert))
-    if not choices:
+    if not choices and not was_int:
         return None
 
     def choose(raw: Raw) -> Raw:
         for each, convert in choices:
             if _is_instance(raw, each):
                 raw = convert(raw)  # at most one alternative changes it
-        return convert_content(raw, choose) or raw
+        return (int_content(raw) if was_int else None) or convert_content(raw, choose) or raw
 
     return choose
 
@@ -176,6 +181,9 @@ def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[
                 raise UnknownField(f"{path}.{name}")
             if target is not None:
                 made[target[0]] = target[1](value)
+        if UNSET_KEY in made:  # it lists the names of fields
+            unset = (targets.get(name) for name in msgspec.msgpack.decode(made[UNSET_KEY]))
+            made[UNSET_KEY] = Raw(_encode([each[0] for each in unset if each is not None]))
         return Raw(_encode(made if word == "Map" else list(made.values())))
 
     inside = [*enclosing, lambda raw: convert(raw) if _is_instance(raw, shape) else raw]

@@ -14,9 +14,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from functools import cached_property
-from hashlib import blake2b
 from itertools import count
 from typing import Any, NoReturn
 
@@ -26,13 +24,14 @@ from msgspec import Raw
 from replog.errors import IncompatibleSchema, SnapshotDamaged, UpgradePending, WrongClass
 from replog.objects import remedies, tags
 from replog.objects.binding import Applying, check_object
-from replog.objects.calls import Method, comparable, encode
+from replog.objects.calls import Method, encode
 from replog.objects.conversion import Convert, UnknownField, downgrader, fields_in, upgrade_large, upgrader
 from replog.objects.declarations import declared, migrations_of
 from replog.objects.hosted import Hosted
+from replog.objects.initial_values import InitialValue
 from replog.objects.replicated import Replicated, set_state
-from replog.objects.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, differences, split
-from replog.objects.shapes import Shape, shape_of
+from replog.objects.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split
+from replog.objects.shapes import Shape, default_limits, shape_of
 from replog.objects.state import Attributes
 from replog.objects.versions import Stored
 from replog.system.interrupts import pass_on_ctrl_c
@@ -47,6 +46,7 @@ class CallReader:
         self.method = method
         declaration = declared(inspect.getattr_static(cls, split(method.tag)[1]))
         parameters: Shape = ["Map", declaration.limits(method.name, {name: name for name in method.parameters})]
+        parameters[1] |= default_limits(method.defaults)
         for at, (name, info) in enumerate(method.infos.items()):
             parameters.append([name, at not in method.command.optional, shape_of(info, with_declarations=True)])
         result = shape_of(method.result_info, with_declarations=True)
@@ -87,7 +87,9 @@ class Generation:
         self._readers = {name: CallReader(cls, method) for name, method in self.methods.items()}
         methods = {name: each.schema for name, each in self._readers.items()}
         _check_unique(cls.__name__, {name: each.former for name, each in methods.items()})
-        initial = {name: _digest(value) for name, value in sorted(vars(hosted.instance).items())}
+        values = sorted(vars(hosted.instance).items())
+        self.initial = {name: InitialValue(hosted.state.codecs[name], value) for name, value in values}
+        initial = {name: each.record for name, each in self.initial.items()}
         removed = sorted(set(declaration.removed) - set(methods))
         self.schema = _as_decoded(ObjectSchema(top, state, initial, methods, list(former), removed))
         self.state = bare(self.schema.state)
@@ -209,10 +211,7 @@ class Lineage:
             return True
         if before.version == after.version and before.state in (None, after.state):
             return False
-        if before.version != after.version or any(
-            each.kind == "added" for each in differences(before.state or [], self.active.schema.state, "")
-        ):
-            self.replace(*self.migrated(before, after.version))()
+        self.replace(*self.migrated(before, after.version))()
         return True
 
     def migrated(self, stored: Stored, target: int) -> tuple[Generation, Attributes]:
@@ -272,12 +271,6 @@ def _check_unique(where: str, former: dict[str, Any]) -> None:
         for old in names:
             if owners.setdefault(old, name) != name:
                 raise WrongClass(f"{where}: the name `{old}` is claimed by both {owners[old]} and {name}")
-
-
-def _digest(value: object) -> bytes:
-    with suppress(TypeError, ValueError):
-        return blake2b(comparable(value), digest_size=8).digest()
-    return b""
 
 
 def _as_decoded(schema: ObjectSchema) -> ObjectSchema:

@@ -142,6 +142,19 @@ def _defaults(cls: Any) -> dict[str, Callable[[Any], Any]]:
     return found
 
 
+def declared_defaults(hint: Any) -> dict[str, Any]:
+    """The `default` of each field as its library stores it, which may be a marker for none."""
+    cls = get_origin(hint) or hint
+    if issubclass(cls, msgspec.Struct):
+        return {each.name: each.default for each in msgspec.structs.fields(hint)}
+    if is_model(cls):
+        return {name: each.default for name, each in cls.model_fields.items()}
+    if not is_record(cls):
+        return dict(getattr(cls, "_field_defaults", {}))
+    fields = dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else cls.__attrs_attrs__
+    return {each.name: each.default for each in fields if repr(each.default) != "NOTHING"}
+
+
 def values_of(record: Any) -> Mapping[str, Any]:
     """The values of `fields_of` in one instance. Unset ones are left out."""
     cls = type(record)

@@ -54,6 +54,14 @@ def unreadable(problem: str, version: int) -> str:
     )
 
 
+def changed_default(path: str, old: str, new: str) -> str:
+    """For a field or parameter that data in the log lacks."""
+    return (
+        f"the default of {path} changed from {old} to {new}, and the log has data from before it was added, which"
+        " other nodes completed with the old default. Restore it, or first run `replog snapshot take` on each node"
+    )
+
+
 def of_state(difference: Difference, version: int) -> str:
     """For a difference in an object's attributes."""
     if difference.kind == "missing":

@@ -16,6 +16,9 @@ from replog.objects.shapes import RECORDS, Shape
 _ALIASES: Final = {"VarTuple": "List", "FrozenSet": "Set", "ByteArray": "Bytes", "MemoryView": "Bytes"}
 _LEAVES: Final = ("Literal", "Same")
 """Shapes whose parts are values, not shapes."""
+_HISTORY: Final = ("renamed", "removed", "defaults")
+_UNTAGGED: Final = ("None", "Bool", "Int", "Float", "Str", "Bytes", "Literal", "List", "Dict", "Union", "Any")
+"""The shapes whose values `Any` decodes as they were."""
 _PYTHON: Final = {"Map": "record", "Fields": "named tuple", "VarTuple": "tuple", "Any": "Any", "None": "None"}
 
 
@@ -40,7 +43,7 @@ class ObjectSchema(msgspec.Struct, omit_defaults=True):
     """The version of the state after all migrations."""
     state: Shape
     initial: dict[str, bytes]
-    """A digest of each attribute's initial value."""
+    """Each attribute's initial value; see `replog.objects.initial_values`."""
     methods: dict[str, MethodSchema]
     former: list[str] = []
     removed: list[str] = []
@@ -109,7 +112,7 @@ def bare(shape: Shape) -> Shape:
     """`shape` without declarations, which describe its history and not its values."""
     word, limits, *parts = shape
     if word in RECORDS:
-        limits = {name: value for name, value in limits.items() if name not in ("renamed", "removed")}
+        limits = {name: value for name, value in limits.items() if name not in _HISTORY}
         return [word, limits, *([name, is_required, bare(each)] for name, is_required, each in parts)]
     if word in _LEAVES:
         return shape
@@ -119,15 +122,18 @@ def bare(shape: Shape) -> Shape:
 class Difference(NamedTuple):
     """How a new shape differs from an old one at `path`, which uses the old names."""
 
-    kind: Literal["added", "renamed", "removed", "narrowed", "missing", "required", "changed"]
-    """`removed` is declared and `missing` is not. `narrowed` accepts only some old values."""
+    kind: Literal["added", "renamed", "removed", "narrowed", "missing", "required", "changed", "misread"]
+    """`removed` is declared and `missing` is not. `narrowed` accepts only some old values, and
+    `misread` decodes them to other values.
+    """
     path: str
     detail: str = ""
+    """For `added`, the default if it is known."""
 
     @property
     def is_fatal(self) -> bool:
         """Whether old values cannot be read, whatever they are."""
-        return self.kind in ("missing", "required", "changed")
+        return self.kind in ("missing", "required", "changed", "misread")
 
 
 def accepts(new: Shape, old: Shape) -> bool:
@@ -135,14 +141,21 @@ def accepts(new: Shape, old: Shape) -> bool:
     return not any(each.is_fatal or each.kind == "narrowed" for each in differences(old, new, ""))
 
 
+def added_defaults(old: Shape, new: Shape, path: str) -> dict[str, str]:
+    """By path, the known defaults with which `new` completes the values of `old`."""
+    return {each.path: each.detail for each in differences(old, new, path) if each.kind == "added" and each.detail}
+
+
 def differences(old: Shape, new: Shape, path: str) -> Iterator[Difference]:
     """What happens to values of the shape `old` when they are read as `new`."""
-    if old == new or new[0] == "Any":
+    if old == new or (new[0] == "Any" and _is_untagged(old)):
         return
     change = f"from {describe(old)} to {describe(new)}"
     pairs = [(each, counterpart(each, new)) for each in members(old)]
     if old[0] == "Any":
         yield Difference("narrowed", path, change)
+    elif new[0] == "Any":
+        yield Difference("misread", path, change)
     elif not any(other for each, other in pairs if each[0] != "None" or len(pairs) == 1):
         yield Difference("changed", path, change)
     else:
@@ -151,9 +164,24 @@ def differences(old: Shape, new: Shape, path: str) -> Iterator[Difference]:
         for each, other in pairs:
             if other is not None and each[0] in RECORDS:
                 yield from _field_differences(each, other, path)
+            elif other is not None and each[0] == other[0] == "Literal":
+                yield from _renumbered(each[1].get("names", {}), other[1].get("names", {}), path)
             elif other is not None and each[0] not in _LEAVES and other[0] not in _LEAVES:
                 for part, new_part in zip(each[2:], other[2:], strict=True):
                     yield from differences(part, new_part, f"{path}[]")
+
+
+def _is_untagged(shape: Shape) -> bool:
+    word, limits, *parts = shape
+    return word in _UNTAGGED and ("names" not in limits if word == "Literal" else all(map(_is_untagged, parts)))
+
+
+def _renumbered(old: Mapping[str, Any], new: Mapping[str, Any], path: str) -> Iterator[Difference]:
+    """The first enum member whose stored value now stands for another member."""
+    for name, value in old.items():
+        if new.get(name, value) != value and value in new.values():
+            yield Difference("misread", path, f"the value of {name} from {value!r} to {new[name]!r}")
+            return
 
 
 def _field_differences(old: Shape, new: Shape, path: str) -> Iterator[Difference]:
@@ -173,7 +201,8 @@ def _field_differences(old: Shape, new: Shape, path: str) -> Iterator[Difference
         yield from differences(shape, fields[now][1], where)
     for name, (is_required, _) in fields.items():
         if name not in kept:
-            yield Difference("required" if is_required else "added", f"{path}.{name}")
+            default = new[1].get("defaults", {}).get(name, "")
+            yield Difference("required" if is_required else "added", f"{path}.{name}", default)
     is_declared = all(name in fields or name in new[1].get("removed", ()) for name in kept)
     if old[0] == "Fields" and is_declared and kept != list(fields)[: len(kept)]:
         yield Difference("changed", path, "in the positions of its fields")
@@ -217,5 +246,5 @@ def describe(shape: Shape) -> str:
     if word in RECORDS:
         return name + (f" with tag {limits['tag']!r}" if "tag" in limits else "")
     inside: list[Any] = [*map(repr if word in _LEAVES else describe, parts)]
-    inside += [f"{limit}={value!r}" for limit, value in limits.items()]
+    inside += [f"{limit}={value!r}" for limit, value in limits.items() if limit != "names"]
     return f"{name}[{', '.join(inside)}]" if inside else name

@@ -11,9 +11,10 @@ A shape is a list of a type name, its constraints and the nested shapes::
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from enum import Enum
 from functools import partial
 from typing import Annotated, Any, Final, Literal, Union
 from uuid import UUID
@@ -23,6 +24,7 @@ from msgspec import inspect as types
 
 from replog.objects import tags
 from replog.objects.declarations import declared
+from replog.objects.records import declared_defaults
 
 Shape = list[Any]
 RECORDS: Final = ("Map", "Fields")
@@ -99,7 +101,8 @@ _OF_MANY: Final = ("VarTuple", "Set", "FrozenSet")
 def shape_of(hint: types.Type, inside: tuple[type, ...] = (), *, with_declarations: bool = False) -> Shape:
     """The shape of `hint`. Types with equal encodings have equal shapes, in any Python process.
 
-    `with_declarations` adds the renamed and removed fields of each record to its constraints.
+    `with_declarations` adds to the constraints what matters only between versions: the renamed and
+    removed fields of a record, its defaults, and the names of an enum's members.
     """
     nested = partial(shape_of, with_declarations=with_declarations)
     limits = {name: value for name in _LIMITS if (value := getattr(hint, name, None)) is not None}
@@ -119,6 +122,8 @@ def shape_of(hint: types.Type, inside: tuple[type, ...] = (), *, with_declaratio
             if with_declarations:
                 names = {each.name: each.encode_name for each in hint.fields}
                 limits |= declared(hint.cls).limits(getattr(hint.cls, "__name__", "a class"), names)
+                defaults = declared_defaults(hint.cls)
+                limits |= default_limits({names[name]: defaults[name] for name in names if name in defaults})
             is_list = getattr(hint, "array_like", isinstance(hint, types.NamedTupleType))
             return ["Fields" if is_list else "Map", limits, *fields]
         case types.UnionType():
@@ -130,10 +135,21 @@ def shape_of(hint: types.Type, inside: tuple[type, ...] = (), *, with_declaratio
         case types.CollectionType():
             return [word, limits, nested(hint.item_type, inside)]
         case types.EnumType():
-            return ["Literal", {}, *sorted((each.value for each in hint.cls), key=repr)]
+            values = {each.name: each.value for each in hint.cls}
+            return ["Literal", {"names": values} if with_declarations else {}, *sorted(values.values(), key=repr)]
         case types.LiteralType():
             return ["Literal", {}, *sorted(hint.values, key=repr)]
     return [word, limits]
+
+
+def default_limits(defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """The entry for a record's defaults, as text. Only single values are compared."""
+    found = {}
+    for name, default in defaults.items():
+        value = default.value if isinstance(default, Enum) else default
+        if value is None or type(value) in _SIMPLE.values():
+            found[name] = f"{int(value) if type(value) is float and value.is_integer() else value!r:.200}"
+    return {"defaults": found} if found else {}
 
 
 def extends(new: Shape, old: Shape) -> bool:
@@ -185,7 +201,7 @@ def type_of(shape: Shape) -> Any:
         found = list[type_of(parts[0])]  # type: ignore[misc]  # as above
     else:
         return Any
-    return Annotated[found, msgspec.Meta(**limits)] if limits else found
+    return Annotated[found, msgspec.Meta(**limits)] if limits and word != "Literal" else found
 
 
 def _structure(is_list: bool, limits: dict[str, Any], fields: list[Any]) -> type[msgspec.Struct]:

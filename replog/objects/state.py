@@ -48,8 +48,8 @@ class StateCodec:
         variables = type_variables(instance)
         vars(instance).pop("__orig_class__", None)  # set by `typing`, and not part of the state
         hints = attribute_types(instance, variables)
-        self._codecs = {name: Codec(f"{self._class}.{name}", hint, "state") for name, hint in hints.items()}
-        self.infos = {name: codec.info for name, codec in self._codecs.items()}
+        self.codecs = {name: Codec(f"{self._class}.{name}", hint, "state") for name, hint in hints.items()}
+        self.infos = {name: codec.info for name, codec in self.codecs.items()}
         """The type of each attribute."""
         for name, info in self.infos.items():
             check_no_cache(f"{self._class}.{name}", info)
@@ -71,7 +71,7 @@ class StateCodec:
         for name, value in sorted(vars(instance).items()):
             if name not in self.names:
                 raise TypeError(self._unknown(name))
-            codec = self._codecs[name]
+            codec = self.codecs[name]
             try:
                 encoded[name] = msgspec.Raw(codec.encode(value) if may_tag or not codec.is_native else encode(value))
             except Mismatch as error:
@@ -91,9 +91,9 @@ class StateCodec:
         """Decode the attributes. Raises `SnapshotDamaged`, naming one of the wrong type."""
         attributes = {}
         for name, raw in {**self._in_order, **self._initial, **encoded}.items():
-            if name in self._codecs:
+            if name in self.codecs:
                 try:
-                    attributes[name] = self._codecs[name].decode(raw)
+                    attributes[name] = self.codecs[name].decode(raw)
                 except msgspec.DecodeError as error:
                     raise SnapshotDamaged(f"{self._class}.{name} does not match its annotation: {error}") from error
         return attributes
@@ -118,7 +118,7 @@ class StateCodec:
                 )
 
     def _encodes_to(self, name: str, value: Any, encoded: bytes) -> bool:
-        codec = self._codecs[name]
+        codec = self.codecs[name]
         with suppress(TypeError, ValueError):
             if codec.is_native and brings_back(encode(value), encoded):
                 return True

@@ -119,11 +119,22 @@ def convert_content(raw: msgspec.Raw, convert: Callable[[msgspec.Raw], msgspec.R
     return msgspec.Raw(write(Ext(CODE, write([name, convert(content), *details]))))
 
 
+def int_content(raw: msgspec.Raw) -> msgspec.Raw | None:
+    """The untagged form of an `int` that stands for a `float`; None for any other value."""
+    tree = parse(raw) if memoryview(raw)[0] in _EXTENSION_HEADERS else None
+    return msgspec.Raw(write(tree.content)) if type(tree) is Tagged and tree.name == "int" else None
+
+
 def tag_names(tree: Any) -> Iterator[str]:
     """The names of all tags in the output of `parse`."""
+    return (each.name for each in tags_in(tree))
+
+
+def tags_in(tree: Any) -> Iterator[Tagged]:
+    """All tags in the output of `parse`."""
     if type(tree) is Tagged:
-        yield tree.name
-        yield from tag_names(tree.content)
+        yield tree
+        yield from tags_in(tree.content)
     elif isinstance(tree, dict | Pairs | list | tuple):
         for part in tree if isinstance(tree, list | tuple) else tree.items():
-            yield from tag_names(part)
+            yield from tags_in(part)

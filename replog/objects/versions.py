@@ -23,7 +23,8 @@ From cluster version 4 on, announcements also contain each member's schema:
 
 - The parameter names of each tag are recorded, so other versions match its arguments by name.
 - A command is admitted once every member can read it, also through a declared rename. It is
-  withdrawn as soon as one member declares it as removed.
+  withdrawn as soon as one member declares it as removed, or two members would complete its calls
+  with different defaults.
 - An object's state schema and version are recorded when all members agree on them. That is the
   index at which migrations run (`replog.objects.lineage`). Until then the object gets no new
   commands.
@@ -36,7 +37,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replog.objects.schema import ObjectSchema, Schema, accepts, bare, differences, names_in
+from replog.objects.schema import ObjectSchema, Schema, accepts, added_defaults, bare, differences, names_in
 from replog.objects.shapes import Command, Shape
 
 Tag = str
@@ -182,7 +183,8 @@ class Versions(msgspec.Struct, omit_defaults=True):
         for name, tags in list(self.admitted.items()):
             for tag in list(tags):
                 is_needed = not is_complete or tag in offered or self._all_read(tag)
-                if not is_needed or any(each.removes(tag) for each in schemas):
+                is_ambiguous = any(len(each) > 1 for each in self.defaults(tag).values())
+                if not is_needed or is_ambiguous or any(each.removes(tag) for each in schemas):
                     del tags[tag]
             if is_complete and not any(each.object_name(object_of(name)) for each in schemas):
                 del self.admitted[name]
@@ -248,6 +250,15 @@ class Versions(msgspec.Struct, omit_defaults=True):
     def commands(self) -> Iterator[tuple[Tag, Command]]:
         """The admitted commands."""
         return (each for tags in self.admitted.values() for each in tags.items())
+
+    def defaults(self, tag: Tag) -> dict[str, set[str]]:
+        """By path, the members' defaults for what calls with `tag` lack."""
+        found: dict[str, set[str]] = {}
+        for schema in self.schemas.values() if tag in self.parameters else ():
+            if (method := schema.method(tag)) is not None and method.tag != tag:
+                for path, each in added_defaults(self.parameters[tag], method.parameters, f"{name_of(tag)}()").items():
+                    found.setdefault(path, set()).add(each)
+        return found
 
     def stored(self, names: Sequence[str]) -> Stored | None:
         """The object that has or had `names`; None if the cluster has never used it."""
