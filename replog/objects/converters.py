@@ -9,9 +9,10 @@ from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum
 from functools import cached_property
-from itertools import chain
-from operator import attrgetter
+from itertools import chain, repeat
+from operator import attrgetter, contains
 from typing import Any, Final, Literal, get_origin
 
 import msgspec
@@ -123,8 +124,10 @@ def _attempt(function: Callable[..., Any], *arguments: Any) -> Any:
 class Native(Converter):
     """A single value of a type that msgspec supports."""
 
-    def __init__(self, cls: type, hint: Any, substitutes: tuple[type, ...] = ()) -> None:
+    def __init__(self, cls: type, hint: Any, substitutes: tuple[type, ...], options: Options) -> None:
         """`hint` is `cls` with its constraints. Values of `substitutes` are accepted and tagged."""
+        self._takes_enums = cls in (int, str) and options.role != "state"
+        """A member of a `StrEnum` is sent as its equal value. In the state, nodes would differ."""
         self.name, self.info, self.classes = cls.__name__, types.type_info(hint), (cls,)
         self._substitutes = substitutes
         self._decode = msgspec.msgpack.Decoder(hint).decode
@@ -145,6 +148,8 @@ class Native(Converter):
             return value
         if cls in self.classes or cls in self._substitutes:
             return _attempt(scalars.tagged, value)
+        if self._takes_enums and isinstance(value, Enum) and type(value.value) in self.classes and value == value.value:
+            return value.value
         raise self.expected(value)
 
     def decode(self, tree: Any) -> Any:
@@ -424,6 +429,11 @@ class Record(Converter):
         self._may_fit = not records.is_model(cls) and not (
             hasattr(cls, "__attrs_attrs__") and any(name.startswith("_") for name in self._by_name)
         )
+        # A stored value must not depend on a default, which the next version may change. msgspec
+        # omits defaults on request, and those that an instance only inherits from its dataclass.
+        is_state = self._options.role == "state"
+        self._may_fit &= not (is_state and issubclass(cls, msgspec.Struct) and cls.__struct_config__.omit_defaults)
+        self._inherited = [name for name in self._by_name if is_state and cls.__dictoffset__ and hasattr(cls, name)]
         # `__post_init__` restores attributes that are not fields; `survey` checks the state's.
         self._checks_attributes = (
             self._options.role != "state" and bool(cls.__dictoffset__) and records.is_record(cls)
@@ -441,13 +451,15 @@ class Record(Converter):
             )
         if self._checks_attributes and not self._by_name.keys() >= {*chain.from_iterable(map(vars, values))}:
             return False
+        if not all(all(map(contains, map(vars, values), repeat(name))) for name in self._inherited):
+            return False
         try:
             return all(converter.fits([*map(attrgetter(field.name), values)]) for field, converter in self._fields)
         except AttributeError:
             return False
 
     def fits_one(self, value: Any) -> bool:
-        if type(value) is not self._cls or not self._may_fit:
+        if type(value) is not self._cls or not self._may_fit or self._inherited:
             return self.fits([value])
         for field, converter in self._fields:
             part = getattr(value, field.name, msgspec.UNSET)

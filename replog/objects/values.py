@@ -217,7 +217,7 @@ class _Compiler:
         if isinstance(types.type_info(cls), types.CustomType):
             raise _Unsupported(hint)
         constrained = Annotated[(cls, *constraints)] if constraints else cls
-        return Native(cls, constrained, _SUBSTITUTES.get(cls, ()))
+        return Native(cls, constrained, _SUBSTITUTES.get(cls, ()), self.options)
 
     def _extension(self, cls: Any, arguments: tuple[Any, ...]) -> Converter | None:
         """The converter for a registered class, or for a single value that msgspec lacks."""

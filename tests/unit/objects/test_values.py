@@ -8,6 +8,7 @@ from collections import defaultdict, deque
 from dataclasses import dataclass
 from datetime import datetime, timedelta, tzinfo
 from enum import StrEnum
+from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal
 from zoneinfo import ZoneInfo
@@ -108,6 +109,14 @@ class Word(StrEnum):
     YES = "yes"
 
 
+def test_an_enum_member_that_equals_its_value_is_sent_as_that_value_but_not_stored():
+    codec = Codec("x", dict[str, int | None])
+
+    assert repr(codec.decode(codec.encode({Word.YES: HTTPStatus.OK}))) == "{'yes': 200}"
+    with pytest.raises(ValueError, match="Expected `str`, got `Word`"):
+        Codec("x", str, "state").encode(Word.YES)
+
+
 class Seasonal(tzinfo):
     def utcoffset(self, value):
         return None if value is None else timedelta(hours=value.month % 2)
@@ -143,7 +152,8 @@ def _cycle():
 @pytest.mark.parametrize(
     ("hint", "value", "message"),
     [
-        (str, Word.YES, "Expected `str`, got `Word`; it would arrive as `str`"),
+        (str, type("Markup", (str,), {})("a"), "Expected `str`, got `Markup`; it would arrive as `str`"),
+        (Any, Word.YES, "`Word` cannot be encoded as `Any`"),
         (Any, {"a": [Box(1)]}, r"`Box` cannot be encoded as `Any`; name its type .* in `x\['a'\]\[0\]`"),
         (Box[int], {"held": 1}, "Expected `Box`, got `dict`"),
         (Box[int], _with_attribute(), "`note` is not a field of Box"),
