@@ -8,6 +8,7 @@ import yaml
 
 from replog.config import CertificateFiles
 from replog.security.description import describe
+from replog.security.identity import CERTIFIED_NAME
 from replog.server.config_file import load
 from tests import ROOT
 
@@ -74,6 +75,23 @@ def test_each_generated_certificate_has_one_identity(tmp_path):
         assert (found.identity.kind, found.identity.name, found.problems) == (*expected, ())
 
 
+def test_the_pod_monitor_selects_the_nodes_and_has_the_certificate_and_job_that_it_needs():
+    manifests = render(
+        "--set=fullnameOverride=db,tls.clients.prometheus=reader,podMonitor.enabled=true,podMonitor.labels.release=kps"
+    )
+
+    monitor, pod = manifests["PodMonitor", "db"], manifests["StatefulSet", "db"]["spec"]["template"]
+    (endpoint,) = monitor["spec"]["podMetricsEndpoints"]
+    tls = endpoint["tlsConfig"]
+    assert monitor["metadata"]["labels"]["release"] == "kps"
+    assert monitor["spec"]["selector"]["matchLabels"] == pod["metadata"]["labels"]
+    assert endpoint["port"] == pod["spec"]["containers"][0]["ports"][0]["name"]
+    assert tls["serverName"] == CERTIFIED_NAME
+    assert endpoint["relabelings"][0]["replacement"] == "replog/shop/db"
+    for file in (tls["ca"]["secret"], tls["cert"]["secret"], tls["keySecret"]):
+        assert manifests["Secret", file["name"]]["data"][file["key"]]
+
+
 @pytest.mark.parametrize(
     ("value", "cause"),
     [
@@ -84,6 +102,7 @@ def test_each_generated_certificate_has_one_identity(tmp_path):
         ("persistence.size=8GB", "/persistence/size"),
         ("tls.clients.app=owner", "/tls/clients/app"),
         ("tls.clients.app=writer,tls.existingSecretPrefix=nodes", "use your own CA"),
+        ("podMonitor.enabled=true", "set tls.clients.prometheus=reader"),
         ("backup.to=/backups", "/backup/to"),
         ("config.node.Data-Dir=/data", "config.node.Data-Dir is set by the chart"),
         ("fullnameOverride=" + "a" * 53, "at most 52 characters"),

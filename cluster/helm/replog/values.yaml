@@ -41,6 +41,14 @@ backup:
   # A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, ...
   existingSecret: ""
 
+# Scraping by the Prometheus Operator.
+podMonitor:
+  enabled: false
+  # The labels that your Prometheus selects PodMonitors by.
+  labels: {}
+  # A Secret with a reader's tls.crt, tls.key and ca.crt. Default: that of tls.clients.prometheus.
+  existingSecret: ""
+
 # hard: at most one pod per topology domain. soft: preferably. Ignored if `affinity` is set.
 antiAffinity: soft
 topologyKey: kubernetes.io/hostname
