@@ -307,6 +307,7 @@ class Code:
                     if each.kind == "narrowed":
                         found.append(Finding(f"{each.path} changed {each.detail}; stored values must fit", False))
                 found += (Finding(each, False) for each in _initial_values(versions, stored.name, generation, set()))
+                found += _default_findings(versions, stored.name, generation)
         signatures: dict[str, tuple[Shape | Command, Shape | None]] = {
             tag: (versions.parameters.get(tag, command), None) for tag, command in versions.commands()
         }
@@ -431,6 +432,16 @@ def _changed_defaults(versions: Versions, name: str, old: Shape, generation: Gen
         theirs = {each[path] for each in members if path in each}
         if theirs and default not in theirs:
             yield remedies.changed_default(path, min(theirs), default)
+
+
+def _default_findings(versions: Versions, name: str, generation: Generation) -> Iterator[Finding]:
+    """Warn of changed defaults in the state. The schema does not show whether commands use them."""
+    for schema in versions.schemas.values():
+        theirs = schema.objects.get(name)
+        for each in differences(theirs.state, generation.schema.state, name) if theirs is not None else ():
+            if each.kind == "default":
+                message = f"the default of {each.path} changed {each.detail}; no existing command may rely on it"
+                yield Finding(message, False)
 
 
 def _misread(old: Shape, own: Shape, name: str) -> Iterator[str]:

@@ -122,7 +122,7 @@ def bare(shape: Shape) -> Shape:
 class Difference(NamedTuple):
     """How a new shape differs from an old one at `path`, which uses the old names."""
 
-    kind: Literal["added", "renamed", "removed", "narrowed", "missing", "required", "changed", "misread"]
+    kind: Literal["added", "renamed", "removed", "default", "narrowed", "missing", "required", "changed", "misread"]
     """`removed` is declared and `missing` is not. `narrowed` accepts only some old values, and
     `misread` decodes them to other values.
     """
@@ -198,6 +198,9 @@ def _field_differences(old: Shape, new: Shape, path: str) -> Iterator[Difference
                 yield Difference("changed", where, f"to `{now}`, which exists too")
         if fields[now][0] and not was_required and not path.endswith("()"):  # calls contain defaults
             yield Difference("narrowed", where, "from optional to required")
+        was, default = old[1].get("defaults", {}).get(name), new[1].get("defaults", {}).get(now)
+        if was and default and was != default:
+            yield Difference("default", where, f"from {was} to {default}")
         yield from differences(shape, fields[now][1], where)
     for name, (is_required, _) in fields.items():
         if name not in kept:

@@ -10,6 +10,7 @@ handles the other differences between application versions.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -22,6 +23,7 @@ from replog.objects.calls import brings_back, brings_back_tagged, comparable, en
 from replog.objects.converters import Mismatch
 from replog.objects.replicated import Replicated
 from replog.objects.survey import Survey, difference, survey
+from replog.objects.tags import is_extension
 from replog.objects.values import Codec, describe
 
 Attributes = Mapping[str, msgspec.Raw]
@@ -56,6 +58,9 @@ class StateCodec:
         self.names = frozenset(hints)
         self._in_order = dict.fromkeys(vars(instance), msgspec.Raw())
         """Preserves the attribute order, because a command may iterate over `vars(self)`."""
+        self._factories = {
+            name: value.default_factory for name, value in vars(instance).items() if type(value) is defaultdict
+        }
         self._initial: dict[str, msgspec.Raw] = {}
         self._may_tag: Callable[[], bool] = lambda: True
         try:
@@ -96,6 +101,8 @@ class StateCodec:
                     attributes[name] = self.codecs[name].decode(raw)
                 except msgspec.DecodeError as error:
                     raise SnapshotDamaged(f"{self._class}.{name} does not match its annotation: {error}") from error
+                if type(attributes[name]) is defaultdict and name in self._factories and not is_extension(raw):
+                    attributes[name].default_factory = self._factories[name]  # it was stored as a dict
         return attributes
 
     def survey(self, instance: Replicated) -> Survey:

@@ -108,9 +108,14 @@ def untagged(data: bytes | msgspec.Raw) -> bytes:
     return _write_untagged(parse(data))
 
 
+def is_extension(raw: msgspec.Raw) -> bool:
+    """Whether `raw` is a msgpack extension value, as every tag is."""
+    return memoryview(raw)[0] in _EXTENSION_HEADERS
+
+
 def convert_content(raw: msgspec.Raw, convert: Callable[[msgspec.Raw], msgspec.Raw]) -> msgspec.Raw | None:
     """Apply `convert` to the content of a tag. Returns None if `raw` is not a tag."""
-    if memoryview(raw)[0] not in _EXTENSION_HEADERS:
+    if not is_extension(raw):
         return None
     extension = msgspec.msgpack.decode(raw)
     if type(extension) is not Ext or extension.code != CODE:
@@ -121,7 +126,7 @@ def convert_content(raw: msgspec.Raw, convert: Callable[[msgspec.Raw], msgspec.R
 
 def int_content(raw: msgspec.Raw) -> msgspec.Raw | None:
     """The untagged form of an `int` that stands for a `float`; None for any other value."""
-    tree = parse(raw) if memoryview(raw)[0] in _EXTENSION_HEADERS else None
+    tree = parse(raw) if is_extension(raw) else None
     return msgspec.Raw(write(tree.content)) if type(tree) is Tagged and tree.name == "int" else None
 
 

@@ -13,6 +13,7 @@ import pytest
 
 import replog
 from replog.errors import IncompatibleSchema, UpgradePending
+from replog.objects.machine import ObjectMachine
 from tests.integration.objects.test_evolution import virtual
 from tests.unit.objects.releases import Fleet
 
@@ -210,3 +211,27 @@ async def test_a_renamed_field_of_a_model_stays_unset():
         await fleet.deploy(painting(new))
 
         assert [each["Box"]["value"][0].model_fields_set for each in await fleet.states()] == [set()] * 2
+
+
+@virtual
+async def test_a_stored_dict_gets_the_factory_of_the_defaultdict_that_replaces_it():
+    before = box(dict[str, list[str]], {}, str, lambda box, value: box.value.setdefault(value, []).append(value))
+    after = box(defaultdict[str, list[str]], defaultdict(list), str, lambda box, value: box.value[value].append(value))
+    async with Fleet(before, count=1) as fleet:
+        await fleet.nodes["n1"].call(before().put, "a")
+        await fleet.nodes["n1"].take_snapshot()
+        await fleet.deploy(after)
+        await fleet.nodes["n1"].call(after().put, "b")
+
+        assert await fleet.state() == {"Box": {"value": {"a": ["a"], "b": ["b"]}}}
+
+
+@virtual
+async def test_the_check_warns_of_a_changed_default_in_the_state():
+    async with Fleet(before := box(list[job_class("dataclass", 1)], []), count=1) as fleet:
+        await fleet.nodes["n1"].call(before().put, "")
+        code = ObjectMachine(box(list[job_class("dataclass", 5)], [])()).code
+
+        (finding,) = code.findings(fleet.nodes["n1"].state_machine.versions)
+
+    assert str(finding).startswith("warning: the default of Box.value[].tries changed from 1 to 5")
