@@ -17,13 +17,22 @@ _TIME: Final = "%Y-%m-%dT%H:%M:%S"
 
 def log_to_stderr(configuration: Configuration) -> None:
     """Replace the root logger's handlers and level."""
+    handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(_Text())
+    logging.basicConfig(handlers=[handler], force=True)
+    configure_log(configuration)
+
+
+def configure_log(configuration: Configuration) -> None:
+    """Set the level and the format. Handlers that the application has added are left alone."""
     process = configuration.process
     is_json = process.log_format == "json"
     formatter = _Json(configuration) if is_json else _Text("%(asctime)s.%(msecs)03dZ %(levelname)s %(message)s", _TIME)
     formatter.converter = time.gmtime
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(formatter)
-    logging.basicConfig(level=process.log_level.upper(), handlers=[handler], force=True)
+    for handler in logging.root.handlers:
+        if isinstance(handler.formatter, _Text | _Json):
+            handler.setFormatter(formatter)
+    logging.root.setLevel(process.log_level.upper())
     logging.captureWarnings(is_json)
 
 

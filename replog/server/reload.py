@@ -11,7 +11,7 @@ from replog.errors import ConfigError
 from replog.kv.etcd.api import EtcdApi
 from replog.node.node import Node
 from replog.server.config_file import Configuration, effective_values
-from replog.server.logs import log_to_stderr
+from replog.server.logs import configure_log
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.server")
@@ -61,7 +61,7 @@ class Reloader:
             if changes:
                 running = replace(running, **{section: replace(getattr(running, section), **changes)})
         self._running = running
-        log_to_stderr(running)
+        configure_log(running)
         replica = self._node._group.started().replica
         replica.snapshots.reconfigure(running.node)
         replica._preferred_leader.reconfigure(running.node)

@@ -66,6 +66,25 @@ async def test_sighup_applies_what_it_can_names_the_rest_and_ignores_a_broken_fi
     assert cluster.stop_all() == {"n1": 0}
 
 
+@pytest.mark.slow
+async def test_sighup_keeps_the_log_handlers_of_the_application(make_cluster, tmp_path, monkeypatch):
+    own_log = tmp_path / "own.log"
+    (tmp_path / "logging_app.py").write_text(
+        "import logging\nfrom replog.kv import KeyValueStore\n"
+        f"logging.root.addHandler(logging.FileHandler({str(own_log)!r}))\n"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    cluster = make_cluster(count=1, process={"app": "logging_app:KeyValueStore"})
+    cluster.start_all()
+    await cluster.wait_serving()
+    await cluster.disconnect()
+
+    await reload(cluster, "n1", Path(cluster.node("n1").config_path).read_text(), "reloaded")
+
+    assert cluster.stop_all() == {"n1": 0}
+    assert "reloaded" in own_log.read_text()
+
+
 @pytest.mark.long
 async def test_sighup_moves_leadership_to_a_new_priority(make_cluster):
     cluster = make_cluster()
