@@ -19,6 +19,7 @@ from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import run
 from replog.types import Numbers
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole, wipe
+from tests.simulation.disks.test_local_failures import Durable
 
 SMALL = {"snapshot_entries": 20, "trailing_entries": 0, "trailing_bytes": 0, "segment_bytes_max": 4096}
 
@@ -233,6 +234,21 @@ async def test_there_are_no_checkpoint_files_while_a_rollback_is_possible():
         await fill(cluster, 3)
         assert all(meta.size_bytes for meta in cluster.nodes["n1"]._group.owner.replica.storage.snapshots())
         assert cluster.nodes["n1"].state_machine.snapshots
+
+
+@virtual
+async def test_a_durable_index_machine_at_its_snapshot_is_not_restored():
+    stored = {}
+
+    class NeverRestored(Durable):
+        restore = None
+
+    async with cluster_of(lambda: NeverRestored({}, stored), count=1) as cluster:
+        await whole(cluster)
+        await cluster.nodes["n1"].propose(b"k=1")
+        assert (await cluster.nodes["n1"].take_snapshot()).index == stored["n1"][0]
+        await cluster.restart("n1")
+        assert await cluster.nodes["n1"].query(b"k") == b"1"
 
 
 async def storm(seed):
