@@ -22,6 +22,7 @@ nav:
       - State machines: state-machines.md
       - SQLite and state on disk: state-on-disk.md
       - Key-value store and etcd API: etcd.md
+      - Storage engines: engines.md
       - Guarantees: promises.md
       - Testing: testing.md
       - Write-ahead log: wal.md
