@@ -21,6 +21,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+import grpc
+
 from cluster.bench.beside_etcd import System
 from cluster.bench.etcd_cluster import EtcdCluster, etcd_version
 from cluster.bench.plain_etcd import PlainConnection, field, put_request
@@ -115,10 +117,8 @@ def measure_etcd(binary: str, directory: Path, work: Workload) -> Figures:
 
 def _fill_etcd(address: str, transactions: Iterator[bytes]) -> None:
     """These requests exceed a frame and a flow-control window, so they need a real client."""
-    import grpc
-
     with grpc.insecure_channel(address, options=[("grpc.enable_http_proxy", 0)]) as channel:
-        call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/etcdserverpb.KV/Txn")
+        call = channel.unary_unary("/etcdserverpb.KV/Txn", None, None)
         while futures := [call.future(each, timeout=60) for each in islice(transactions, 16)]:
             for future in futures:
                 future.result()
@@ -152,7 +152,10 @@ async def measure_replog(directory: Path, work: Workload) -> Figures:
 
 
 async def _catch_up(local: LocalCluster, work: Workload) -> Figures:
-    """A follower without its state gets a snapshot while the leader takes puts."""
+    """A follower rebuilds its state while the leader takes puts.
+
+    It needs a snapshot only if the fill was long enough to compact its log.
+    """
     leader = await local.wait_leader()
     follower = next(name for name in local.nodes if name != leader)
     local.kill(follower)

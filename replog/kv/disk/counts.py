@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from os.path import commonprefix
 from typing import Final
 
 from replog.kv.commands import TO_THE_END
@@ -36,7 +35,8 @@ class Counts:
         if self.sizes[at] >= 2 * _SPAN_KEYS:
             rows = self._keys.scan(self.starts[at], self._end_of(at), _SPAN_KEYS + 1)
             before, first = rows[-2][0], rows[-1][0]
-            self.starts.insert(at + 1, first[: len(commonprefix((before, first))) + 1])  # noqa: RUF071 - no path
+            shared = next(size for size in range(len(first)) if before[size : size + 1] != first[size : size + 1])
+            self.starts.insert(at + 1, first[: shared + 1])
             self.sizes[at : at + 1] = _SPAN_KEYS, self.sizes[at] - _SPAN_KEYS
 
     def remove(self, key: bytes) -> None:

@@ -12,17 +12,17 @@ old state, and a missing file is never mistaken for an empty store.
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from threading import Lock
 from typing import Final
 
 import msgspec
 
 from replog.errors import FormatUnknown, LocalFailure, StateCorrupt
-from replog.filesystem import OsFileSystem, private
+from replog.filesystem import OsFileSystem, write_all
 from replog.kv.disk.rows import FORMAT
 
 _NAME: Final = "engine.json"
@@ -42,6 +42,7 @@ class Generations:
     def __init__(self, directory: str) -> None:
         """Raises `StateCorrupt` or `FormatUnknown`."""
         self._directory = Path(directory)
+        self._switching = Lock()
         with self._reporting():
             number = self._read()
             self.current = self._path(number) if number else None
@@ -62,35 +63,39 @@ class Generations:
     def _path(self, number: int) -> str:
         return str(self._directory / f"kv-{number}")
 
+    def _all(self) -> list[str]:
+        return [str(path) for path in self._directory.glob("kv-*") if path.name[3:].isdecimal()]
+
     def add(self) -> str:
         """Make the directory of a new database."""
         with self._reporting():
-            numbers = [each.name[3:] for each in self._directory.glob("kv-*")]
-            path = self._path(1 + max((int(each) for each in numbers if each.isdecimal()), default=0))
-            os.mkdir(path, 0o700)
+            path = self._path(1 + max(map(_number_of, self._all()), default=0))
+            Path(path).mkdir(0o700)
         return path
 
     def switch_to(self, path: str) -> None:
-        """Durably make `path` current, and remove the other databases."""
-        if path == self.current:
-            return
-        temporary, sync_directory = self._directory / f"{_NAME}.tmp", OsFileSystem().sync_dir
-        with self._reporting():
-            with open(temporary, "wb", opener=private) as file:
-                file.write(msgspec.json.encode(_Pointer(FORMAT, int(path.rpartition("-")[2]))))
-                file.flush()
-                os.fsync(file.fileno())
-            sync_directory(str(self._directory))
+        """Durably make `path` current unless a newer one is, and remove the older databases."""
+        fs, number, temporary = OsFileSystem(), _number_of(path), self._directory / f"{_NAME}.tmp"
+        with self._switching, self._reporting():
+            if self.current is not None and _number_of(self.current) >= number:
+                return
+            temporary.unlink(missing_ok=True)
+            with closing(fs.create(str(temporary))) as file:
+                write_all(file, msgspec.json.encode(_Pointer(FORMAT, number)), 0)
+                file.sync()
+            fs.sync_dir(str(self._directory))
             temporary.replace(self._directory / _NAME)
-            sync_directory(str(self._directory))
+            fs.sync_dir(str(self._directory))
             self.current = path
-            self.remove_others()
+            for other in self._all():
+                if _number_of(other) < number:  # a newer one is being restored
+                    self.remove(other)
 
     def remove_others(self) -> None:
-        """Call this only when the current database is known to be intact."""
-        for path in self._directory.glob("kv-*"):
-            if str(path) != self.current:
-                self.remove(str(path))
+        """Call this at a start, once the current database is known to be intact."""
+        for path in self._all():
+            if path != self.current:
+                self.remove(path)
 
     def remove(self, path: str) -> None:
         """What cannot be removed now is tried again at the next start."""
@@ -102,3 +107,7 @@ class Generations:
             yield
         except OSError as error:
             raise LocalFailure(f"{error.filename or self._directory}: {error.strerror}") from error
+
+
+def _number_of(path: str) -> int:
+    return int(path.rpartition("-")[2])

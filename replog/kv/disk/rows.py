@@ -148,8 +148,8 @@ class StoredVersion(Version, gc=False):
     link: bytes | Version | None = None
     """The predecessor, or its position; None if that is not known yet."""
 
-    @property
-    def put(self) -> bytes:  # type: ignore[override, misc]
+    @property  # type: ignore[misc]  # it replaces the field
+    def put(self) -> bytes:  # type: ignore[override]
         if not self.loaded and self.version:
             assert self.tables is not None
             self.loaded = self.tables.values.get(self.position) or b""
@@ -157,8 +157,8 @@ class StoredVersion(Version, gc=False):
                 raise Unavailable(f"revision {self.revision} was compacted during the read; try again")
         return self.loaded
 
-    @property
-    def previous(self) -> Version | None:  # type: ignore[override, misc]
+    @property  # type: ignore[misc]  # it replaces the field
+    def previous(self) -> Version | None:  # type: ignore[override]
         assert self.tables is not None
         try:
             if self.link is None:

@@ -18,6 +18,7 @@ from replog.errors import ConfigError, FormatUnknown, SnapshotDamaged
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.commands import TO_THE_END, Compact, Delete, Put, Range, Transaction, encode_command, encode_put
 from replog.kv.disk.database import Database
+from replog.kv.disk.generations import Generations
 from replog.kv.disk.rows import FORMAT
 from replog.kv.watch import WatchHub, WatchQueue
 from replog.server.config_file import load
@@ -178,3 +179,14 @@ async def test_no_watch_skips_an_event_that_could_not_be_read(tmp_path):
     assert not queue
     assert not queue.hub.has_handed_on(queue)
     store.close()
+
+
+def test_a_late_flush_does_not_disturb_a_newer_database(tmp_path):
+    generations = Generations(str(tmp_path))
+    first, second, third = generations.add(), generations.add(), generations.add()
+
+    generations.switch_to(second)
+    generations.switch_to(first)
+
+    assert Generations(str(tmp_path)).current == second
+    assert sorted(map(str, tmp_path.glob("kv-*"))) == [second, third]
