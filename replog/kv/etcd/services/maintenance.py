@@ -125,6 +125,9 @@ class Maintenance:
             shown = wanted
         else:
             shown = wanted.intersection(api.alarms)
+        is_asked = request.action == pb.AlarmRequest.GET and request.alarm in (pb.NONE, pb.NOSPACE)
+        if is_asked and api.node.status().disk_low:  # not replicated: it ends as soon as there is space
+            shown.add((api.member_number, pb.NOSPACE))
         if request.action != pb.AlarmRequest.GET:
             for member, kind in sorted(wanted):
                 await api.ask(Alarm(member, kind, request.action == pb.AlarmRequest.ACTIVATE))
