@@ -13,15 +13,18 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from replog import wal
-from replog.config import KIB, NodeConfig
+from replog.config import KIB, MIB, NodeConfig
 from replog.filesystem import FileSystem, disk_space, join
 from replog.storage.snapshots.store import SnapshotStore
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 
 FILE_NAME: Final = "reserve"
 _RESERVE_SHARE: Final = 16
 _SEGMENT_SHARE: Final = 32
 """The reserve and one segment take at most 1/n of a filesystem."""
 _SEGMENT_BYTES_MIN: Final = 4 * KIB
+_SHARE_BYTES_MIN: Final = 32 * MIB
+"""A disk may be full just briefly, and tiny segments would slow the node until it restarts."""
 _METADATA_BYTES: Final = 16 * KIB
 """Enough for a new hard state and a new segment's header."""
 _RELEASE_STEPS: Final = 32
@@ -46,10 +49,23 @@ class Space(NamedTuple):
 
 
 def fitted(fs: FileSystem, directory: str, node: NodeConfig) -> NodeConfig:
-    """`node`, with segments small enough that compaction can free space on this filesystem."""
+    """`node`, with segments and a reserve that suit the space which other programs leave to it.
+
+    Otherwise compaction could not free space, or a small state would count as too large.
+    """
     found = disk_space(fs, directory)
-    limit = _segment_bytes(node, found[1]) if found is not None else node.segment_bytes_max
-    return node if limit == node.segment_bytes_max else replace(node, segment_bytes_max=limit)
+    if found is None:
+        return node
+    free_bytes, capacity_bytes = found
+    held_bytes = _size(fs, join(directory, FILE_NAME))
+    parts = [path for name in (WAL_DIRECTORY, SNAPSHOT_DIRECTORY) if fs.exists(path := join(directory, name))]
+    used_bytes = sum(_size(fs, join(path, name)) for path in parts for name in fs.list(path))
+    share_bytes = max(_SHARE_BYTES_MIN, free_bytes + held_bytes + used_bytes)
+    return replace(
+        node,
+        segment_bytes_max=_segment_bytes(node, min(capacity_bytes, share_bytes)),
+        disk_reserve_bytes=min(node.disk_reserve_bytes, max(held_bytes, share_bytes // _RESERVE_SHARE)),
+    )
 
 
 def _segment_bytes(node: NodeConfig, capacity_bytes: int) -> int:

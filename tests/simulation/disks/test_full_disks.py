@@ -9,10 +9,14 @@ import pytest
 import replog
 from replog import DiskFull
 from replog.config import KIB, MIB
-from replog.kv import KeyValueClient, KeyValueStore
+from replog.kv import EtcdApi, KeyValueClient, KeyValueStore
 from replog.kv.commands import Delete
 from replog.kv.etcd.errors import NO_SPACE, refused
+from replog.rpc.etcd import api_pb2 as pb
+from replog.testing.shell import VirtualCluster
+from replog.testing.shell.cluster import PORT
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole
+from tests.simulation.shell_storm.grpc_client import GrpcClient
 
 VALUE = b"x" * (8 * KIB)
 
@@ -198,3 +202,33 @@ async def test_a_write_that_fails_without_warning_waits_for_space(sync_mode):
         await cluster.start()
         await whole(cluster)
         assert cluster.nodes["n1"].state_machine.pairs == {"a": "1", "b": "1", "c": "1"}
+
+
+@virtual
+async def test_a_small_state_starts_and_grows_in_the_last_space_of_a_large_disk():
+    cluster = cluster_of(KeyValueStore, 1, segment_bytes_max=64 * MIB, disk_reserve_bytes=16 * MIB, preallocate=False)
+    disk = cluster.disks["n1"]
+    disk.room_bytes = 20 * MIB
+    disk.space = lambda _: (disk.room_bytes, 200_000 * MIB)
+    async with cluster, KeyValueClient(cluster.client()) as store:
+        await whole(cluster)
+        for number in range(20):
+            await store.put(b"k%03d" % number, VALUE)
+        assert not cluster.nodes["n1"].status().disk_low
+
+
+@virtual
+async def test_etcd_lists_a_low_disk_as_an_alarm_until_there_is_space():
+    async with small(VirtualCluster(KeyValueStore, count=1, services=EtcdApi)) as cluster:
+        await whole(cluster)
+        client = GrpcClient(["n1"], PORT)
+
+        async def alarms(room_bytes):
+            cluster.disks["n1"].space = lambda _: (room_bytes, 2 * MIB)
+            await asyncio.sleep(1)
+            response = pb.AlarmResponse.FromString(await client.call("/etcdserverpb.Maintenance/Alarm", b"", 30.0))
+            return [(each.memberID == response.header.member_id, each.alarm) for each in response.alarms]
+
+        assert await alarms(0) == [(True, pb.NOSPACE)]
+        assert await alarms(MIB) == []
+        await client.close()
