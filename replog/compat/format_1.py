@@ -24,7 +24,7 @@ from replog.errors import HardStateDamaged, MalformedMessage
 from replog.filesystem import File, FileSystem, join
 from replog.storage import hard_state as hard_state_file
 from replog.storage.hard_state import StoredHardState
-from replog.storage.snapshots.files import checksum_of, storage_error
+from replog.storage.snapshots.files import checksum_of, is_medium_error, storage_error
 from replog.storage.snapshots.format import SnapshotHeader
 from replog.types import INDEX_MAX, TERM_MAX, EntryKind, HardState
 
@@ -56,8 +56,11 @@ NO_SESSIONS: Final = Struct("<4sHHQQQQI").pack(b"RSES", 1, 0, 0, 0, 0, 0, 0)
 
 
 def hard_state_version(fs: FileSystem, directory: str) -> int | None:
-    """The version that the hard state claims, unverified. None if it is missing or has no magic."""
-    data = _read_hard_state(fs, directory) if hard_state_file.exists(fs, directory) else b""
+    """The version that the hard state claims, unverified. None if it is lost or has no magic."""
+    try:
+        data = _read_hard_state(fs, directory) if hard_state_file.exists(fs, directory) else b""
+    except HardStateDamaged:
+        return None
     if len(data) < _BEGINNING.size or not data.startswith(hard_state_file.MAGIC):
         return None
     version: int = _BEGINNING.unpack_from(data)[1]
@@ -70,6 +73,8 @@ def _read_hard_state(fs: FileSystem, directory: str) -> bytes:
         with closing(fs.open(path)) as file:
             return file.pread(_HARD_STATE_BYTES_MAX + 1, 0)
     except OSError as error:
+        if is_medium_error(error):
+            raise HardStateDamaged(f"{path}: {error.strerror}") from error
         raise storage_error(error, f"{path}: reading") from error
 
 

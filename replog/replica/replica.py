@@ -219,6 +219,7 @@ class Replica:
             self._restorer,
             self.quarantine,
             self.repairs,
+            self._knows_version_4,
         )
         self._preferred_leader = PreferredLeader(config.cluster, config.node, self.core, may_request=self._may_lead)
         self._peer_messages = PeerMessages(

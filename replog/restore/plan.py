@@ -13,8 +13,7 @@ from replog.errors import BackupCorrupt, ConfigError, MalformedMessage
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem
 from replog.restore.sources import Source, open_source
 from replog.restore.times import parse_time
-from replog.storage.entry_frames import memberships_in
-from replog.storage.opening import cluster_version_in
+from replog.storage.entry_frames import cluster_version_in, memberships_in
 from replog.storage.restore import LastEntry, check_target, restore_directory
 from replog.text.escaping import escape
 from replog.types import EntryKind, Index

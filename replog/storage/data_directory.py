@@ -56,7 +56,7 @@ from replog.storage import applied_mark, moved_addresses
 from replog.storage.batches import append_several
 from replog.storage.corruption import salvage
 from replog.storage.corruption.mender import Mender
-from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed
 from replog.storage.interface import Recovered, Write
 from replog.storage.lost_hard_state import replace_hard_state
@@ -65,7 +65,6 @@ from replog.storage.opening import (
     WAL_DIRECTORY,
     Opened,
     adapt_log,
-    cluster_version_in,
     lock_directory,
     open_directory,
     wal_options,
@@ -197,14 +196,15 @@ class DiskStorage:
         lock = lock_directory(fs, directory)
         try:
             make_room_to_start(fs, directory)
-            options = wal_options(cluster, fitted(fs, directory, node), prepare_next=prepare_segments)
+            node = fitted(fs, directory, node)
+            options = wal_options(cluster, node, prepare_next=prepare_segments)
             arguments = (fs, directory, cluster, node, options, draw_incarnation)
             open_parts = partial(open_directory, *arguments, draw_run_key, check_snapshot, repair=repair)
             repairs: tuple[Repair, ...] = ()
             try:
                 opened = open_parts()
             except HardStateDamaged as damage:
-                repairs = (replace_hard_state(*arguments, damage),)
+                repairs = (replace_hard_state(fs, directory, cluster, node, draw_incarnation, damage),)
                 opened = open_parts()
             return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation, node, repairs)
         except (StorageError, OSError) as error:

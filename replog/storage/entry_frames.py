@@ -22,7 +22,8 @@ from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final
 
-from replog.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind, decode_membership
+from replog.cluster_version import VERSION_2
+from replog.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind, decode_cluster_version, decode_membership
 from replog.config import MIB, ClusterConfig
 from replog.errors import MalformedMessage
 from replog.storage.columns import (
@@ -381,6 +382,14 @@ class EntryFrameCodec:
         if shortest < ENTRY_HEAD_BYTES:
             raise MalformedMessage(f"entry data of {shortest} bytes; at least {ENTRY_HEAD_BYTES} are needed")
         return heads, 0, ENTRY_HEAD_BYTES, payloads, ends
+
+
+def cluster_version_in(frames: EntryFrames, where: str) -> int:
+    """The highest cluster version that these entries set; else 2. Raises `FormatUnknown`."""
+    version, at = VERSION_2, -1
+    while (at := frames.kinds.find(EntryKind.SYSTEM, at + 1)) >= 0:
+        version = max(version, decode_cluster_version(frames.payloads[at], where) or VERSION_2)
+    return version
 
 
 def memberships_in(frames: EntryFrames) -> list[tuple[Index, Membership]]:

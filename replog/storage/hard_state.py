@@ -46,7 +46,7 @@ from replog.errors import DiskFull, FormatUnknown, HardStateDamaged
 from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join, write_all
 from replog.storage.interface import Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
-from replog.storage.snapshots.files import storage_error
+from replog.storage.snapshots.files import is_medium_error, storage_error
 from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, NodeId, Term
 
 FILE_NAME: Final = "hard_state"
@@ -184,11 +184,13 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
         raise FormatUnknown(path, other, VERSION)
     if len(data) > _FIXED.size and _is_intact(data) and _BEGINNING.unpack_from(data) == (MAGIC, VERSION):
         check_supported(_FIXED.unpack_from(data)[2], path)  # a newer one may have another layout
-    half, rest = divmod(len(data) - _CHECK.size, 2)
-    if half > 0 and not rest and not half % SECTOR_BYTES:
-        for record in filter(_is_intact, (data[:half], data[half : 2 * half])):
-            state = _decode_record(record, path, number)
-            return state if _is_intact(data) else replace(state, corruption=f"{path}: checksum mismatch")
+    for size in range(SECTOR_BYTES, min(len(data), _RECORD_BYTES_MAX) + 1, SECTOR_BYTES):  # it may be truncated
+        for record in (data[:size], data[size : 2 * size]):
+            if len(record) == size and _is_intact(record):
+                state = _decode_record(record, path, number)
+                if state.cluster_version >= VERSION_4:
+                    is_whole = data == _with_checksum(2 * record)
+                    return state if is_whole else replace(state, corruption=f"{path}: checksum mismatch")
     return _decode_record(data, path, number)
 
 
@@ -256,7 +258,7 @@ def exists(fs: FileSystem, directory: str) -> bool:
 def load(fs: FileSystem, directory: str) -> StoredHardState:
     """Read and verify the file.
 
-    Raises `HardStateDamaged` (also if it is missing), `FormatUnknown` or `StorageFailed`.
+    Raises `HardStateDamaged` (also if missing or unreadable), `FormatUnknown` or `StorageFailed`.
     """
     path = join(directory, FILE_NAME)
     try:
@@ -268,6 +270,8 @@ def load(fs: FileSystem, directory: str) -> StoredHardState:
     except FileNotFoundError:
         raise HardStateDamaged(f"{path}: missing") from None
     except OSError as error:
+        if is_medium_error(error):
+            raise HardStateDamaged(f"{path}: {error.strerror}") from error
         raise storage_error(error, f"{path}: reading") from error
 
 

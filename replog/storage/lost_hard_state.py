@@ -4,35 +4,43 @@ The node has forgotten its vote, and must not cast another in the same term. So 
 takes a new incarnation, like a restored directory. Its peers refuse that until the leader has
 readmitted it as a learner (`replog.replica.guards.readmission`).
 
-That relies on the old incarnation being recorded in the membership. If the log does not show that,
-or cannot be read completely, the node does not start.
+That relies on the old incarnation being recorded in the membership, in the part of the log that the
+node starts with. The rest of a corrupt log is repaired as usual once the node has been readmitted.
+
+If that record is unreadable, two such nodes would accept each other, repair their logs and elect a
+leader. So the whole log becomes a sealed salvage. The node then resembles one with a new disk,
+except that it never helps to found an empty cluster.
 
 A sole voter has no leader to readmit it, and has only ever voted for itself. It keeps its
-incarnation, and skips the terms in which it may have sent entries that it had not synced.
+incarnation, and skips the terms in which it may have sent entries that it had not synced. It does
+not start if its log lacks an entry that the applied mark shows to have been there.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
-from replog import wal
-from replog.cluster_version import VERSION_2
+from replog.cluster_version import VERSION_4
 from replog.compat import migration
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import HardStateDamaged, StorageError, WalError
+from replog.errors import HardStateDamaged, StorageError
 from replog.filesystem import FileSystem, join
+from replog.storage import applied_mark
 from replog.storage import hard_state as hard_state_file
+from replog.storage.corruption import salvage
+from replog.storage.corruption.salvage import Plan
+from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
-from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, cluster_version_in, read_log
+from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.repairs import Repair, RepairKind
 from replog.storage.snapshots.format import DAMAGED_SUFFIX
 from replog.storage.snapshots.store import newest_usable
-from replog.types import HardState, Membership, Term
+from replog.types import INDEX_MAX, EntryId, HardState
 
 _TERMS_SKIPPED: Final = 1_000
-_READ_BYTES: Final = 1 << 20
 
 
 def replace_hard_state(
@@ -40,53 +48,52 @@ def replace_hard_state(
     directory: str,
     cluster: ClusterConfig,
     node: NodeConfig,
-    options: wal.WalOptions,
     draw_incarnation: Callable[[], int],
     error: HardStateDamaged,
 ) -> Repair:
     """Write a new hard state, or raise `error` again. The caller holds the directory's lock."""
     if not node.auto_readmit or migration.is_format_1(fs, directory):
         raise error
+    stored = StoredHardState(cluster_id=cluster.cluster_id, node_id=node.node_id, incarnation=draw_incarnation())
+    log, snapshots = join(directory, WAL_DIRECTORY), join(directory, SNAPSHOT_DIRECTORY)
+    codec = EntryFrameCodec.of(cluster)
     try:
-        membership, term, version = _recall(fs, directory, cluster, options)
-    except (StorageError, WalError, OSError):
+        fs.make_dirs(log)
+        newest = newest_usable(fs, snapshots) if fs.exists(snapshots) else None
+        survey = Survey(fs, log, codec, stored, newest, None)
+        plans = salvage.plans(fs, log)
+        version = max(survey.cluster_version(), 0 if all(plan.is_sealed for plan in plans) else VERSION_4)
+    except (StorageError, OSError):
         raise error from None
-    member = membership.members.get(node.node_id)
-    is_alone = membership.all_voters == {node.node_id}
-    if member is None or not member.incarnation:
+    usable = survey.memberships(survey.plan.last_kept)
+    member = usable[-1].members.get(node.node_id) if usable else None
+    term = max([survey.last_entry.term, *(plan.possible.term for plan in plans)])
+    voters = readable[-1].all_voters if (readable := survey.memberships()) else set(cluster.initial_members)
+    is_alone = voters == {node.node_id}
+    if survey.is_newer:
         raise error
+    if member is None or not member.incarnation:
+        if is_alone or newest is not None or not all(plan.is_sealed for plan in plans):
+            raise error
+        if not plans:
+            if not survey.missing():
+                raise error
+            term = max(1, term)
+            nothing, end = EntryId(0, 0), EntryId(term, INDEX_MAX)
+            salvage.begin(fs, log, Plan(nothing, end, end, nothing, segment=0, offset=0, restart=1, is_sealed=True))
+    elif version < VERSION_4 and not survey.is_only_torn:
+        raise error
+    elif is_alone:
+        stored, term = replace(stored, incarnation=member.incarnation), term + _TERMS_SKIPPED
+        mark = applied_mark.load(fs, directory, stored)
+        if plans or Survey(fs, log, codec, stored, newest, mark).missing():
+            raise HardStateDamaged(f"{error}, and the log in {log} is corrupt or incomplete")
     path = join(directory, hard_state_file.FILE_NAME)
     kept = ""
     if fs.exists(path):
         fs.rename(path, path + DAMAGED_SUFFIX)
         kept = f" The old file is {path}{DAMAGED_SUFFIX}."
-    stored = StoredHardState(
-        cluster_id=cluster.cluster_id,
-        node_id=node.node_id,
-        incarnation=member.incarnation if is_alone else draw_incarnation(),
-        hard_state=HardState(term=term + _TERMS_SKIPPED * is_alone, vote=node.node_id),
-        cluster_version=version,
-    )
+    stored = replace(stored, hard_state=HardState(term=term, vote=node.node_id), cluster_version=version)
     hard_state_file.store(fs, directory, stored)
     effect = "" if is_alone else f" {node.node_id} has lost its vote, so it rejoins as a learner."
     return Repair(RepairKind.HARD_STATE_REPLACED.value, f"{error}. Wrote a new one.{effect}{kept} Check the disk.")
-
-
-def _recall(
-    fs: FileSystem, directory: str, cluster: ClusterConfig, options: wal.WalOptions
-) -> tuple[Membership, Term, int]:
-    """The latest membership, term and cluster version in the snapshot and the log."""
-    newest = newest_usable(fs, join(directory, SNAPSHOT_DIRECTORY))
-    index, membership, term, version = 0, Membership(), 0, VERSION_2
-    if newest is not None:
-        index, membership, term, version = newest.index, newest.membership, newest.term, newest.cluster_version
-    codec, path = EntryFrameCodec.of(cluster), join(directory, WAL_DIRECTORY)
-    with wal.open(path, options, sync=wal.NoSync(), fs=fs) as log:
-        terms, memberships = read_log(log, codec)
-        first = log.first_sequence
-        while first <= log.last_sequence:
-            frames = codec.from_wal(log.read_frames(first, log.last_sequence, _READ_BYTES))
-            version, first = max(version, cluster_version_in(frames, path)), frames.last_index + 1
-    if memberships and memberships[-1][0] > index:
-        membership = memberships[-1][1]
-    return membership, max(term, terms[-1][1] if terms else 0), version

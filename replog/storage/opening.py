@@ -23,7 +23,7 @@ from typing import BinaryIO
 
 from replog import wal
 from replog.cluster_version import VERSION_2
-from replog.codec import UnknownEntryKind, decode_cluster_version
+from replog.codec import UnknownEntryKind
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     CommittedEntriesLost,
@@ -41,16 +41,19 @@ from replog.errors import (
 from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, join
 from replog.storage import applied_mark, moved_addresses, staging
 from replog.storage import hard_state as hard_state_file
+from replog.storage.corruption import salvage
+from replog.storage.corruption.blocks import read_written
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.startup import StartupRepair
-from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, memberships_in
+from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, cluster_version_in, memberships_in
 from replog.storage.hard_state import StoredHardState
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.truncation_bound import possible_end
-from replog.types import EntryFrames, EntryKind, Index, Membership, NodeId, SnapshotMeta, Term
+from replog.types import EntryFrames, Index, Membership, NodeId, SnapshotMeta, Term
 from replog.wal.format.header import HEADER_BYTES
+from replog.wal.segment import parse_segment_name
 
 WAL_DIRECTORY = staging.WAL_DIRECTORY
 SNAPSHOT_DIRECTORY = staging.SNAPSHOT_DIRECTORY
@@ -210,20 +213,30 @@ def _create(
             raise HardStateDamaged(
                 f"{join(directory, hard_state_file.FILE_NAME)}: missing, but there are snapshots in {snapshots}"
             )
+        if _is_used(fs, path):
+            raise HardStateDamaged(
+                f"{join(directory, hard_state_file.FILE_NAME)}: missing, but there are entries in {path}"
+            )
     except OSError as error:
         raise storage_error(error, f"{directory}: creating the directory") from error
     if wal.exists(path, fs=fs):
-        with wal.open(path, options, sync=wal.NoSync(), fs=fs) as log:
-            if log.next_sequence != 1:
-                raise HardStateDamaged(
-                    f"{join(directory, hard_state_file.FILE_NAME)}: missing, but there are entries in {path}"
-                )
+        wal.open(path, options, sync=wal.NoSync(), fs=fs).close()
     else:
         wal.create(path, options, fs=fs)
     incarnation = draw_incarnation()
     assert 0 < incarnation < 2**63
     hard_state_file.store(
         fs, directory, StoredHardState(cluster_id=cluster.cluster_id, node_id=node.node_id, incarnation=incarnation)
+    )
+
+
+def _is_used(fs: FileSystem, path: str) -> bool:
+    """Whether the log has ever had an entry. Opening it could truncate its end."""
+    names = fs.list(path) if fs.exists(path) else []
+    return bool(salvage.plans(fs, path)) or any(
+        first != 1 or any(read_written(fs, join(path, name))[HEADER_BYTES:])
+        for name in names
+        if (first := parse_segment_name(name)) is not None
     )
 
 
@@ -409,14 +422,6 @@ def extend_terms(terms: list[tuple[Index, Term]], frames: EntryFrames) -> None:
     if terms and term < terms[-1][1]:
         raise MalformedMessage(f"entry {index} has term {term}, but the previous entry has term {terms[-1][1]}")
     terms += frames.terms[1:] if terms and terms[-1][1] == term else frames.terms
-
-
-def cluster_version_in(frames: EntryFrames, where: str) -> int:
-    """The highest cluster version that these entries set; else 2. Raises `FormatUnknown`."""
-    version, at = VERSION_2, -1
-    while (at := frames.kinds.find(EntryKind.SYSTEM, at + 1)) >= 0:
-        version = max(version, decode_cluster_version(frames.payloads[at], where) or VERSION_2)
-    return version
 
 
 def check_terms(

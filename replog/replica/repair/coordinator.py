@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
 from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
@@ -51,7 +52,9 @@ class CorruptionRepair:
         restorer: Restorer,
         quarantine: Quarantine,
         journal: RepairJournal,
+        understands: Callable[[NodeId], bool],
     ) -> None:
+        """`understands` says whether a peer is connected and knows the repair messages."""
         self.mender: Mender | None = getattr(storage, "mender", None)
         self._salvages = self.mender.salvages if self.mender is not None else []
         self.is_rebuilding = bool(self._salvages)
@@ -80,8 +83,11 @@ class CorruptionRepair:
         if self.mender is None:
             return
 
+        def may_ask(node: NodeId) -> bool:  # the cluster version can be lost with the hard state
+            return storage.recovered.cluster_version >= VERSION_4 or understands(node)
+
         def new_inquiry() -> Inquiry:
-            return Inquiry(node_id, core, codec, cluster, self._now_ticks)
+            return Inquiry(node_id, core, codec, cluster, self._now_ticks, may_ask)
 
         report: Callable[[RepairKind, str], None] = journal.report
         fetch = SnapshotFetch(node_id, core, self.mender, snapshots, restorer)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from replog.config import ClusterConfig
 from replog.errors import MalformedMessage
@@ -18,8 +18,15 @@ class Inquiry:
     """The search for one range of entries."""
 
     def __init__(
-        self, node_id: NodeId, core: RaftCore, codec: FrameCodec, cluster: ClusterConfig, now_ticks: int
+        self,
+        node_id: NodeId,
+        core: RaftCore,
+        codec: FrameCodec,
+        cluster: ClusterConfig,
+        now_ticks: int,
+        understands: Callable[[NodeId], bool],
     ) -> None:
+        self._understands = understands
         self.refusals: dict[NodeId, RepairReply] = {}
         """The latest reply of each peer that has had nothing to offer since the last progress."""
         self.callers: set[NodeId] = set()
@@ -45,6 +52,8 @@ class Inquiry:
             return
         self._asked = self._preferred or next((peer for peer in peers if peer > self._asked), peers[0])
         self._preferred, self._next_tick = None, now_ticks + self._retry_ticks
+        if not self._understands(self._asked):
+            return
         request = RepairRequest(
             source=self._node_id,
             target=self._asked,

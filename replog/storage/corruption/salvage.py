@@ -38,7 +38,7 @@ from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import cut_and_zero
 from replog.wal.segment import make_segment, parse_segment_name, segment_name
 
-_MARKER: Final = re.compile(r"salvage-([0-9]+)((?:-[0-9]+){11})\.(moving|open)")
+_MARKER: Final = re.compile(r"salvage-([0-9]+)((?:-[0-9]+){12})\.(moving|open)")
 _FILE: Final = re.compile(r"salvage-([0-9]+)-([0-9]{20})(\.tmp)?")
 
 
@@ -59,6 +59,8 @@ class Plan(NamedTuple):
     """The log keeps a copy of this many bytes of that segment, or of none if 0."""
     restart: Index
     """If the log keeps nothing, it continues at this index; otherwise 0."""
+    is_sealed: bool = False
+    """Its entries are not used, so the log can only grow through a leader."""
 
     @property
     def last_kept(self) -> Index:
@@ -67,12 +69,13 @@ class Plan(NamedTuple):
 
     def encoded(self) -> str:
         numbers = (*self.base, *self.certain, *self.possible, *self.applied, self.segment, self.offset, self.restart)
-        return "".join(f"-{number}" for number in numbers)
+        return "".join(f"-{number}" for number in (*numbers, int(self.is_sealed)))
 
     @classmethod
     def decoded(cls, text: str) -> Plan:
         n = [int(part) for part in text.split("-")[1:]]
-        return cls(EntryId(*n[0:2]), EntryId(*n[2:4]), EntryId(*n[4:6]), EntryId(*n[6:8]), *n[8:])
+        base, certain, possible, applied = (EntryId(*n[at : at + 2]) for at in range(0, 8, 2))
+        return cls(base, certain, possible, applied, n[8], n[9], n[10], bool(n[11]))
 
 
 class Salvage:
@@ -87,7 +90,8 @@ class Salvage:
         self._directory = directory
         self._codec = codec
         self._blocks: list[tuple[Block, SegmentContents]] = []
-        self._scan()
+        if not plan.is_sealed:
+            self._scan()
 
     def _scan(self) -> None:
         files = [

@@ -21,14 +21,17 @@ last entry is unreadable, its term is taken to be the node's current one, which 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import NamedTuple
 
+from replog.cluster_version import VERSION_2
+from replog.errors import MalformedMessage
 from replog.filesystem import FileSystem, join
 from replog.storage.corruption.blocks import (
     FRAME_BYTES_MIN,
     Block,
     SegmentContents,
+    frames_in,
     frames_upto_end,
     read_range,
     scan_file,
@@ -36,7 +39,7 @@ from replog.storage.corruption.blocks import (
 from replog.storage.corruption.evidence import EXCERPT_BYTES_MAX, Evidence
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.corruption.salvage import Plan
-from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
 from replog.storage.snapshots.files import is_medium_error
@@ -70,6 +73,7 @@ class Survey:
     ) -> None:
         """Read the log in `directory`. Raises `OSError`."""
         self._fs = fs
+        self._codec = codec
         self._stored = stored
         self._snapshot = snapshot
         self._files = [
@@ -94,6 +98,22 @@ class Survey:
     def is_newer(self) -> bool:
         """Whether a newer release seems to have written a segment."""
         return any(file.is_newer for file in self._files)
+
+    @property
+    def last_entry(self) -> EntryId:
+        """The latest entry that is readable, or in the snapshot."""
+        return max([self._origin, *self._known.entries()])
+
+    def cluster_version(self) -> int:
+        """The highest in the snapshot or a readable entry. Raises `FormatUnknown`, `OSError`."""
+        version = self._snapshot.cluster_version if self._snapshot is not None else VERSION_2
+        for file in self._files:
+            for block in file.blocks:
+                data = read_range(self._fs, file.path, block.start, block.stop)
+                with suppress(MalformedMessage):  # it has become unreadable since the scan
+                    frames = self._codec.from_wal(frames_in(data, block.first, file.codec))
+                    version = max(version, cluster_version_in(frames, file.path))
+        return version
 
     def memberships(self, upto: Index = INDEX_MAX) -> list[Membership]:
         """The readable memberships up to an index, in log order, beginning with the snapshot's."""

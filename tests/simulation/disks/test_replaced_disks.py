@@ -172,7 +172,10 @@ async def a_second_cluster_neither_admits_nor_leads_a_survivor():
 
 RULES = {
     a_node_without_its_vote_elects_no_leader: Edit(
-        "replog.storage.lost_hard_state", "replace_hard_state", "else draw_incarnation()", "else member.incarnation"
+        "replog.storage.lost_hard_state",
+        "replace_hard_state",
+        "path = join(directory, hard_state_file.FILE_NAME)",
+        "stored = replace(stored, incarnation=member.incarnation)\n    path = join(directory, 'hard_state')",
     ),
     the_member_stays_while_its_address_leads_to_a_second_process: Edit(
         "replog.replica.guards.readmission", "Readmission._is_outdated", "self._is_connected(node)", "False"

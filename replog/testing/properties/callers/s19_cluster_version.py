@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replog.cluster_version import VERSION_2
+from replog.storage.entry_frames import cluster_version_in
 from replog.storage.interface import Write
-from replog.storage.opening import cluster_version_in
 from replog.testing.properties.base import Property
 from replog.testing.properties.ledger import Ledger, NodeRecord
 from replog.types import Index
