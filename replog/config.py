@@ -335,7 +335,7 @@ class NodeConfig:
     """Maximum number of unacknowledged snapshot chunks per receiver."""
     snapshot_bytes_per_second: int = 0
     """Rate limit for sending snapshots, in bytes per second; 0 means unlimited."""
-    scrub_interval_seconds: int = 600
+    scrub_interval_seconds: float = 600.0
     """Pause between background scrubs, which verify the log and snapshots; 0 disables them."""
     scrub_bytes_per_second: int = 8 * MIB
     """Rate limit for the reads of a background scrub, in bytes per second; 0 means unlimited."""
@@ -402,6 +402,7 @@ class NodeConfig:
         check_whole("segment_bytes_max", self.segment_bytes_max, 4 * KIB, 16 * 1024 * MIB)
         check_whole("cluster_version_max", self.cluster_version_max, VERSION_2, NEWEST_VERSION)
         check_whole("leader_priority", self.leader_priority, 0, 100)
+        check_range("scrub_interval_seconds", self.scrub_interval_seconds, 0, 2**53)
         check_whole("snapshots_retained", self.snapshots_retained, 1, 100)
         for name in (
             "quickest_majority_after",
@@ -412,7 +413,6 @@ class NodeConfig:
             "disk_reserve_bytes",
             "promote_lag_entries",
             "snapshot_bytes_per_second",
-            "scrub_interval_seconds",
             "scrub_bytes_per_second",
             "corrupt_bytes_max",
         ):
