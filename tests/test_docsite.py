@@ -61,7 +61,7 @@ def test_every_command_and_option_is_described():
 
     for flag in released("flag"):
         command, _, name = flag.rpartition(" ")
-        if not command.startswith("python -m cluster"):
+        if not command.startswith(("python -m cluster", "python -m replog.testing hunt")):  # a former name
             assert name in sections[command], flag
 
 
@@ -70,7 +70,9 @@ def test_every_export_is_on_an_api_page():
 
     for path in released("python"):
         package, _, name = path.rpartition(".")
-        if package != "replog.errors" and path not in (*texts, "replog.errors"):
+        if package != "replog.errors" and package not in texts:  # a module that is documented as a whole
+            assert f"::: {package}\n" in texts[package.rpartition(".")[0]], path
+        elif package != "replog.errors" and path not in (*texts, "replog.errors"):
             assert f"::: {path}\n" in f"{texts[package]}\n" or f"[`{name}`]" in texts[package], path
 
 

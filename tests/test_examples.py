@@ -23,7 +23,7 @@ SAYS = {
     "three_nodes.py": ["over 'first'", "read: 'second'"],
 }
 SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py", "shop_gunicorn.py"}
-"""Run by `tests/test_example_servers.py`."""
+"""Run by `tests/test_example_servers.py` and `tests/test_example_gunicorn.py`."""
 
 
 @pytest.mark.slow
@@ -41,7 +41,7 @@ def test_every_example_is_short_and_has_a_test() -> None:
     here = {path.name: len(path.read_text(encoding="utf-8").splitlines()) for path in EXAMPLES.glob("*.py")}
 
     assert all(lines < 80 for lines in here.values()), here
-    assert all(here[name] < 60 for name in SERVERS), here
+    assert all(here[name] < 60 for name in SERVERS - {"shop_gunicorn.py"}), here  # that one has two programs
     others = set(here) - set(SAYS)
     tested_elsewhere = {"wal_only.py", *SERVERS}
     assert others <= tested_elsewhere, f"examples without a test: {others - tested_elsewhere}"

@@ -14,6 +14,7 @@ from replog.kv.commands import encode_put
 from replog.kv.etcd.batcher import RequestBatcher
 from replog.kv.etcd.errors import refused
 from replog.kv.store import KeyValueStore
+from replog.node.services.request_metrics import RequestCounts
 from replog.rpc.etcd import api_pb2 as pb
 
 PUT = b"\x0a\x01k\x12\x01v"
@@ -63,6 +64,7 @@ class FakeApi:
     def __init__(self) -> None:
         self.node = FakeNode()
         self.store = KeyValueStore()
+        self.calls = RequestCounts()
 
     def answer(self, _method: Any, call: Any, _request: bytes) -> None:
         call.reply(b"the usual way")
@@ -100,7 +102,7 @@ class FakeCall:
 
 def make(on_lone_read: Callable[[], None] = lambda: None) -> tuple[FakeApi, RequestBatcher]:
     api: Any = FakeApi()
-    method: Any = None
+    method: Any = SimpleNamespace(path="/etcdserverpb.KV/Put")
     return api, RequestBatcher(api, method, method, on_lone_read)
 
 
