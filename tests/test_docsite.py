@@ -61,7 +61,8 @@ def test_every_command_and_option_is_described():
 
     for flag in released("flag"):
         command, _, name = flag.rpartition(" ")
-        if not command.startswith(("python -m cluster", "python -m replog.testing hunt")):  # a former name
+        is_former_name = command == "python -m replog.testing hunt" or name == "--storm-seconds"
+        if not command.startswith("python -m cluster") and not is_former_name:
             assert name in sections[command], flag
 
 
