@@ -10,7 +10,7 @@ import pytest
 
 from replog import LocalFailure, ReplogError, StateCorrupt
 from replog.kv import DiskKeyValueStore, KeyValueStore
-from replog.kv.commands import TO_THE_END, Range, encode_get, encode_put, encode_query
+from replog.kv.commands import TO_THE_END, Compact, Delete, Range, encode_command, encode_get, encode_put, encode_query
 from replog.kv.disk.database import Database
 from replog.testing.shell.hosts import HOST
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole
@@ -36,6 +36,7 @@ async def keys_of_all(cluster):
     return len(cluster.nodes["n1"].state_machine)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_cluster_switches_its_engine_node_by_node_and_back():
     engines = dict.fromkeys(("n1", "n2", "n3"), KeyValueStore)
@@ -125,3 +126,17 @@ async def test_corruption_that_a_read_finds_stops_the_node_and_is_repaired_at_it
         assert isinstance(node.failure, StateCorrupt)
         await cluster.restart(victim)
         assert await keys_of_all(cluster) == 63
+
+
+@pytest.mark.long
+@virtual
+async def test_an_idle_cluster_returns_the_space_of_what_was_compacted():
+    async with cluster_of(DiskKeyValueStore) as cluster:
+        leader = cluster.nodes[(await whole(cluster))[0]]
+        for number in range(10):
+            await leader.propose(encode_put(b"%d" % number, bytes(500_000)))
+        await leader.propose_many([encode_command(Delete(b"\0", TO_THE_END)), encode_put(b"k", b"")])
+        await leader.propose(encode_command(Compact(leader.state_machine.revision)))
+
+        databases = [node.state_machine.versions.database for node in cluster.nodes.values()]
+        await until(lambda: all(each._reclaiming for each in databases), "every node rewrites its files")

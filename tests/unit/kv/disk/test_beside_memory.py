@@ -13,6 +13,7 @@ from unittest.mock import patch
 import pytest
 
 from replog.cluster_version import VERSION_2, VERSION_3
+from replog.errors import Unavailable
 from replog.kv import transactions
 from replog.kv.commands import (
     TO_THE_END,
@@ -35,7 +36,9 @@ from replog.kv.commands import (
     encode_put,
     encode_query,
 )
+from replog.kv.disk.counts import Counts
 from replog.kv.disk.rows import INLINE_BYTES_MAX
+from replog.kv.disk.table import Table
 from replog.kv.store import KeyValueStore
 from tests.unit.kv.engines import Record, checkpoint, opened, tiny_disk_steps
 from tests.unit.kv.steps import tiny_steps
@@ -203,3 +206,18 @@ def test_both_engines_agree(seed, tmp_path):
         patch.object(transactions, "KEYS_LOOKED_AT_MAX", 30),
     ):
         compare(seed, tmp_path)
+
+
+changes = Table.changes
+PLANTED = {
+    "a checkpoint omits deletions": (Table, "changes", lambda self, sealed: (r for r in changes(self, sealed) if r[1])),
+    "a deleted key is still counted": (Counts, "remove", lambda self, key: None),
+    "a checkpoint stores later writes": (Table, "seal", lambda self: self._buffers),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", PLANTED)
+def test_the_comparison_finds_a_planted_fault(fault, tmp_path):
+    with patch.object(*PLANTED[fault]), tiny_disk_steps(), pytest.raises((AssertionError, IndexError, Unavailable)):
+        compare(1, tmp_path)
