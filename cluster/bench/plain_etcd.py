@@ -17,6 +17,9 @@ from replog.net.http2.wire import frame
 SILENT_SECONDS_MAX: Final = 30.0
 """The socket timeout."""
 _RECEIVED_AT_ONCE: Final = 1024 * 1024
+_OK: Final = b"grpc-status\x010"
+_OK_HUFFMAN: Final = bytes.fromhex("9acac8b21234da8f") + b"\x010"
+"""The same trailer as etcd encodes it."""
 
 
 def field(number: int, content: bytes) -> bytes:
@@ -93,7 +96,7 @@ class PlainConnection:
             if kind == wire.DATA:
                 yield wire.DATA, payload
             elif kind == wire.HEADERS and flags & wire.END_STREAM:
-                if b"grpc-status\x010" not in payload:
+                if _OK not in payload and _OK_HUFFMAN not in payload:
                     raise OperatorError(f"{self.address}: a call has failed: {payload!r}")
                 yield wire.HEADERS, payload
             elif kind in (wire.SETTINGS, wire.PING) and not flags & wire.ACK:
