@@ -232,8 +232,9 @@ def test_up_starts_the_healthy_nodes_and_says_which_one_is_not_and_what_to_do(tm
     first("kv", "put", "kept", "yes")
     assert first.stop()[0] == 0
     damaged = LocalCluster.open(str(first.directory)).node("n2")
-    for path in (Path(damaged.data_dir) / "hard_state", *Path(damaged.data_dir).glob("wal/*.wal")):
-        path.write_bytes(b"rubbish" * 100)
+    (Path(damaged.data_dir) / "hard_state").write_bytes(b"rubbish" * 100)
+    for path in Path(damaged.data_dir).glob("wal/*.wal"):
+        path.write_bytes(b"WAL\0\x07\0" + b"rubbish" * 100)  # as if from a newer release: never repaired
 
     again = Up(tmp_path / "data")
     said = again.wait_ready()
