@@ -19,14 +19,13 @@ Paths are strings separated by `/`. Errors are `OSError`, which higher layers tr
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import stat
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
-from replog.system import file_removal, syscalls
+from replog.system import platform
 from replog.system.ownership import adopt
 from replog.system.permissions import exposure
 
@@ -188,13 +187,13 @@ def raw_pwrite(file: File) -> tuple[Callable[[Any, Bytes, int], int], Any]:
     For an `OsFile` this is the bare system call, which is faster. Do not call it after `close`.
     """
     if isinstance(file, OsFile):
-        return os.pwrite, file.descriptor
+        return platform.pwrite, file.descriptor
     return type(file).pwrite, file
 
 
 def file_number(file: File) -> int:
     """A file identity that survives a rename but not a copy, or 0 if there is none."""
-    return syscalls.file_number(file.descriptor) if isinstance(file, OsFile) else 0
+    return platform.file_number(file.descriptor) if isinstance(file, OsFile) else 0
 
 
 def disk_space(fs: FileSystem, path: str) -> tuple[int, int] | None:
@@ -220,8 +219,8 @@ class OsFile:
     def __init__(self, fd: int, path: str) -> None:
         self._fd = fd
         self._path = path
-        self.pread: Callable[[int, int], bytes] = partial(os.pread, fd)
-        self.pwrite: Callable[[Bytes, int], int] = partial(os.pwrite, fd)
+        self.pread: Callable[[int, int], bytes] = partial(platform.pread, fd)
+        self.pwrite: Callable[[Bytes, int], int] = partial(platform.pwrite, fd)
 
     @property
     def path(self) -> str:
@@ -233,17 +232,17 @@ class OsFile:
         return self._fd
 
     def sync(self) -> None:
-        syscalls.data_sync(self._fd)
+        platform.data_sync(self._fd)
 
     def truncate(self, size: int) -> None:
-        os.ftruncate(self._fd, size)
+        platform.truncate(self._fd, size)
 
     def allocate(self, size: int) -> None:
         if size > 0:
-            syscalls.allocate(self._fd, size)
+            platform.allocate(self._fd, size)
 
     def drop_cache(self) -> None:
-        syscalls.drop_cache(self._fd)
+        platform.drop_cache(self._fd)
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size
@@ -266,7 +265,7 @@ def _closed_write(path: str, data: Bytes, offset: int) -> int:
 
 
 class OsLock:
-    """A flock(2), which the kernel releases when the process exits."""
+    """A file lock, which the kernel releases when the process exits."""
 
     __slots__ = ("_fd", "_process")
 
@@ -280,12 +279,12 @@ class OsLock:
             if os.getpid() == self._process:
                 # A forked child shares the descriptor, so merely closing ours would leave it
                 # locked. The child itself must not unlock the parent's lock.
-                fcntl.flock(fd, fcntl.LOCK_UN)
+                platform.unlock(fd)
             os.close(fd)
 
 
 class OsFileSystem:
-    """The operating system's filesystem: Linux, macOS, and other POSIX systems that have flock."""
+    """The operating system's filesystem: Windows, or a POSIX system that has flock."""
 
     __slots__ = ()
 
@@ -296,7 +295,7 @@ class OsFileSystem:
         return OsFile(_open_here(path, os.O_RDWR if writable else os.O_RDONLY), path)
 
     def list(self, directory: str) -> list[str]:
-        return sorted(os.listdir(directory))
+        return sorted(platform.list_directory(directory))
 
     def exists(self, path: str) -> bool:
         return os.path.lexists(path)  # a dangling symbolic link also occupies the name
@@ -306,48 +305,45 @@ class OsFileSystem:
 
     def space(self, path: str) -> tuple[int, int] | None:
         """See `disk_space`."""
-        found = os.statvfs(path)
-        return (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize) if found.f_blocks else None
+        free, total = platform.disk_space(path)
+        return (free, total) if total else None
 
     def make_dirs(self, path: str) -> None:
         missing: list[str] = []
         probe = os.path.abspath(path)
-        while not os.path.exists(probe):
+        while not os.path.exists(probe) and probe not in missing:  # a drive may be missing too
             missing.append(probe)
             probe = os.path.dirname(probe)
         if not os.path.isdir(probe):
             raise NotADirectoryError(errno.ENOTDIR, "not a directory", probe)
         for directory in reversed(missing):
             os.makedirs(directory, mode=DIRECTORY_MODE, exist_ok=True)
-            fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-            try:
-                adopt(fd)
-            finally:
-                os.close(fd)
+            if (fd := platform.open_directory(directory, follow=False)) is not None:
+                try:
+                    adopt(fd)
+                finally:
+                    os.close(fd)
             self.sync_dir(os.path.dirname(directory))
 
     def sync_dir(self, path: str) -> None:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            syscalls.directory_sync(fd)
-        finally:
-            os.close(fd)
+        platform.sync_directory(path)
 
     def exposure(self, directory: str) -> str:
         return exposure(directory)
 
     def rename(self, source: str, target: str) -> None:
-        os.replace(source, target)
+        platform.replace(source, target)
 
     def remove(self, path: str) -> None:
-        file_removal.remove(path, self.sync_dir)
+        platform.remove(path, self.sync_dir)
 
     def lock(self, path: str) -> OsLock:
         is_directory = os.path.isdir(path)
-        directory_flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
-        fd = os.open(path, directory_flags) if is_directory else _open_here(path, os.O_RDWR | os.O_CREAT)
+        fd = platform.open_directory(path) if is_directory else _open_here(path, os.O_RDWR | os.O_CREAT)
+        if fd is None:
+            return self.lock(join(path, LOCK_NAME))
         try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            platform.lock(fd)
         except BlockingIOError:
             try:
                 raise LockHeld(path, _holder(fd, is_directory=is_directory)) from None
@@ -359,15 +355,15 @@ class OsFileSystem:
                 return self.lock(join(path, LOCK_NAME))
             raise
         if not is_directory:
-            os.ftruncate(fd, 0)
+            platform.truncate(fd, 0)
             adopt(fd)
-            os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+            platform.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
         return OsLock(fd)
 
 
 def private(path: str, flags: int) -> int:
     """An `opener` for `open()` that creates files with mode 0600 and follows no symbolic link."""
-    fd = os.open(path, flags | os.O_NOFOLLOW | os.O_CLOEXEC, FILE_MODE)
+    fd = platform.open_file(path, flags, FILE_MODE)
     adopt(fd)
     return fd
 
@@ -375,7 +371,7 @@ def private(path: str, flags: int) -> int:
 def _open_here(path: str, flags: int) -> int:
     """Open a regular file. A symbolic link is refused, as it could redirect reads and writes."""
     try:
-        fd = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, FILE_MODE)
+        fd = platform.open_file(path, flags | platform.NO_BLOCK, FILE_MODE)
     except OSError as error:
         if error.errno == errno.ELOOP and os.path.islink(path):
             raise OSError(
@@ -393,10 +389,10 @@ def _open_here(path: str, flags: int) -> int:
 def _holder(fd: int, *, is_directory: bool) -> int | None:
     """The pid of the lock's holder, from the lock file or else from the kernel."""
     if not is_directory:
-        text = os.pread(fd, 32, 0).strip()
+        text = platform.pread(fd, 32, 0).strip()
         if text.isdigit():
             return int(text)
-    return syscalls.lock_holder(fd)
+    return platform.lock_holder(fd)
 
 
 _NO_DIRECTORY_LOCKS: Final = (errno.EBADF, errno.EINVAL, errno.EISDIR, errno.ENOTSUP, errno.EOPNOTSUPP)

@@ -104,7 +104,8 @@ def fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
 def pytest_timeout_set_timer() -> Generator[None, object, object]:
     """Repeat the alarm: an event loop swallows the timeout's exception if it hits a callback."""
     result = yield
-    signal.setitimer(signal.ITIMER_REAL, signal.getitimer(signal.ITIMER_REAL)[0], 20)
+    if sys.platform != "win32":
+        signal.setitimer(signal.ITIMER_REAL, signal.getitimer(signal.ITIMER_REAL)[0], 20)
     return result
 
 

@@ -29,7 +29,7 @@ from cluster.bench.run import BenchOptions, run_bench
 from cluster.bench.stalls import stalls
 from cluster.bench.watches import watches
 from replog.config import KIB, MIB, check_choice, check_range
-from replog.system import syscalls
+from replog.system import platform
 
 COSTS: Final = ((1, 1), (64, 1), (1024, 1), (4096, 1), (64, 10), (64, 100), (64, 1000))
 """(in flight, commands in one `propose_many`)."""
@@ -144,12 +144,12 @@ def bare_rate(where: str, size_bytes: int, seconds: float) -> float:
     path = os.path.join(where, "bare")
     descriptor = os.open(path, os.O_CREAT | os.O_RDWR)
     try:
-        syscalls.allocate(descriptor, reserved)
+        platform.allocate(descriptor, reserved)
         os.fsync(descriptor)
         count, started = 0, time.perf_counter()
         while (elapsed := time.perf_counter() - started) < seconds and (count + 1) * size_bytes <= reserved:
             os.pwrite(descriptor, value, count * size_bytes)
-            syscalls.data_sync(descriptor)
+            platform.data_sync(descriptor)
             count += 1
         return count / elapsed
     finally:

@@ -12,6 +12,7 @@ from typing import Final
 
 from replog.backup.interface import LAST_NAME, Upload
 from replog.errors import BackupStoreFailed
+from replog.system import platform
 
 _PARTIAL_SUFFIX: Final = ".partial"
 _ABANDONED_SECONDS: Final = 3600
@@ -117,8 +118,8 @@ class _FileUpload:
             self._file.close()
             if not self._replace and os.path.lexists(self._path):
                 raise BackupStoreFailed(f"{self._path}: cannot write: the file exists")
-            os.rename(self._partial, self._path)
-            _sync_folder(self._folder)
+            platform.replace(self._partial, self._path)
+            platform.sync_directory(self._folder)
 
     def abort(self) -> None:
         with suppress(OSError):
@@ -132,15 +133,7 @@ def _make_folders(path: str) -> None:
         _make_folders(os.path.dirname(path))
         with suppress(FileExistsError):
             os.mkdir(path, 0o700)
-        _sync_folder(os.path.dirname(path))
-
-
-def _sync_folder(path: str) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        platform.sync_directory(os.path.dirname(path))
 
 
 def _remove_abandoned(folder: str) -> None:

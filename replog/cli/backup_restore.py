@@ -13,6 +13,7 @@ import typer
 from replog.cli import values
 from replog.cli.output import JSON_OPTION, Form, emit, emit_one, say
 from replog.errors import ConfigError
+from replog.system import platform
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 
@@ -143,7 +144,7 @@ def restore(
             lines.append(
                 "the data in that directory " + ("would be deleted, with --force" if dry_run else "was deleted")
             )
-        if is_new and not dry_run and os.geteuid() == 0 and "SUDO_UID" in os.environ:
+        if is_new and not dry_run and platform.is_root() and "SUDO_UID" in os.environ:
             say(
                 f"! the directory belongs to root; for another user: chown -R USER {quote(node.directory)}", stderr=True
             )

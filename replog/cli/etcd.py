@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import asdict
@@ -28,6 +27,7 @@ from replog.kv.mirror.users import Users, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.rpc.channel import channel_options, open_channel
 from replog.security.discovery import DIRECTORY_DEFAULT
+from replog.system import platform
 from replog.validation import parsing
 
 app = typer.Typer(
@@ -139,8 +139,7 @@ async def _copy(
 ) -> tuple[Copied, Users | str]:
     enough = asyncio.Event() if follow else None
     if enough is not None:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, enough.set)
+        platform.on_signals(asyncio.get_running_loop(), ("SIGINT", "SIGTERM"), lambda _: enough.set())
     copied = await copying.run(enough)
     try:
         return copied, await copy_users(source, target)

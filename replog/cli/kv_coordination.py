@@ -33,6 +33,7 @@ from replog.kv.commands import (
 )
 from replog.kv.lock import KeyValueLock
 from replog.security.discovery import DIRECTORY_DEFAULT
+from replog.system import platform
 
 app = typer.Typer(rich_markup_mode=None)
 lease_app = typer.Typer(
@@ -254,9 +255,9 @@ async def _run_program(command: Texts, held: KeyValueLock) -> int:
             with suppress(ProcessLookupError):
                 process.send_signal(number)
 
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
-            loop.add_signal_handler(number, send, number)
+    # A signal that is ignored, as under nohup, stays ignored.
+    ignored = {number.name for number in signal.Signals if signal.getsignal(number) == signal.SIG_IGN}
+    platform.on_signals(loop, tuple(name for name in ("SIGTERM", "SIGHUP") if name not in ignored), send)
     process = await asyncio.create_subprocess_exec(*command, env={**os.environ, "REPLOG_LOCK_TOKEN": str(held.token)})
     try:
         return await process.wait()
@@ -267,7 +268,7 @@ async def _run_program(command: Texts, held: KeyValueLock) -> int:
             await asyncio.wait_for(process.wait(), held.ttl * _GRACE_SHARE if held.is_lost else None)
         raise
     finally:
-        send(signal.SIGKILL)
+        send(platform.KILL)
         await process.wait()
 
 

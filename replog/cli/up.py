@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import shutil
-import signal
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -37,6 +36,7 @@ from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import change_app, taken_port
 from replog.server.process import loop_factory
 from replog.server.state_machine import MACHINE_HELP, check_machine, make_machine
+from replog.system import platform
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 from replog.types import NodeId
@@ -198,8 +198,7 @@ async def _run(cluster: LocalCluster, directory: str) -> int:
     """Run it until SIGINT or SIGTERM. Returns the exit code."""
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, stop.set)
+    platform.on_signals(loop, ("SIGINT", "SIGTERM"), lambda _: stop.set())
     with cluster:
         cluster.start_all()
         failures = await cluster.wait_started()

@@ -51,6 +51,7 @@ from replog.storage.opening import (
 from replog.storage.snapshots.files import BUFFER_BYTES, storage_error, verify
 from replog.storage.snapshots.format import encode_header, parse_part_name, parse_snapshot_name, snapshot_name
 from replog.storage.truncation_bound import possible_end
+from replog.system import platform
 from replog.system.ownership import inherit
 from replog.text.loggers import named_logger
 from replog.types import Index, SnapshotMeta, Term
@@ -304,7 +305,7 @@ def _create(fs: FileSystem, path: str) -> File:
     """A private file with the owner of the one that it replaces, also if root migrates."""
     _remove_if_present(fs, path)
     file = fs.create(path)
-    if isinstance(file, OsFile):
+    if isinstance(file, OsFile) and platform.HAS_OWNERS:
         with suppress(OSError):  # a filesystem without owners or modes
             inherit(file.descriptor, path.removesuffix(_STAGED))
             os.fchmod(file.descriptor, FILE_MODE)

@@ -8,14 +8,10 @@ or stops making progress.
 from __future__ import annotations
 
 import asyncio
-import select
-from typing import Final
 
 from replog.net.progress import abort_when_stalled
 from replog.net.slots import ConnectionSlot
-
-_ENDED: Final = getattr(select, "POLLRDHUP", 0)
-"""0 where the platform lacks it."""
+from replog.system import platform
 
 
 def close_gracefully(transport: asyncio.Transport, seconds_max: float, slot: ConnectionSlot | None = None) -> None:
@@ -44,6 +40,4 @@ def peer_has_closed(transport: asyncio.Transport) -> bool:
     """Whether the other end has closed the connection, even if we have not read that far."""
     if (ours := transport.get_extra_info("socket")) is None:
         return False
-    asked = select.poll()
-    asked.register(ours.fileno(), _ENDED)
-    return any(found & _ENDED for _, found in asked.poll(0))
+    return platform.peer_has_closed(ours.fileno())

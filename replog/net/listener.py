@@ -26,6 +26,7 @@ from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER, TRUSTED
 from replog.security.trust import Trust
+from replog.system import platform
 from replog.text.loggers import named_logger
 from replog.types import NodeId
 
@@ -98,7 +99,12 @@ class Listener:
         """The same port for each name."""
         for name in names:
             server = await asyncio.get_running_loop().create_server(
-                lambda: _Greeter(self), name, port, backlog=_ACCEPTED_AT_ONCE, reuse_address=True, start_serving=False
+                lambda: _Greeter(self),
+                name,
+                port,
+                backlog=_ACCEPTED_AT_ONCE,
+                reuse_address=platform.REUSE_ADDRESS,
+                start_serving=False,
             )
             self._servers.append(server)
             port = server.sockets[0].getsockname()[1]

@@ -11,7 +11,6 @@ where one is required, it is *anonymous*; all anonymous clients share one small 
 from __future__ import annotations
 
 import asyncio
-import resource
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -22,6 +21,7 @@ from replog.net.scheduling import CancellationQueue, DecodeBudget, TaskBudget
 from replog.security.audit import AuditLog
 from replog.security.callers import TRUSTED, Caller
 from replog.security.trust import Credential, Trust
+from replog.system import platform
 
 SLOTS_MAX: Final = 65_536
 ANONYMOUS_MAX: Final = 256
@@ -273,7 +273,7 @@ def _nothing() -> None:
 
 def slots_allowed() -> int:
     """The number of connections that the file descriptor limit allows, less the node's reserve."""
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if limit == resource.RLIM_INFINITY:
+    limit = platform.descriptor_limit()
+    if limit is None:
         return SLOTS_MAX
     return max(1, min(SLOTS_MAX, limit - min(_RESERVED_DESCRIPTORS, limit // 4)))

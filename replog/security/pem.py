@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import tempfile
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -24,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
+from replog.system import platform
 from replog.system.ownership import inherit
 from replog.validation.parsing import decode
 
@@ -118,11 +118,8 @@ def normalized_file(path: str, what: str) -> Iterator[str]:
     if data == _read(path, what):
         yield path
         return
-    # In memory where the system can, so that a key reaches no other disk.
-    with open(os.memfd_create(what), "wb") if hasattr(os, "memfd_create") else tempfile.TemporaryFile() as file:
-        file.write(data)
-        file.seek(0)
-        yield f"/dev/fd/{file.fileno()}"
+    with platform.temporary_path(data, what) as temporary:
+        yield temporary
 
 
 def _read(path: str, what: str) -> bytes:
@@ -139,11 +136,11 @@ def write_file(path: str, data: bytes, mode: int) -> None:
     directory, temporary = os.path.dirname(os.path.abspath(path)), path + ".tmp"
     OS_FILE_SYSTEM.make_dirs(directory)
     Path(temporary).unlink(missing_ok=True)  # one that a crash has left may have another mode
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with open(descriptor, "wb") as file:
         inherit(descriptor, path)
         file.write(data)
         file.flush()
         os.fsync(file.fileno())
-    os.replace(temporary, path)
+    platform.replace(temporary, path)
     OS_FILE_SYSTEM.sync_dir(directory)

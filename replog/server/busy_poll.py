@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import time
 from collections.abc import Callable
+
+from replog.system import platform
 
 
 class BusyPoller:
@@ -38,5 +39,5 @@ class BusyPoller:
     def _poll(self) -> None:
         self.is_polling = self._clock() < self._until
         if self.is_polling:
-            os.sched_yield()  # let runnable processes go first
+            platform.yield_processor()  # let runnable processes go first
             asyncio.get_running_loop().call_soon(self._poll)

@@ -18,6 +18,7 @@ from replog.errors import DirectoryExposed, DirectoryLocked
 from replog.filesystem import LOCK_NAME, OS_FILE_SYSTEM, Lock, LockHeld, join
 from replog.security.discovery import CLUSTER_FILE
 from replog.server.local_files import LocalNode
+from replog.system import platform
 from replog.system.permissions import writers
 
 _CONNECT_SECONDS_MAX: Final = 0.2
@@ -75,12 +76,11 @@ def _take(directory: str) -> Lock:
 def _holder_lives(directory: str) -> bool:
     """Whether the process that has locked `directory` last is still there."""
     try:
-        os.kill(int(Path(directory, LOCK_NAME).read_text(encoding="ascii")), 0)
-    except (FileNotFoundError, ProcessLookupError, ValueError):
+        return platform.process_exists(int(Path(directory, LOCK_NAME).read_text(encoding="ascii")))
+    except (FileNotFoundError, ValueError):
         return False
     except OSError:
         return True  # another user's: then it is there
-    return True
 
 
 def _refuses(address: str) -> bool:

@@ -26,6 +26,7 @@ from replog.security.discovery import CLUSTER_FILE
 from replog.server.local_certificates import certify, client_files, renew
 from replog.server.local_files import LocalNode, free_ports, plan_nodes, read_cluster, write_cluster, write_node
 from replog.server.status_poller import StatusPoller
+from replog.system import platform
 from replog.types import NodeId
 
 SERVE: Final = (sys.executable, "-m", "replog_program", "serve")
@@ -116,7 +117,7 @@ class LocalCluster:
                 stdout=self.stdout,
                 stderr=log,
                 env=self._child_environment(),
-                process_group=0,  # ctrl-C in the terminal is for the launcher, which stops its nodes in order
+                **platform.OWN_PROCESS_GROUP,  # Ctrl-C is for the launcher, which stops its nodes in order
             )
 
     def start_all(self) -> None:
@@ -158,15 +159,17 @@ class LocalCluster:
 
     def pause(self, node_id: NodeId) -> None:
         """SIGSTOP: the process keeps its connections and answers nothing."""
+        platform.require_posix("pausing a node")
         self.process(node_id).send_signal(signal.SIGSTOP)
 
     def resume(self, node_id: NodeId) -> None:
+        platform.require_posix("resuming a node")
         self.process(node_id).send_signal(signal.SIGCONT)
 
     def stop(self, *node_ids: NodeId) -> dict[NodeId, int]:
         """SIGTERM to each, and SIGKILL after `STOP_SECONDS_MAX`. Returns the exit codes."""
         for node_id in node_ids:
-            self.process(node_id).terminate()
+            platform.ask_to_stop(self.process(node_id))
         deadline = time.monotonic() + STOP_SECONDS_MAX
         codes: dict[NodeId, int] = {}
         for node_id in node_ids:

@@ -31,6 +31,7 @@ from replog.filesystem import OS_FILE_SYSTEM, private
 from replog.security.discovery import CLUSTER_FILE
 from replog.server.config_file import load, render
 from replog.server.state_machine import KEY_VALUE
+from replog.system import platform
 from replog.system.ownership import inherit
 from replog.types import NodeId
 from replog.validation.parsing import decode
@@ -183,7 +184,7 @@ def taken_port(first: int, count: int) -> int | None:
     """The first of `count` ports from `first` on that is in use; None: all are free."""
     for port in range(first, first + count):
         with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as a node does
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, platform.REUSE_ADDRESS)  # as a node does
             try:
                 probe.bind(("127.0.0.1", port))
                 probe.listen()
@@ -216,7 +217,7 @@ def _reserve(probe: socket.socket) -> None:
     """
     # Best effort: the port is usable without a reservation too.
     with contextlib.suppress(OSError):
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, platform.REUSE_ADDRESS)
         probe.settimeout(1.0)
         probe.listen()
         with socket.create_connection(probe.getsockname(), timeout=1.0):
@@ -257,4 +258,4 @@ def write_atomically(path: str, text: str) -> None:
         file.write(text)
         file.flush()
         os.fsync(file.fileno())
-    os.replace(path + ".tmp", path)
+    platform.replace(path + ".tmp", path)

@@ -19,8 +19,6 @@ import importlib.util
 import json
 import logging
 import os
-import resource
-import signal
 import stat
 import sys
 import time
@@ -49,6 +47,7 @@ from replog.server.state_machine import make_machine
 from replog.server.systemd import notify
 from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
+from replog.system import platform
 from replog.text.loggers import named_logger
 
 EXIT_FAILED = 1
@@ -116,7 +115,7 @@ def run(
     reloads the configuration.
     """
     log_to_stderr(configuration)
-    _allow_descriptors()
+    platform.raise_descriptor_limit(_DESCRIPTORS_MAX)  # it bounds the connection slots
     for variable in unknown_variables(os.environ):
         logger.warning("ignoring unknown environment variable %s", variable)
     for notice in old_settings.notices(configuration.node, configuration.process.app):
@@ -149,10 +148,9 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 async def _serve(configuration: Configuration, make: MakeNode, control: Control | None, reload: Load | None) -> int:
     stop, hangup = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+    platform.on_signals(loop, ("SIGTERM", "SIGINT"), lambda _: stop.set())
     if reload is not None:
-        loop.add_signal_handler(signal.SIGHUP, hangup.set)
+        platform.on_signals(loop, ("SIGHUP",), lambda _: hangup.set())
     node = make(configuration)
     configuration.check_plain_text()
     async with node:
@@ -205,15 +203,10 @@ def _has_launcher() -> bool:
 
 async def _read_stdin(node: Node, control: Control | None) -> None:
     """Until standard input ends; each line goes to `control`."""
-    loop = asyncio.get_running_loop()
-    reader = asyncio.StreamReader()
-    transport, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    try:
-        while line := await reader.readline():
+    async with contextlib.aclosing(platform.stdin_lines()) as lines:
+        async for line in lines:
             if control is not None:
                 await control(node, line.decode())
-    finally:
-        transport.close()
 
 
 def _write_ready_file(configuration: Configuration, node: Node) -> None:
@@ -230,11 +223,3 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
     if node._host is not None and node._host.bound_http_address:
         content["http_address"] = node._host.bound_http_address
     write_atomically(path, json.dumps(content) + "\n")
-
-
-def _allow_descriptors() -> None:
-    """Raise the soft file descriptor limit, which bounds client slots (`replog.net.slots`)."""
-    now, allowed = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _DESCRIPTORS_MAX if allowed == resource.RLIM_INFINITY else min(allowed, _DESCRIPTORS_MAX)
-    if now != resource.RLIM_INFINITY and now < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, allowed))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 
+from replog.system import platform
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.server")
@@ -16,6 +17,7 @@ def notify(state: str) -> None:
     if not path:
         return
     try:
+        platform.require_posix("systemd notification")
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             manager.setblocking(False)
             manager.sendto(state.encode(), "\0" + path[1:] if path.startswith("@") else path)

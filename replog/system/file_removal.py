@@ -12,7 +12,6 @@ The truncation must never be observable:
 
 from __future__ import annotations
 
-import fcntl
 import os
 import signal
 import stat
@@ -22,6 +21,9 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Final
+
+if sys.platform == "linux":
+    import fcntl
 
 LARGE_BYTES: Final = 16 << 20
 _STEP_BYTES: Final = 4 << 20

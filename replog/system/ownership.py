@@ -10,6 +10,8 @@ import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from replog.system import platform
+
 _owner: tuple[int, int] | None = None
 """User and group of what this process creates; None: its own. Threads share it."""
 
@@ -22,7 +24,7 @@ def keeping_owner(directory: str) -> Iterator[None]:
     """
     global _owner
     before = _owner
-    _owner = _owner_of(directory) if os.geteuid() == 0 else None
+    _owner = _owner_of(directory) if platform.is_root() else None
     try:
         yield
     finally:
@@ -44,10 +46,12 @@ def inherit(descriptor: int, path: str) -> None:
 
     If there is none, root gives it to the owner of the directory.
     """
+    if not platform.HAS_OWNERS:
+        return
     try:
         replaced = os.stat(path)
     except FileNotFoundError:
-        if os.geteuid() == 0 and (owner := _owner_of(os.path.dirname(os.path.abspath(path)))):
+        if platform.is_root() and (owner := _owner_of(os.path.dirname(os.path.abspath(path)))):
             _chown(descriptor, *owner)
         return
     # Read access of a group is how many services get their key. Others never gain access.

@@ -1,16 +1,16 @@
 """Checks for files and directories that other users can write to, and for symbolic links.
 
 Anyone who can modify a node's files can make it vote twice or change its state. Root is ignored,
-because it can do so regardless.
+because it can do so regardless. Windows' access control lists are not checked.
 """
 
 from __future__ import annotations
 
-import grp
 import os
-import pwd
 import stat
 from typing import Final
+
+from replog.system import platform
 
 _NAMES_SHOWN_MAX: Final = 3
 _EFFECTIVE: Final = os.access in os.supports_effective_ids
@@ -47,10 +47,12 @@ def writers(path: str) -> str:
 
 def writers_by_mode(status: os.stat_result) -> str:
     """Like `writers`, but ignores the owner: an orchestrator's mounts may belong to any user."""
+    if not platform.HAS_OWNERS:
+        return ""
     shown = f"(mode {stat.S_IMODE(status.st_mode):04o})"
     if status.st_mode & stat.S_IWOTH:
         return f"it is world-writable {shown}"
-    if status.st_mode & stat.S_IWGRP and (others := _others_of_group(status.st_gid)):
+    if status.st_mode & stat.S_IWGRP and (others := platform.members_of_group(status.st_gid)):
         names = ", ".join(others[:_NAMES_SHOWN_MAX]) + (", ..." if len(others) > _NAMES_SHOWN_MAX else "")
         return f"it is writable by {names} through group {status.st_gid} {shown}"
     return ""
@@ -66,10 +68,14 @@ def writers_of_open(descriptor: int) -> str:
 def is_public(path: str) -> bool:
     """Whether the modes of the file and its directory make it world-readable."""
     directory = os.path.dirname(os.path.abspath(path))
-    return bool(os.stat(path).st_mode & stat.S_IROTH and os.stat(directory).st_mode & stat.S_IXOTH)
+    return platform.HAS_OWNERS and bool(
+        os.stat(path).st_mode & stat.S_IROTH and os.stat(directory).st_mode & stat.S_IXOTH
+    )
 
 
 def _writers(path: str, status: os.stat_result) -> str:
+    if not platform.HAS_OWNERS:
+        return ""
     owner, user = status.st_uid, os.geteuid()
     if reason := writers_by_mode(status):
         return reason
@@ -78,17 +84,3 @@ def _writers(path: str, status: os.stat_result) -> str:
     if user not in (0, owner) and not (owner == 0 and os.access(path, os.W_OK, effective_ids=_EFFECTIVE)):
         return f"it belongs to user {owner}, and this process runs as user {user}"
     return ""
-
-
-def _others_of_group(group: int) -> list[str]:
-    """The known members of the group, other than root and this process's user.
-
-    Many systems give each user a private group, whose write access is harmless.
-    """
-    try:
-        members = set(grp.getgrgid(group).gr_mem)
-    except KeyError:
-        members = set()  # an orchestrator's volume group has no entry
-    users = pwd.getpwall()
-    members.update(user.pw_name for user in users if user.pw_gid == group)
-    return sorted(members.difference(user.pw_name for user in users if user.pw_uid in (0, os.geteuid())))

@@ -17,13 +17,14 @@ from multiprocessing.connection import Connection
 from time import monotonic, process_time
 from typing import Any
 
+from replog.system import platform
 from replog.testing.mutants import ALL, planted
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
 from replog.testing.simulator.world.clock import SECOND
 from replog.testing.simulator.world.coverage import Coverage
 from replog.testing.simulator.world.faults import ALL_PROFILES
-from replog.testing.workers import deaf_to_interrupts, end_with
+from replog.testing.workers import end_with
 
 _AHEAD = 4
 """Runs handed out ahead for each process, so that none has to wait for its next one."""
@@ -182,7 +183,7 @@ def _outcomes(plan: Sweep) -> Iterator[Outcome]:
         for one in plans:
             if monotonic() >= until:
                 break
-            with deaf_to_interrupts():
+            with platform.deaf_to_interrupts():
                 ahead.append(pool.submit(run_one, one))
             if len(ahead) >= _AHEAD * plan.processes:
                 yield ahead.popleft().result()

@@ -12,6 +12,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from replog.system import platform
+
 EXIT_ABANDONED = 1
 
 
@@ -24,19 +26,8 @@ def end_with(descriptor: int) -> None:
 
 
 def _wait_for_the_end(descriptor: int) -> None:
-    while os.read(descriptor, 1):
-        pass
+    platform.wait_for_pipe_end(descriptor)
     os._exit(EXIT_ABANDONED)
-
-
-@contextmanager
-def deaf_to_interrupts() -> Iterator[None]:
-    """Processes started in this block ignore Ctrl-C, which only the parent handles."""
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 class Stopped(BaseException):

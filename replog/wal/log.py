@@ -44,7 +44,7 @@ from replog.errors import (
 )
 from replog.filesystem import Bytes, File, FileSystem, OsFile, join
 from replog.filesystem import Lock as DirectoryLock
-from replog.system.syscalls import drop_cache
+from replog.system import platform
 from replog.wal.append_fast import AppendPosition
 from replog.wal.fair_lock import FairLock
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec
@@ -418,7 +418,7 @@ class Log:
             if upto > self._released_upto and isinstance(file, OsFile):
                 self._released_upto = upto
                 with suppress(OSError):  # only a hint
-                    drop_cache(file.descriptor, upto)
+                    platform.drop_cache(file.descriptor, upto)
 
     def _store(self, buffer: Bytes, ends: Sequence[int]) -> int:
         """Write framed entries, rolling over between them as needed.
@@ -558,6 +558,11 @@ class Log:
                     file.truncate(end_offset)
                 file.sync()
                 self._durable = max(self._durable, next_sequence)
+                if sealed.first_sequence == next_sequence:
+                    # The new segment replaces this empty one, which some filesystems refuse while
+                    # it is open.
+                    file.close()
+                    self._set.replace(self._set.all())
                 blank = self._preparer.take() if self._preparer is not None else None
                 if blank is not None:
                     next_file = publish(self._fs, self.directory, blank, header, segment_name(next_sequence))

@@ -57,7 +57,8 @@ sys.stdin.read()
 
 
 def start(program: str, *arguments: str) -> subprocess.Popen[bytes]:
-    environment = {**os.environ, "PYTHONPATH": str(Path(wal.__file__).parents[2])}
+    path = [str(Path(wal.__file__).parents[2]), *filter(None, [os.environ.get("PYTHONPATH")])]
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path)}
     return subprocess.Popen(
         [sys.executable, "-c", program, *arguments], stdout=subprocess.PIPE, stdin=subprocess.PIPE, env=environment
     )
@@ -74,13 +75,13 @@ def read_until_killed(process: subprocess.Popen[bytes], lines: int) -> bytes:
     stdout: IO[bytes] | None = process.stdout
     assert stdout is not None
     said = b"".join(stdout.readline() for _ in range(lines))
-    process.send_signal(signal.SIGKILL)
+    process.kill()
     said += stdout.read()
     process.wait()
     stdout.close()
     assert process.stdin is not None
     process.stdin.close()
-    assert process.returncode == -signal.SIGKILL, "the process ended by itself"
+    assert process.returncode == (1 if sys.platform == "win32" else -signal.SIGKILL), "the process ended by itself"
     return said
 
 
@@ -112,7 +113,7 @@ def test_a_second_process_is_refused_with_the_pid_of_the_first_and_gets_in_when_
     holder = start(HOLDER, directory)
     assert holder.stdout is not None
     assert holder.stdin is not None
-    assert holder.stdout.readline() == b"open\n"
+    assert holder.stdout.readline().strip() == b"open"
 
     try:
         with pytest.raises(WalLocked) as caught:

@@ -30,6 +30,7 @@ from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lo
 from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import DAMAGED_SUFFIX, SnapshotHeader, parse_snapshot_name
 from replog.storage.snapshots.store import SnapshotStore, verify_file
+from replog.system import platform
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 from replog.types import SnapshotMeta
@@ -247,7 +248,7 @@ def import_(
             storage.close()
         if is_restore:  # no leader will send what followed the snapshot
             execute_lost_quorum_recovery(plan_lost_quorum_recovery(directory))
-    if is_new and os.geteuid() == 0 and "SUDO_UID" in os.environ:
+    if is_new and platform.is_root() and "SUDO_UID" in os.environ:
         say(f"! the new directory belongs to root; for another user: chown -R USER {quote(directory)}", stderr=True)
     message = f"{directory}: the state is now the snapshot of index {meta.index}, {format_size(meta.size_bytes)}"
     if is_restore:

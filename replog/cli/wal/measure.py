@@ -26,7 +26,7 @@ from time import perf_counter
 from typing import Any, Final
 
 from replog import wal
-from replog.system import syscalls
+from replog.system import platform
 from replog.wal import Log, SyncPolicy, WalOptions
 
 MIB: Final = 1 << 20
@@ -89,7 +89,7 @@ class Bench:
         path = self.directory() + ".bare"
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         try:
-            syscalls.allocate(descriptor, bytes_total)
+            platform.allocate(descriptor, bytes_total)
             os.fsync(descriptor)
             yield descriptor
         finally:
@@ -100,6 +100,7 @@ class Bench:
 @contextmanager
 def bench_place(parent: str, open_bytes: int) -> Iterator[Bench]:
     """A temporary directory inside `parent`, which is removed afterwards."""
+    platform.require_posix("replog wal bench")
     root = mkdtemp(prefix="replog-bench-", dir=parent)
     try:
         yield Bench(root, open_bytes)
@@ -181,7 +182,7 @@ def measure_syncs(bench: Bench) -> Values:
 
         def bare(content: bytes) -> None:
             os.write(descriptor, content)
-            syscalls.data_sync(descriptor)
+            platform.data_sync(descriptor)
 
         works: tuple[Callable[[bytes], object], ...] = (bare, immediate.append, grouped.append)
         for _ in range(_SYNCS):
@@ -263,7 +264,7 @@ def measure_throughput(bench: Bench) -> Values:
 
         def bare() -> None:
             os.write(descriptor, block)
-            syscalls.data_sync(descriptor)
+            platform.data_sync(descriptor)
 
         works: list[tuple[str, Callable[[], object]]] = [
             ("write + sync, 1 MiB blocks", bare),

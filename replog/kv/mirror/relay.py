@@ -15,6 +15,7 @@ from typing import Any
 from replog.net.certificates import Certificates
 from replog.net.dial import ConnectFailed, connect
 from replog.rpc.channel import open_channel
+from replog.system import platform
 
 
 @asynccontextmanager
@@ -22,6 +23,7 @@ async def judged_channel(
     address: str, message_bytes_max: int, certificates: Certificates, tell: Callable[[str], None]
 ) -> AsyncIterator[Any]:
     """Like `open_channel`. `certificates` must negotiate HTTP/2; `tell` gets connect errors."""
+    platform.require_posix("`replog etcd` with revoked certificates")
     with TemporaryDirectory() as directory:
         path, loop = f"{directory}/s", asyncio.get_running_loop()
         with closing(await loop.create_unix_server(lambda: _FromGrpc(address, certificates, tell), path)):

@@ -27,6 +27,7 @@ from typing import Any, Final
 from replog.errors import CallerError, WrongClass
 from replog.objects.machine import Objects
 from replog.statemachine import CommandError, DiskStateMachine, StateMachine
+from replog.system import platform
 from replog.testing.machines import scratch
 from replog.testing.machines.objects import CheckedObjects, as_call
 from replog.testing.simulator.world.kv_workload import snapshot_body
@@ -302,13 +303,14 @@ def _start(name: str, number: int, alive: int) -> subprocess.Popen[bytes]:
         "TZ": ZONES[number],
         _CLOCK_VARIABLE: str(number * _CLOCK_STEP_SECONDS),
     }
+    passed, passing = platform.pass_pipe(alive)
     return subprocess.Popen(  # noqa: S603 - this interpreter, this module
-        [sys.executable, "-m", "replog.testing.machines.determinism", name, str(alive)],
+        [sys.executable, "-m", "replog.testing.machines.determinism", name, str(passed)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         env=environment,
-        pass_fds=(alive,),
+        **passing,
     )
 
 

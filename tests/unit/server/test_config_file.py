@@ -147,7 +147,7 @@ def test_a_node_listens_where_the_others_look_for_it_unless_it_is_told_otherwise
 def test_a_file_that_others_can_write_is_refused_unless_mounted_read_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: int, group: list[str]
 ) -> None:
-    monkeypatch.setattr("replog.system.permissions._others_of_group", lambda _: group)
+    monkeypatch.setattr("replog.system.platform.members_of_group", lambda _: group)
     path = write(tmp_path, render(GOOD))
     os.chmod(path, mode)
 
@@ -158,7 +158,7 @@ def test_a_file_that_others_can_write_is_refused_unless_mounted_read_only(
 
 
 def test_a_group_of_ones_own_a_pipe_and_a_device_will_do(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replog.system.permissions._others_of_group", lambda _: [])
+    monkeypatch.setattr("replog.system.platform.members_of_group", lambda _: [])
     path = write(tmp_path, render(GOOD))
     Path(path).chmod(0o664)
     reading, writing = os.pipe()

@@ -269,7 +269,7 @@ def test_a_clean_close_makes_everything_durable_and_leaves_only_segments(tmp_pat
     log.close()
 
     assert log.durable_sequence == 50
-    assert [name.name for name in directory.iterdir()] == ["00000000000000000000.wal"]
+    assert [name.name for name in directory.iterdir() if name.name != "lock"] == ["00000000000000000000.wal"]
 
 
 @pytest.mark.parametrize(

@@ -279,7 +279,8 @@ def test_15_preallocation_takes_real_blocks(prepare_next: bool, tmp_path: Path) 
         assert log.segment_count == 2
 
     assert newest.st_size == 1 << 20
-    assert newest.st_blocks * 512 >= 1 << 20
+    if os.name == "posix":  # Windows reports no block count
+        assert newest.st_blocks * 512 >= 1 << 20
 
 
 def test_16_reading_is_a_call_a_block_and_seeking_does_not_scan() -> None:

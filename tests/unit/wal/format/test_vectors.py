@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from replog import wal
+from replog.filesystem import LOCK_NAME
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
 from tests.unit.wal.support import VECTORS
 
@@ -33,7 +34,7 @@ def options_of(description: dict[str, Any]) -> WalOptions:
 
 
 def files_of(directory: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in directory.iterdir()}
+    return {path.name: path.read_bytes() for path in directory.iterdir() if path.name != LOCK_NAME}
 
 
 def check_entries(description: dict[str, Any], entries: list[tuple[int, bytes]]) -> None:
