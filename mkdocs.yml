@@ -28,6 +28,7 @@ nav:
       - Write-ahead log: wal.md
       - Examples: examples.md
   - Operations:
+      - Deployment: deployment.md
       - Operating a cluster: operations.md
       - Monitoring: monitoring.md
       - Corruption and repair: repair.md
