@@ -76,8 +76,8 @@ def replace_hard_state(
         if is_alone or newest is not None or not all(plan.is_sealed for plan in plans):
             raise error
         if not plans:
-            if not survey.missing():
-                raise error
+            if not (survey.missing() or survey.plan.restart or survey.last_entry.index > survey.plan.last_kept):
+                raise error  # nothing is unreadable, so it was never recorded
             term = max(1, term)
             nothing, end = EntryId(0, 0), EntryId(term, INDEX_MAX)
             salvage.begin(fs, log, Plan(nothing, end, end, nothing, segment=0, offset=0, restart=1, is_sealed=True))

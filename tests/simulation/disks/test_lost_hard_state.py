@@ -51,6 +51,21 @@ async def test_a_node_without_its_hard_state_and_the_start_of_its_history_rejoin
         await scene.check_everything_is_served()
 
 
+@pytest.mark.parametrize("zeroed_bytes", [300, 4096])
+@virtual
+async def test_the_same_holds_if_the_start_of_its_only_segment_is_zeroed(zeroed_bytes):
+    async with scene_with(commands=20) as scene:
+        _, victim, _ = await scene.roles()
+        scene.cluster.kill(victim)
+        scene.overwrite(victim, "data/hard_state", 0, bytes(1024))
+        scene.overwrite(victim, scene.paths(victim, ".wal")[0], 0, bytes(zeroed_bytes))
+
+        await scene.cluster.start(victim)
+
+        await whole(scene.cluster)
+        await scene.check_everything_is_served()
+
+
 @virtual
 async def test_nodes_that_have_all_lost_that_much_do_not_found_an_empty_cluster():
     async with scene_with() as scene:
