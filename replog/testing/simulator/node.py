@@ -119,7 +119,11 @@ class _ObservedStorage:
         node, world = self._node, self._node.world
         if asyncio._get_running_loop() is not None:  # inline; in a thread the time has passed already
             world.clock.loop.block(node.sync_seconds())
-        self._storage.persist(write)
+        try:
+            self._storage.persist(write)
+        except DiskFull:
+            world.coverage.add("full disks")
+            raise
         self.writing = None
         world.ledger.end_write(node.record, write)
         if write.discard_from is not None:
