@@ -126,7 +126,7 @@ class VirtualDisk(MemoryFileSystem):
         self.fuse: int | None = None
         """Operations until `PowerCut` is raised. 0: the next one raises it."""
         self.syncs = self.sync_errors = self.write_errors = 0
-        self.sectors_lost = self.names_lost = 0
+        self.sectors_lost = self.names_lost = self.bytes_rotted = 0
         self._durable: WeakKeyDictionary[Inode, _Durable] = WeakKeyDictionary()
         self._durable_names: dict[str, Inode] = {}
         self._pending_names: list[tuple[str, NameOperation, Inode]] = []
@@ -188,6 +188,7 @@ class VirtualDisk(MemoryFileSystem):
     def rot(self, path: str, offset: int, flip: int) -> None:
         """Flip the bits `flip` of one byte, on the device and in the page cache."""
         inode = self._inode(path)
+        self.bytes_rotted += 1
         for content in (inode.content, self._durable[inode].content):
             if offset < len(content):
                 content[offset] ^= flip
@@ -195,6 +196,7 @@ class VirtualDisk(MemoryFileSystem):
     def wipe(self) -> None:
         """Replace the disk with an empty one."""
         self.inodes, self._durable_names, self._pending_names, self.directories = {}, {}, [], {""}
+        self.bytes_rotted = 0
         self.room_bytes = None
         self.fail_syncs = self.fail_writes = self.fail_opens = 0
         self.process_exit()

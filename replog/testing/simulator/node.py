@@ -214,6 +214,7 @@ class SimulatedNode:
         while index <= found.last_index:
             frames.append(storage.read_frames(index, found.last_index, 1 << 20))
             index = frames[-1].last_index + 1
+        record.rotten |= self.disk.bytes_rotted > 0
         mirror = world.ledger.recovered(record, found, frames)
         world.properties.restart(record, found, mirror)
         if found.salvaged_upto:

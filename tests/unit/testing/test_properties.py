@@ -10,6 +10,7 @@ import pytest
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.progress import Progress
 from replog.replica.replica import Replica
+from replog.testing.properties.callers.s14_acknowledged_survives import AcknowledgedSurvives
 from replog.testing.properties.callers.s15_equal_states import EqualStates
 from replog.testing.properties.ledger import Ledger, LogMirror, NodeRecord, PropertyBroken
 from replog.testing.properties.protocol.s07_synced_quorum import SyncedQuorum
@@ -127,3 +128,15 @@ def test_a_commit_needs_a_quorum_of_the_membership_that_counted() -> None:
     for at_index, later, synced in ((three, None, ("n1",)), (four, None, ("n1", "n2")), (three, four, ("n4", "n1"))):
         with pytest.raises(PropertyBroken, match="S7"):
             commits(5, at_index=at_index, later=later, synced=synced)
+
+
+def test_synced_entries_may_await_repair_only_on_a_corrupt_disk() -> None:
+    rule, record = AcknowledgedSurvives(Ledger()), NodeRecord("n1")
+    record.log.durable_last = 20
+    found: Any = SimpleNamespace(snapshot=None, salvaged_upto=20)
+
+    with pytest.raises(PropertyBroken, match="had synced up to 20"):
+        rule.on_restart(record, found, LogMirror())
+
+    record.rotten = True
+    rule.on_restart(record, found, LogMirror())

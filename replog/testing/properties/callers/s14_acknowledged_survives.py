@@ -26,7 +26,9 @@ class AcknowledgedSurvives(Property):
             self.broken(
                 f"{record.node} restarts with a log from {mirror.base + 1}, but a snapshot only up to {snapshot}"
             )
-        if max(mirror.last_index, snapshot, found.salvaged_upto) < before.durable_last:
+        # Only corruption excuses a repair from peers. Otherwise repair would mask a missing sync.
+        under_repair = found.salvaged_upto if record.rotten else 0
+        if max(mirror.last_index, snapshot, under_repair) < before.durable_last:
             self.broken(
                 f"{record.node} restarts with a log up to {mirror.last_index}, but had synced up to"
                 f" {before.durable_last}"
