@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from replog.testing.mutants.core_scenarios import (
     append_matches_before_old_entries,
+    append_with_an_older_commit_index_arrives_late,
     commit_is_announced_behind_what_matched,
     leader_that_was_replaced_is_asked_for_a_read,
     new_leader_is_asked_for_a_read_before_it_commits,
@@ -204,7 +205,7 @@ CORE: tuple[Mutant, ...] = (
         name="commit goes back",
         breaks="the commit index is copied from any message, and may decrease",
         edits=(Edit("replog.raft.state", "State.commit_to", "if index <= before:", "if index == before:"),),
-        kills=(Seed(profile="network", seed=1, breaks=("S6",)),),
+        kills=(Scenario(append_with_an_older_commit_index_arrives_late, ("S6",)),),
     ),
     Mutant(
         name="acknowledges last instead of matched",

@@ -150,3 +150,14 @@ def append_matches_before_old_entries() -> None:
         ready 3; deliver 3->1 last
         """
     )
+
+
+def append_with_an_older_commit_index_arrives_late() -> None:
+    """The network delivers an append after a later one, which had a higher commit index."""
+    runner = play("nodes 1 2 3; campaign 1; stabilize; propose 1 a; stabilize; propose 1 b; stabilize")
+    core = runner.node("2").core
+    before = core.committed_index
+    assert before > 1
+    runner.run("message AppendEntries 1->2 term=1 prev_index=1 prev_term=1 committed_index=1")
+    runner.cluster.deliver("1", "2")
+    assert core.committed_index >= before, f"S6: the commit index goes back from {before} to {core.committed_index}"

@@ -5,9 +5,12 @@ from __future__ import annotations
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
 from replog.testing.mutants.log_scenarios import (
     acknowledged_batch_loses_a_sector_like_a_torn_one,
+    bit_flips_in_the_middle_of_the_last_segment,
     crashes_come_inside_an_installation,
     crashes_leave_whole_entries_behind_a_torn_one,
     entry_is_appended_while_a_sync_ends,
+    power_fails_after_a_failed_sync,
+    power_fails_after_a_rollover,
 )
 from replog.testing.mutants.planting import Edit, Mutant
 
@@ -24,7 +27,7 @@ LOG: tuple[Mutant, ...] = (
         name="no sync of the directory after making a segment",
         breaks="a new segment's name is not made durable",
         edits=(Edit("replog.wal.segment", "publish", "fs.sync_dir(directory)", "pass"),),
-        kills=(Seed(profile="crash-loop", seed=4, breaks=("S14",)),),
+        kills=(Scenario(power_fails_after_a_rollover, ("S14",)),),
     ),
     Mutant(
         name="no sync at all",
@@ -43,13 +46,13 @@ LOG: tuple[Mutant, ...] = (
                 "self._append_position.file.sync()",
             ),
         ),
-        kills=(Seed(profile="failing-disks", seed=1, breaks=("S14",)),),
+        kills=(Scenario(power_fails_after_a_failed_sync, ("S14",)),),
     ),
     Mutant(
         name="what a failed sync left in memory is believed",
         breaks="a reopened log reads the page cache instead of the disk",
         edits=(Edit("replog.wal.opening", "_forget_lost_writes", "file.drop_cache()", "pass"),),
-        kills=(Seed(profile="failing-disks", seed=6, breaks=("S14",)),),
+        kills=(Scenario(power_fails_after_a_failed_sync, ("S14",)),),
     ),
     Mutant(
         name="checksum over data only",
@@ -87,7 +90,7 @@ LOG: tuple[Mutant, ...] = (
                 "return Found.FILE_ENDS",
             ),
         ),
-        kills=(Seed(profile="rotting-disks", seed=8, breaks=("S14",)),),
+        kills=(Scenario(bit_flips_in_the_middle_of_the_last_segment, ("S14",)),),
     ),
     Mutant(
         name="torn write not zeroed",

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Final
 
 from replog import wal
 from replog.cluster_version import VERSION_3
-from replog.errors import ReplogError, WalDamaged
+from replog.errors import ReplogError, WalDamaged, WalError
 from replog.filesystem import SECTOR_BYTES, Bytes, File, FileSystem
 from replog.replica.sessions.table import Limits
 from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
@@ -34,6 +35,7 @@ _LOG: Final = "log"
 _FRAME_OVERHEAD_BYTES: Final = 8
 _ENTRY_BYTES: Final = SECTOR_BYTES - _FRAME_OVERHEAD_BYTES
 """With this length, an entry and its frame fill one sector."""
+_OPTIONS: Final = wal.WalOptions(segment_bytes_max=8192, first_sequence=1, prepare_next=False)
 
 
 def crashes_leave_whole_entries_behind_a_torn_one() -> None:
@@ -130,22 +132,88 @@ def entry_is_appended_while_a_sync_ends() -> None:
     Then cut the power.
     """
     disk = _LateDisk(Random(1))
-    options = wal.WalOptions(segment_bytes_max=8192, first_sequence=1, prepare_next=False)
-    wal.create(_LOG, options, fs=disk)
-    log = wal.open(_LOG, options, sync=wal.NoSync(), fs=disk)
+    wal.create(_LOG, _OPTIONS, fs=disk)
+    log = _open(disk)
     log.append(b"first")
     disk.after_sync = partial(_append, log, b"second")
     log.sync()
-    durable = log.durable_sequence
     disk.power_cut(0.0)
-    with wal.open(_LOG, options, fs=disk) as found:
-        assert found.next_sequence >= durable, (
-            f"S14: everything before {durable} was reported durable, but the log ends before {found.next_sequence}"
-        )
+    _check_durable(disk, log.durable_sequence)
 
 
 def _append(log: wal.Log, data: bytes) -> None:
     log.append(data)
+
+
+def power_fails_after_a_rollover() -> None:
+    """Sync entries into new segments, then lose everything that is pending on the disk."""
+    disk = _disk_with_a_log()
+    log = _open(disk)
+    for _ in range(3 * _OPTIONS.segment_bytes_max // SECTOR_BYTES):
+        log.append(b"a" * _ENTRY_BYTES)
+    log.sync()
+    disk.power_cut(0.0)
+    _check_durable(disk, log.durable_sequence)
+
+
+def power_fails_after_a_failed_sync() -> None:
+    """A sync fails and drops some sectors, which stay in the page cache.
+
+    The log is reopened without a reboot, and syncs one more entry. Then the power fails.
+    """
+    disk = _disk_with_a_log()
+    log = _open(disk)
+    log.append_many([b"a" * _ENTRY_BYTES] * 12)
+    disk.fail_syncs = 1
+    with suppress(WalError):
+        log.sync()
+    assert disk.sync_errors == 1
+    durable = log.durable_sequence
+    disk.process_exit()
+    log = _open(disk)
+    _check_reaches(log, durable)
+    log.append(b"acknowledged")
+    log.sync()
+    disk.power_cut(0.0)
+    _check_durable(disk, log.durable_sequence)
+
+
+def bit_flips_in_the_middle_of_the_last_segment() -> None:
+    """The log may refuse to open, but must not drop the synced entries after the corrupt one."""
+    disk = _disk_with_a_log()
+    with _open(disk) as log:
+        log.append_many([b"a" * _ENTRY_BYTES] * 6)
+        log.sync()
+        durable, path = log.durable_sequence, log.segments()[-1].path
+    disk.rot(path, HEADER_BYTES + 2 * SECTOR_BYTES + _ENTRY_BYTES // 2, 1)
+    with suppress(WalDamaged), _open(disk) as found:
+        _check_reaches(found, durable)
+
+
+def _disk_with_a_log() -> VirtualDisk:
+    disk = VirtualDisk(Random(1))
+    wal.create(_LOG, _OPTIONS, fs=disk)
+    return disk
+
+
+def _open(disk: VirtualDisk) -> wal.Log:
+    return wal.open(_LOG, _OPTIONS, sync=wal.NoSync(), fs=disk)
+
+
+def _check_durable(disk: VirtualDisk, durable: int) -> None:
+    """Check that the log opens after a power failure, with all entries before `durable`."""
+    try:
+        found = _open(disk)
+    except WalError as error:
+        raise AssertionError(f"S14: the log does not open after a power failure: {error}") from error
+    with found:
+        _check_reaches(found, durable)
+
+
+def _check_reaches(log: wal.Log, durable: int) -> None:
+    assert log.next_sequence >= durable, (
+        f"S14: everything before {durable} was reported durable, but the log ends before {log.next_sequence}"
+    )
 
 
 def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
