@@ -44,7 +44,7 @@ def test_it_is_found_that_a_follower_that_is_down_is_probed_without_a_pause(monk
 
 @pytest.mark.slow
 def test_it_is_found_that_a_large_batch_leaves_as_one_append(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replog.replica.log.entries._cut", lambda frames, _: [frames])
+    monkeypatch.setattr("replog.replica.log.entries.split", lambda frames, _: [frames])
 
     with pytest.raises(OutcomeUnknown):
         stories.test_a_batch_that_is_larger_than_any_append_reaches_the_followers_in_parts()
