@@ -347,6 +347,8 @@ class Snapshots:
         yield from _send(outcome.messages)
         if outcome.sent is not None:
             core.snapshot_sent(*outcome.sent)
+            # The core is still waiting if corruption left only a snapshot that is too old.
+            core.snapshot_failed(outcome.sent[0])
             self.streams.installing(*outcome.sent)
         for target in outcome.failed:
             core.snapshot_failed(target)
