@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import socket
 import ssl
@@ -24,6 +23,7 @@ from replog.net.tls import TlsProtocol, TlsTransport
 from replog.net.tls_errors import explain_tls_error, needs_certificate
 from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import Credential, Trust, read_shown
+from replog.system import platform
 from replog.types import NodeId
 
 _HEAD_BYTES_MAX: Final = 16 * 1024
@@ -139,7 +139,7 @@ async def _connected(address: str) -> asyncio.Transport:
         except TimeoutError:
             failure = f"no answer within {seconds:g} s"
         except OSError as error:
-            failure = os.strerror(error.errno) if error.errno else str(error)
+            failure = platform.describe(error)
         else:
             return transport
     raise ConnectFailed(f"{address}: {failure}")

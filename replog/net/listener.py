@@ -12,6 +12,7 @@ import errno
 import socket
 import ssl
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
 
@@ -134,7 +135,8 @@ class Listener:
         self.is_stopping = True
         loop = asyncio.get_running_loop()
         for taken in self._sockets():
-            loop.remove_reader(taken.fileno())
+            with suppress(NotImplementedError):  # the proactor loop accepts until the server closes
+                loop.remove_reader(taken.fileno())
         try:
             for _ in range(_LAST_STEPS):  # asyncio leaks a connection that is set up after its server closed
                 await asyncio.sleep(0)

@@ -75,6 +75,11 @@ def require_posix(feature: str) -> None:
     """On Windows, raise an `OSError` that says that `feature` is not supported."""
 
 
+def describe(error: OSError) -> str:
+    """The system's text for the error, without what asyncio adds to it."""
+    return os.strerror(error.errno) if error.errno else str(error)
+
+
 # -- Files ----------------------------------------------------------------------------------------
 
 

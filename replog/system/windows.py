@@ -103,6 +103,10 @@ def require_posix(feature: str) -> None:
     raise OSError(errno.ENOTSUP, "not supported on Windows", feature)
 
 
+def describe(error: OSError) -> str:
+    return error.strerror or str(error)
+
+
 # -- Files ----------------------------------------------------------------------------------------
 
 

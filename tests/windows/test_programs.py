@@ -16,10 +16,12 @@ from replog.cli.main import run
 from replog.cli.up import run_up
 from replog.errors import PortTaken
 from replog.kv import KeyValueClient, KeyValueStore
+from replog.kv.commands import encode_put
 from replog.security.pem import normalized_file
 from replog.server.cluster_lock import is_stopped
 from replog.server.local import LocalCluster
 from replog.server.systemd import notify
+from replog.testing.machines.determinism import compare_processes
 from tests import ROOT
 from tests.test_examples import SAYS
 from tests.windows.exchange import Steps
@@ -34,7 +36,7 @@ def test_every_module_imports():
         import_module(name)
 
 
-@pytest.mark.parametrize("name", ["check_your_machine.py", "sqlite_bank.py", "three_nodes.py"])
+@pytest.mark.parametrize("name", ["sqlite_bank.py", "three_nodes.py"])
 def test_an_example_runs(name, capsys, monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "examples")
     runpy.run_path(str(ROOT / "examples" / name), run_name="__main__")
@@ -43,11 +45,15 @@ def test_an_example_runs(name, capsys, monkeypatch):
     assert [words for words in SAYS[name] if words not in said] == []
 
 
+def test_a_state_machine_is_compared_across_processes():
+    assert compare_processes("replog.kv:KeyValueStore", [encode_put(b"key", b"value")]) is None
+
+
 def test_a_test_cluster_runs_in_virtual_time():
     with replog.testing.cluster(Steps) as cluster:
-        assert cluster.call(Steps.add) == 1
+        assert cluster.call(Steps().add) == 1
         cluster.kill("n1")
-        assert cluster.call(Steps.add) == 2
+        assert cluster.call(Steps().add) == 2
 
 
 async def test_three_processes_survive_a_killed_leader_and_are_restored_from_a_backup(tmp_path):
