@@ -95,11 +95,17 @@ def _restart(addresses: list[str], start_all: Callable[[], None], work: Workload
     """The time from starting the killed nodes to the first linearizable read."""
     began = time.monotonic()
     start_all()
+    _until_one_serves(addresses, work)
+    return {"time to serve after SIGKILL of all nodes, s": f"{time.monotonic() - began:.2f}"}
+
+
+def _until_one_serves(addresses: list[str], work: Workload) -> None:
+    began = time.monotonic()
     while time.monotonic() - began < _WAIT_SECONDS_MAX:
         for address in addresses:
             with suppress(OSError, OperatorError):
                 call_all(address, "Range", iter([field(1, work.pair(0)[0])]), 1)
-                return {"time to serve after SIGKILL of all nodes, s": f"{time.monotonic() - began:.2f}"}
+                return
         time.sleep(0.02)
     raise OperatorError("no node serves after the restart")
 
@@ -146,6 +152,8 @@ async def measure_replog(directory: Path, work: Workload) -> Figures:
         local.kill(*local.nodes)
         found |= _restart(local.addresses, local.start_all, work)
         await local.wait_serving()
+        for address in local.addresses:  # the others may still be replaying their logs
+            _until_one_serves([address], work)
         found |= await _catch_up(local, work)
         await local.disconnect()
         return found
