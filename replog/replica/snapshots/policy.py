@@ -289,6 +289,8 @@ class Snapshots:
         """Start sending the latest snapshot to followers that need compacted entries."""
         for install in installs:
             meta = self._storage.newest_snapshot()
+            if meta is not None and meta.index + 1 < self._storage.first_index:
+                meta = None  # the newer one was corrupt, and the log does not continue from this one
             if meta is not None and meta.is_checkpoint:
                 self._installs[install.target] = install
                 yield from self.take_soon()
@@ -347,8 +349,6 @@ class Snapshots:
         yield from _send(outcome.messages)
         if outcome.sent is not None:
             core.snapshot_sent(*outcome.sent)
-            # The core is still waiting if corruption left only a snapshot that is too old.
-            core.snapshot_failed(outcome.sent[0])
             self.streams.installing(*outcome.sent)
         for target in outcome.failed:
             core.snapshot_failed(target)

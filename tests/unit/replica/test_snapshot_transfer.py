@@ -107,19 +107,19 @@ def test_who_sends_a_requested_snapshot_is_not_taken_for_the_leader() -> None:
 
 
 def test_a_follower_catches_up_after_the_leader_had_only_an_older_snapshot_to_send(monkeypatch):
-    cluster = LocalCluster(snapshot_entries=20, trailing_entries=5)
+    cluster = LocalCluster(snapshot_entries=20, trailing_entries=5, snapshots_retained=1)
     leader, late = cluster.elect(), cluster["n3"]
     cluster.passes = lambda message: "n3" not in (message.source, message.target)
-    older = None
+    older = []
     for number in range(45):
         cluster.propose("n1", b"%d" % number)
-        older = older or leader.storage.newest_snapshot()
-    assert older.index < leader.replica.snapshots.index
-    answers = iter([older])  # as while a corrupt newest snapshot is being replaced
-    newest = leader.storage.newest_snapshot
-    monkeypatch.setattr(leader.storage, "newest_snapshot", lambda: next(answers, None) or newest())
+        older = older or leader.storage.disk.snapshots[:]
 
     cluster.passes = lambda message: True
-    cluster.tick(40, only=["n1"])
+    with monkeypatch.context() as patch:  # as while a corrupt newest snapshot is being replaced
+        patch.setattr(leader.storage.disk, "snapshots", older)
+        cluster.tick(5, only=["n1"])
+    assert older[0][0].index < leader.storage.first_index - 1
+    cluster.tick(5, only=["n1"])
 
     assert late.machine.commands == leader.machine.commands
