@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
@@ -28,9 +29,10 @@ _SIGNS_OF_CORRUPTION: Final = (
     "NotFound",
     "No such file",
     "does not exist",
-    "Input/output error",
     "Column famil",
 )
+_UNREADABLE: Final = re.compile(r"While [\w ]*read.*Input/output error")
+"""A failed write leaves the last checkpoint intact, and may hit all nodes at once."""
 Rows = list[tuple[bytes, bytes]]
 
 logger = named_logger("replog.kv")
@@ -175,7 +177,7 @@ class Database:
     def _failed(self, error: Exception) -> Exception:
         if getattr(self, "_db", ...) is None:
             return Unavailable("this node's state was closed or replaced during the read; try again")
-        if any(sign in str(error) for sign in _SIGNS_OF_CORRUPTION):
+        if any(sign in str(error) for sign in _SIGNS_OF_CORRUPTION) or _UNREADABLE.search(str(error)):
             return self.corrupt(str(error))
         return self._fail(
             LocalFailure(

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
-from replog import StateCorrupt
+from replog import LocalFailure, StateCorrupt
 from replog.errors import ConfigError, FormatUnknown, SnapshotDamaged
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.commands import TO_THE_END, Compact, Delete, Put, Range, Transaction, encode_command, encode_put
@@ -119,6 +119,28 @@ def test_half_a_checkpoint_is_never_taken_for_a_whole_one(tmp_path):
 
     with pytest.raises(StateCorrupt, match="incomplete"):
         Database(str(tmp_path), 2**20, create=False)
+
+
+@pytest.mark.parametrize(
+    ("operation", "kind"),
+    [
+        ("While appending to file", LocalFailure),
+        ("While fdatasync", LocalFailure),
+        ("While pread offset 0 len 4096", StateCorrupt),
+        ("While reading file sequentially", StateCorrupt),
+    ],
+)
+def test_only_a_failed_read_condemns_the_last_checkpoint(tmp_path, operation, kind):
+    def rows():
+        yield b"ka", b"x"
+        raise OSError(f"IO error: {operation}: {tmp_path}/000009.sst: Input/output error")
+
+    database = Database(str(tmp_path), 2**20, create=True)
+    with pytest.raises(LocalFailure) as raised:
+        database.commit(rows())
+    database.close()
+
+    assert raised.type is kind
 
 
 FILLS_THE_DISK = """
