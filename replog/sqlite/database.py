@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -41,6 +42,8 @@ _OF_CONNECTION: Final = ("changes", "total_changes", "last_insert_rowid")
 _DATE_FUNCTIONS: Final = ("date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff")
 _LOCAL_TIMES: Final = {"now", "localtime", "utc"}
 _READS: Final = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
+_WRITES: Final = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
+_RTREE_SUFFIXES: Final = ("_node", "_parent", "_rowid")
 _SCHEMA_PRAGMAS: Final = {"table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list"}
 _INTERNAL_PRAGMAS: Final = {"data_version", "page_size"}
 """Full-text and R*Tree indexes read these."""
@@ -104,6 +107,10 @@ def _refused_keyword(sql: str) -> str:
     return next((reason for pattern, reason in _KEYWORDS if re.search(pattern, words, re.IGNORECASE)), "")
 
 
+def _has_keyword(sql: str, pattern: str) -> bool:
+    return re.search(pattern, _NOT_KEYWORDS.sub(" ", sql), re.IGNORECASE) is not None
+
+
 def _reads_clock(name: str, arguments: Sequence[object]) -> bool:
     values = arguments[1:] if name == "strftime" else arguments
     texts = [value.decode("latin-1") if isinstance(value, bytes) else value for value in values]
@@ -120,6 +127,8 @@ class Database:
         self._path = path
         self._mode = ""
         """`command` or `query` while the application is called."""
+        self._sql = ""
+        """The application's current statement. SQLite may compile others on its behalf."""
         self._refusal = ""
         self._failure: LocalFailure | None = None
         """Kept, because the application may catch it."""
@@ -136,11 +145,11 @@ class Database:
 
         Raises `RefusedSQL`, or another `sqlite3.Error` such as `IntegrityError`.
         """
-        return self._run(self._connection.execute, sql, parameters)
+        return self._run(sqlite3.Cursor.execute, sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Parameters]) -> Rows:
         """Run an INSERT, UPDATE or DELETE once for each item of `parameters`."""
-        return self._run(self._connection.executemany, sql, parameters)
+        return self._run(sqlite3.Cursor.executemany, sql, parameters)
 
     def executescript(self, script: str) -> None:
         """Run several statements that are separated by semicolons."""
@@ -161,11 +170,14 @@ class Database:
         reason = _refused_keyword(sql) if self._mode == "command" else ""
         if reason:
             raise RefusedSQL(f"refused {reason}")
-        self._refusal = ""
+        self._sql, self._refusal = sql, ""
         try:
-            # The authorizer does not see a cached statement again, so each mode has its own text.
-            cursor = run(f"/* {self._mode} */ {sql}", parameters)
-            rows = Rows(cursor.fetchall())
+            # A statement left active by a failed fetch would block savepoints, commits and DROP.
+            with closing(self._connection.cursor()) as cursor:
+                # The authorizer does not see a cached statement again, so its text has the mode.
+                run(cursor, f"/* {self._mode} */ {sql}", parameters)
+                rows = Rows(cursor.fetchall())
+                rows.rowcount = cursor.rowcount
         except (sqlite3.Error, MemoryError) as error:
             self._failure = local_failure(error, self._path)
             if self._failure is not None:
@@ -173,7 +185,6 @@ class Database:
             if self._refusal:
                 raise RefusedSQL(f"refused {self._refusal}") from None
             raise
-        rows.rowcount = cursor.rowcount
         return rows
 
     def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
@@ -188,12 +199,17 @@ class Database:
             return _ACTIONS[action]
         if action == sqlite3.SQLITE_PRAGMA:
             is_allowed = first in _SCHEMA_PRAGMAS or (first in _INTERNAL_PRAGMAS and not second)
+            if first == "quick_check":  # ADD COLUMN uses it to check a new constraint
+                is_allowed = _has_keyword(self._sql, r"^[\s;]*ALTER\b")
             return "" if is_allowed else f"PRAGMA {first}: it is local to a node"
         if self._mode == "query":
             # SQLite compiles an update of its schema when it first opens a virtual table.
             is_internal = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
+            if action in _WRITES and first.endswith(_RTREE_SUFFIXES):  # and an R*Tree compiles its writes
+                is_internal = not _has_keyword(self._sql, r"\b(?:INTO|UPDATE|DELETE|DROP)\b")
             return "" if action in _READS or is_internal else "a write in a query: use a command"
-        if action in _CREATES and database == "temp":
+        # `CREATE TRIGGER temp.name` shows its database only in the insert into the schema.
+        if database == "temp" and (action in _CREATES or action == sqlite3.SQLITE_INSERT):
             return "a temporary table, view or trigger: it would not survive a restart"
         if first in _PHYSICAL_TABLES or (action != sqlite3.SQLITE_READ and second in _PHYSICAL_TABLES):
             return f"the table {first if first in _PHYSICAL_TABLES else second}: it differs between nodes"

@@ -35,6 +35,17 @@ def as_local_failure(path: Path) -> Iterator[None]:
         raise local_failure(error, str(path)) or LocalFailure(f"{path}: {error}") from error
 
 
+@contextmanager
+def _as_corruption(path: Path) -> Iterator[None]:
+    """For a copy. Other errors, such as a full disk, leave the state intact and are retried."""
+    try:
+        yield
+    except sqlite3.Error as error:
+        if isinstance(failure := local_failure(error, str(path)), StateCorrupt):
+            raise failure from error
+        raise
+
+
 class DatabaseFile:
     """All methods raise `LocalFailure`, after which the open transaction may be gone."""
 
@@ -219,7 +230,7 @@ class Copy:
     def write(self, sink: BinaryIO) -> None:
         """Raises `StateCorrupt` instead of spreading corruption to a peer or a backup."""
         with _temporary(self._path) as path:
-            with as_local_failure(self._path), closing(self._view), closing(sqlite3.connect(path)) as copy:
+            with _as_corruption(self._path), closing(self._view), closing(sqlite3.connect(path)) as copy:
                 copy.execute("PRAGMA synchronous = OFF")
                 self._view.backup(copy)
                 copy.execute("PRAGMA journal_mode = OFF")

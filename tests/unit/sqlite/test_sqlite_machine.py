@@ -83,6 +83,8 @@ def checkpoint(machine):
         ("CREATE TABLE u (x REFERENCES t (x) DEFERRABLE INITIALLY DEFERRED)", "deferred"),
         ("CREATE TEMP TABLE u (x)", "temporary"),
         ("CREATE TABLE temp.u (x)", "temporary"),
+        ("CREATE TRIGGER temp.u AFTER INSERT ON t BEGIN DELETE FROM t; END", "temporary"),
+        ("SELECT * FROM pragma_quick_check('t')", "PRAGMA"),
         ("PRAGMA foreign_keys = OFF", "PRAGMA"),
         ("PRAGMA data_version", "PRAGMA"),
         ("SELECT * FROM pragma_page_count", "PRAGMA"),
@@ -108,6 +110,7 @@ def test_sql_that_could_diverge_is_refused_and_its_command_is_rolled_back(machin
         "INSERT INTO stamped VALUES (1, 2)",
         "CREATE INDEX days ON t (date(x)); INSERT INTO t VALUES ('2020-01-01')",
         "CREATE TABLE u (a); ALTER TABLE u ADD COLUMN b; PRAGMA table_info(u); ALTER TABLE u RENAME TO v; DROP TABLE v",
+        "INSERT INTO stamped VALUES (1, 2); ALTER TABLE stamped ADD COLUMN y DEFAULT 1 CHECK (y > 0)",
         "CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f VALUES ('x'); SELECT * FROM f('x') -- done",
     ],
 )
@@ -128,6 +131,54 @@ def test_a_failing_command_is_rolled_back_alone(machine):
     first, failed, last = machine.apply_batch(1, 1, 0, commands)
     assert (first, failed.kind, last) == (b"ok", "IntegrityError", b"ok")
     assert rows(machine) == "[(1,), (3,)]"
+
+
+def test_a_row_that_cannot_be_decoded_fails_only_its_command(machine):
+    commands = [b"INSERT INTO t VALUES (CAST(x'ff' AS TEXT)) RETURNING x", b"INSERT INTO t VALUES (1)"]
+    failed, last = machine.apply_batch(1, 1, 0, commands)
+    assert (failed.kind, last, rows(machine)) == ("OperationalError", b"ok", "[(1,)]")
+
+
+def test_a_failed_query_does_not_change_the_results_of_commands(machine):
+    run(machine, "INSERT INTO t VALUES (CAST(x'ff' AS TEXT))")
+    with pytest.raises(sqlite3.OperationalError) as kept:  # its traceback refers to the cursor
+        rows(machine)
+    assert run(machine, "DROP TABLE stamped") == b"ok"
+    checkpoint(machine)()
+    assert kept.match("UTF-8")
+
+
+@pytest.mark.parametrize("columns", ["id, low, high", "id, low, high, +name"])
+def test_a_query_may_be_the_first_to_use_a_spatial_index_after_a_restart(machine, tmp_path, columns):
+    run(machine, f"CREATE VIRTUAL TABLE r USING rtree({columns}); INSERT INTO r (id, low, high) VALUES (1, 2, 3)")
+    checkpoint(machine)()
+    machine.close()
+    machine.open(str(tmp_path))
+    assert rows(machine, "SELECT id FROM r") == "[(1,)]"
+    run(machine, "INSERT INTO r (id, low, high) VALUES (2, 2, 3)")
+    assert rows(machine, "SELECT id FROM r ORDER BY id") == "[(1,), (2,)]"
+
+
+@pytest.mark.parametrize("sql", ["DELETE FROM a_node", "REPLACE INTO a_node VALUES (1)", "DROP TABLE a_node"])
+def test_a_query_cannot_write_to_a_table_that_is_named_like_part_of_an_index(machine, sql):
+    run(machine, "CREATE TABLE a_node (x)")
+    with pytest.raises(RefusedSQL, match="a write in a query"):
+        rows(machine, sql)
+
+
+def test_a_snapshot_that_finds_no_space_does_not_stop_the_node(machine, monkeypatch):
+    def on_full_disk(path, connect=sqlite3.connect):
+        connection = connect(path)
+        connection.execute("PRAGMA max_page_count = 1")
+        return connection
+
+    checkpoint(machine)()
+    writer = machine.snapshot()
+    rows(machine)
+    monkeypatch.setattr(sqlite3, "connect", on_full_disk)
+    with pytest.raises(sqlite3.OperationalError, match="full"):
+        writer.write(io.BytesIO())
+    assert run(machine, "INSERT INTO t VALUES (1)") == b"ok"
 
 
 def test_a_query_may_read_the_clock_but_not_write(machine):
