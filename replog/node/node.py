@@ -30,6 +30,7 @@ from replog.errors import (
     DirectoryLocked,
     NodeStopped,
     NotLeader,
+    Unavailable,
     UnknownCall,
 )
 from replog.filesystem import OS_FILE_SYSTEM
@@ -354,9 +355,16 @@ class Node(ObjectAccess):
 
         A direct read of the state machine is then linearizable. This is ReadIndex (Raft thesis,
         section 6.4), and works on every node. Returns a log index that the state has reached.
-        Raises `Unavailable` if no leader confirms the read.
+        Raises `Unavailable` if no leader confirms the read, or if the state has diverged. Without a
+        `timeout`, a diverged node first waits up to two election timeouts for its repair.
         """
-        return await self._group.read_barrier(timeout=timeout)
+        try:
+            return await self._group.read_barrier(timeout=timeout)
+        except Unavailable:
+            # Servers pass a timeout, and their clients would rather try another node.
+            if timeout is not None or not await self._group.started().gate.repaired():
+                raise
+        return await self._group.read_barrier()
 
     def _read_for(self, waiter: WaitsFor[Index], *, by_lease: bool = False) -> Index | None:
         """Like `read_barrier` or `lease_read`, with a waiter. It does not wait for an election.

@@ -180,3 +180,19 @@ def test_the_scenario_finds_its_mutant(scenario, edit):
     mutant = Mutant(name=scenario.__name__, breaks="", edits=(edit,), kills=())
     with planted(mutant), pytest.raises((AssertionError, CommandFailed)):
         run(scenario(), seed=1)
+
+
+@virtual
+async def test_the_read_barrier_of_an_embedding_application_waits_for_the_repair():
+    errors = {}
+    async with cluster_of(lambda: Pairs(errors)) as cluster:
+        leader, victim, _ = await whole(cluster)
+        node = cluster.nodes[victim]
+        errors[victim] = OSError("database is locked")
+        await cluster.nodes[leader].propose(b"lost=1")
+        while not node.status().diverged_since:
+            await asyncio.sleep(0.0001)
+
+        await node.read_barrier()
+
+        assert node.state_machine.pairs["lost"] == "1"
