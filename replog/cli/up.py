@@ -37,6 +37,7 @@ from replog.server.local_files import change_app, taken_port
 from replog.server.process import loop_factory
 from replog.server.state_machine import MACHINE_HELP, check_machine, make_machine
 from replog.system import platform
+from replog.system.directories import relative_path
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
 from replog.types import NodeId
@@ -235,7 +236,7 @@ def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
     say(f"  {program} status{where}")
     say(f"  in a browser: http://{first.address}/")
     if (tls := cluster.certificate_files) is not None:
-        shown = [quote(os.path.relpath(path)) for path in (tls.authority, tls.certificate, tls.key)]
+        shown = [quote(relative_path(path)) for path in (tls.authority, tls.certificate, tls.key)]
         say("  curl --cacert {} --cert {} --key {} ".format(*shown) + f"https://{first.address}/metrics")
     else:
         say("  TLS is off: the cluster was first started with --insecure.")

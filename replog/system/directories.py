@@ -1,9 +1,18 @@
-"""Operations on whole directory trees."""
+"""Operations on paths and whole directory trees."""
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
+
+
+def relative_path(path: str, start: str = os.curdir) -> str:
+    """As `os.path.relpath`, but absolute if `start` is on another drive."""
+    try:
+        return os.path.relpath(path, start)
+    except ValueError:
+        return os.path.abspath(path)
 
 
 def move_contents(directory: str, target: str) -> None:

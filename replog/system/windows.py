@@ -243,6 +243,8 @@ def list_directory(path: str) -> list[str]:
 
 def replace(source: str, target: str) -> None:
     """Replacing an open file needs NTFS and Windows 10. It is never done in two steps."""
+    if os.path.isdir(source) and os.path.isdir(target):
+        os.rmdir(target)  # POSIX replaces a directory too, if it is empty
     for pause in (*_RETRY_SECONDS, None):  # virus scanners and indexers hold files open briefly
         try:
             if not _kernel.MoveFileExW(source, target, _MOVE_REPLACE | _MOVE_WRITE_THROUGH):

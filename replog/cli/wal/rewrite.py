@@ -17,7 +17,7 @@ from replog import wal
 from replog.cli.output import Json
 from replog.cli.wal.entries import Walk
 from replog.errors import CallerError
-from replog.filesystem import FileSystem, join
+from replog.filesystem import LOCK_NAME, FileSystem, join
 from replog.wal.opening import lock_log
 from replog.wal.options import WalOptions
 from replog.wal.recovery import inspect
@@ -112,7 +112,7 @@ def rewrite(
         fs.sync_dir(parent)
     finally:
         lock.release()
-    after = [fs.size(join(target_real, item)) for item in fs.list(target_real)]
+    after = [fs.size(join(target_real, item)) for item in fs.list(target_real) if item != LOCK_NAME]
     return Rewritten(
         source=source,
         target=target,
