@@ -107,9 +107,10 @@ async def test_up_serves_until_ctrl_c(tmp_path, capsys):
 
 async def test_a_port_that_is_in_use_is_refused(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as other:
-        cluster = replog.ClusterConfig(initial_members={"n1": f"127.0.0.1:{other.getsockname()[1]}"})
+        address = f"127.0.0.1:{other.getsockname()[1]}"
+        config = replog.NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address=address)
         with pytest.raises(PortTaken):
-            async with replog.Node(cluster, replog.NodeConfig(node_id="n1", data_dir=str(tmp_path)), KeyValueStore()):
+            async with replog.Node(replog.ClusterConfig(initial_members={"n1": address}), config, KeyValueStore()):
                 pass
 
 
