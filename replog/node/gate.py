@@ -148,12 +148,11 @@ class Gate:
     async def repaired(self) -> bool:
         """Whether the state had diverged, and was repaired within two election timeouts."""
         repair, clock = self._replica.state_repair, asyncio.get_running_loop().time
-        if repair.wrong_since is None:
-            return False
+        has_diverged = repair.wrong_since is not None
         ends = clock() + self._election_seconds
         while repair.wrong_since is not None and clock() < ends and not isinstance(self.refusal(), NodeStopped):
             await self._next_poll()
-        return repair.wrong_since is None
+        return has_diverged and repair.wrong_since is None
 
     @asynccontextmanager
     async def guard(self) -> AsyncIterator[None]:
