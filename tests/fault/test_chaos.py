@@ -97,8 +97,9 @@ def test_a_short_run_of_all_faults_holds(tmp_path: Path) -> None:
 
 
 def test_killing_all_nodes_shows_a_disk_that_lies_about_its_syncs(tmp_path: Path) -> None:
+    # It takes several kills, since one right after a snapshot on any node may lose nothing.
     code, report, said = run_chaos(
-        "--minutes", "0.2", "--seed", "4", "--faults", "kill-all", fault="ack-before-sync", temporary=tmp_path
+        "--minutes", "0.7", "--seed", "4", "--faults", "kill-all", fault="ack-before-sync", temporary=tmp_path
     )
 
     assert code == 1, said
