@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import importlib.util
 import os
 import signal
 import sys
@@ -17,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from pytest_asyncio import is_async_test
 
+from replog.errors import ConfigError
 from replog.text import loggers
 from tests.own_clock import own_the_clock
 from tests.stall_free_clock import StallFreeClock
@@ -91,6 +93,17 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     report = yield
     fail_if_skipped(report)
     return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pyfunc_call():
+    """The disk engine cannot be installed on every Python version."""
+    try:
+        return (yield)
+    except ConfigError as error:
+        if "replog[disk]" in str(error) and importlib.util.find_spec("rocksdict") is None:
+            pytest.skip("rocksdict is not installed")
+        raise
 
 
 def fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
