@@ -69,6 +69,8 @@ MET: dict[str, tuple[str, ...]] = {
         "rot",
     ),
     "interrupted-installs": ("snapshots installed", "crashes inside a write"),
+    "resets": ("resets", "leaders lost", "elections"),
+    "retimings": ("changed timers", "elections"),
     "upgrades": ("upgrades", "rollbacks", "settled"),
 }
 """What the seeds of a profile must have met. A run that met nothing proves nothing."""

@@ -93,7 +93,7 @@ def keep_what_is_queued(self: WatchQueue, watch: Watch, version: Version) -> Non
 
 PLANTED: dict[str, tuple[type, str, object, int]] = {
     "reads are answered without asking the others": (VirtualNode, "read_barrier", ask_nobody, 12),
-    "every node takes itself for a leader with a lease": (VirtualNode, "_has_newest_state", always, 7),
+    "every node takes itself for a leader with a lease": (VirtualNode, "_has_newest_state", always, 37),
     "leases end a little early": (Leases, "grant", end_early, 16),
     "a renewal is answered and does nothing": (Leases, "renew", do_not_renew, 5),
     "a watch loses events": (WatchQueue, "take", skip_some, 6),
