@@ -6,11 +6,11 @@ import threading
 import time
 from functools import partial
 
-from pysyncobj import SyncObj, SyncObjConf
-from pysyncobj.batteries import ReplDict
-
 
 def main(number: str, directory: str, width: str, seconds: str, *addresses: str) -> None:
+    from pysyncobj import SyncObj, SyncObjConf  # not a dependency
+    from pysyncobj.batteries import ReplDict
+
     in_flight, address = int(width), addresses[int(number)]
     config = SyncObjConf(
         journalFile=f"{directory}/journal",
