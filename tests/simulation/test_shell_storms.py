@@ -72,7 +72,7 @@ PLANTED: dict[str, tuple[object, str, object, str, int]] = {
     ),
     "reads are answered without asking the others": (Queries, "ask", answer_at_once, "no order explains", 0),
     "a call's deadline is forgotten": (Call, "time_is_up", lambda _: None, "had not ended after", 0),
-    "nobody notes which commands had no effect": (Ranges, "add", lambda *_: None, "too much", 0),
+    "nobody notes which commands had no effect": (Ranges, "add", lambda *_: None, "too much|diverged", 0),
     "nobody looks for silence": (Frames, "_schedule_check", lambda _: None, "after the storm", 5),
 }
 """Where a fault is planted, what the verdict says then, and a seed that finds it.

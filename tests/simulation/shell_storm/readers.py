@@ -60,6 +60,10 @@ async def through_a_client(cluster: VirtualCluster, reader: Reader) -> None:
 async def on_a_node(name: str, node: Node, ledger: Ledger) -> None:
     """Read again all that the node has applied."""
     reader, last = Reader(f"a reader on {name}", ledger), max(ledger.effective, default=0)
-    while reader.index < last:
-        await reader.follow(node.changes(since=reader.index), last)
+    try:
+        async with asyncio.timeout(5):
+            while reader.index < last:
+                await reader.follow(node.changes(since=reader.index), last)
+    except TimeoutError:
+        ledger.broken.append(f"{reader.name} is stuck at {reader.index} of {last}")
     reader.judge()
