@@ -70,7 +70,10 @@ def check_sample(source):
         called = resolve(node.func) if isinstance(node, ast.Call) else None
         if getattr(called, "__module__", "").startswith("replog"):
             keywords = {keyword.arg: None for keyword in node.keywords if keyword.arg}
-            inspect.signature(called).bind_partial(*node.args, **keywords)
+            if called.__init__ is Exception.__init__:  # it has no signature, and takes no keywords
+                assert not keywords
+            else:
+                inspect.signature(called).bind_partial(*node.args, **keywords)
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if samples(page)], ids=lambda page: page.name)
