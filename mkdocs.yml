@@ -51,6 +51,7 @@ nav:
           - replog.client: reference/api/replog.client.md
           - replog.backup: reference/api/replog.backup.md
           - replog.restore: reference/api/replog.restore.md
+          - replog.tracing: reference/api/replog.tracing.md
           - replog.testing: reference/api/replog.testing.md
           - replog.sqlite: reference/api/replog.sqlite.md
           - replog.wal: reference/api/replog.wal.md
