@@ -7,7 +7,7 @@ from random import Random
 from typing import Any, Final
 
 from replog.client import ReplogClient
-from replog.errors import CommandFailed, NodeStopped, OutcomeUnknown, QueryFailed, TryElsewhere, TryLater
+from replog.errors import CommandFailed, DiskFull, NodeStopped, OutcomeUnknown, QueryFailed, TryElsewhere, TryLater
 from replog.statemachine import CommandError
 from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.hosts import Host
@@ -17,7 +17,7 @@ from tests.simulation.shell_storm.ledger import Asked, Ledger, Mischief, look_at
 TIMEOUTS: Final = (0.05, 0.5, 1.0, 3.0, 8.0)
 LATE_SECONDS_MAX: Final = 0.05
 """A call may end so much later than it was told to."""
-_NOTHING_APPENDED: Final = (TryElsewhere, TryLater, NodeStopped)
+_NOTHING_APPENDED: Final = (DiskFull, TryElsewhere, TryLater, NodeStopped)
 
 
 class Callers:
