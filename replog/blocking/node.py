@@ -59,7 +59,7 @@ class NodeInThread(ThreadOwner):
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node believes that it is the leader. A deposed one may not know yet."""
+        """Whether this node has the leader role. A deposed leader may not know it yet."""
         return self._inner.is_leader
 
     @property

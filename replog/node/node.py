@@ -680,7 +680,7 @@ class Node(ObjectAccess):
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node believes that it is the leader. A deposed one may not know yet."""
+        """Whether this node has the leader role. A deposed leader may not know it yet."""
         return self._group.owner is not None and self._group.owner.replica.core.is_leader
 
     @property

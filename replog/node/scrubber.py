@@ -33,7 +33,7 @@ class Scrubber:
         owner.replica.snapshots.streams.on_suspect = self._check_snapshots
 
     def start(self) -> None:
-        if self._repair.mender is not None and self._config.scrub_interval_seconds:
+        if self._repair.repairer is not None and self._config.scrub_interval_seconds:
             self._tasks["periodic"] = asyncio.get_running_loop().create_task(self._repeat(), name="replog-scrub")
 
     async def stop(self) -> None:
@@ -83,9 +83,9 @@ class Scrubber:
 
     async def _pass(self, bytes_per_second: int = 0, *, snapshots_only: bool = False) -> int:
         """Verify everything once. Returns the number of bytes read."""
-        if self._repair.mender is None:
+        if self._repair.repairer is None:
             return 0
-        steps, total_bytes, is_over = self._repair.mender.scrub(snapshots_only=snapshots_only), 0, False
+        steps, total_bytes, is_over = self._repair.repairer.scrub(snapshots_only=snapshots_only), 0, False
         while not is_over:
             if self._owner.has_ended:
                 raise NodeStopped("the node has stopped")

@@ -55,7 +55,7 @@ from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
 from replog.storage import applied_mark, moved_addresses
 from replog.storage.batches import append_several
 from replog.storage.corruption import salvage
-from replog.storage.corruption.mender import Mender
+from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed
 from replog.storage.interface import Recovered, Write
@@ -123,7 +123,7 @@ class DiskStorage:
         epoch = max([stored.epoch, *(membership.epoch for membership in memberships)])
         self._kept = HardStateFile(fs, directory, stored, epoch)
         salvages = salvage.load(fs, self._log.directory, codec)
-        self.mender = Mender(
+        self.repairer = Repairer(
             fs, directory, lambda: self._log, self._snapshots, self._kept, codec, salvages, opened.evidence
         )
         mark = applied_mark.load(fs, directory, stored)
@@ -274,8 +274,8 @@ class DiskStorage:
                 self._persist_note(write)
             if write.frames:
                 self._append(write)
-            elif write.mend is not None:
-                self.mender.carry_out(write.mend)
+            elif write.repair is not None:
+                self.repairer.carry_out(write.repair)
             elif write.applied is not None:
                 if write.applied.is_final:  # it also tells the next start that this is the exact end
                     self._kept.note_durable(self.last_index)
@@ -343,7 +343,7 @@ class DiskStorage:
             kept.write(replace(kept.state, installing=None, durable_index=end), self.last_index)
         if write.discard_from is not None:
             assert self.first_index <= write.discard_from <= self.last_index + 1
-            self.mender.check_truncation(write.discard_from)
+            self.repairer.check_truncation(write.discard_from)
             self._log.truncate_behind(write.discard_from - 1)
 
     def _append(self, write: Write) -> None:

@@ -13,8 +13,8 @@ from typing import BinaryIO, NamedTuple, Protocol
 from msgspec import Struct
 
 from replog.cluster_version import VERSION_2
-from replog.storage.mend_steps import Mend
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
+from replog.storage.repair_steps import RepairStep
 from replog.storage.repairs import Repair
 from replog.types import (
     NO_NUMBERS,
@@ -109,8 +109,8 @@ class Write(Struct, frozen=True, kw_only=True):
     """Lower `Recovered.lease_promise_ms` to this, for the next start."""
     is_restored: bool = False
     """Peers know of votes or entries that this directory lacks, so it needs a new incarnation."""
-    mend: Mend | None = None
-    """A repair, in a write of its own. Only a storage that has a `mender` gets one."""
+    repair: RepairStep | None = None
+    """A repair, in a write of its own. Only a storage that has a `repairer` gets one."""
     is_move_complete: bool = False
     """The membership has `Recovered.moved_addresses`, so they are removed. A write of its own."""
     applied: AppliedMark | None = None

@@ -215,7 +215,7 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
         after = codec.encode(index + 1, plan.term, EntryKind.SYSTEM, marks, time)
         storage.persist(Write(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after)))
         storage.persist(Write(is_move_complete=True))
-        for given_up in storage.mender.salvages:
+        for given_up in storage.repairer.salvages:
             given_up.abandon()
     except OSError as error:
         raise storage_error(error, f"{plan.directory}: setting aside the rest of the corrupt log") from error

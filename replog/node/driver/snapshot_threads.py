@@ -84,9 +84,9 @@ class SnapshotThreads:
             await asyncio.wait(self._snapshots)
 
     def _read_state(self, meta: SnapshotMeta) -> None:
-        mender = self._replica.corruption.mender
+        repairer = self._replica.corruption.repairer
         # It was verified as it arrived, but not as it is on the disk.
-        for step in mender.check_snapshot(meta) if mender is not None else ():
+        for step in repairer.check_snapshot(meta) if repairer is not None else ():
             if isinstance(step, CorruptSnapshot):
                 raise SnapshotDamaged(step.reason)
         with self._replica.storage.open_snapshot(meta) as body:

@@ -22,10 +22,10 @@ from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.replica.repair_journal import RepairJournal
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
-from replog.storage.corruption.mender import Mender
+from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
 from replog.storage.interface import FrameCodec, Storage, Write
-from replog.storage.mend_steps import RewriteHardState, SetAside
+from replog.storage.repair_steps import RewriteHardState, SetAside
 from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, SnapshotMeta
@@ -36,7 +36,7 @@ logger = named_logger("replog")
 class CorruptionRepair:
     """Everything here runs after the turn's writes, when the core's log is the one on the disk.
 
-    Without a `Mender`, as with a custom `Storage`, it only answers peers.
+    Without a `Repairer`, as with a custom `Storage`, it only answers peers.
     """
 
     def __init__(
@@ -55,8 +55,8 @@ class CorruptionRepair:
         understands: Callable[[NodeId], bool],
     ) -> None:
         """`understands` says whether a peer is connected and knows the repair messages."""
-        self.mender: Mender | None = getattr(storage, "mender", None)
-        self._salvages = self.mender.salvages if self.mender is not None else []
+        self.repairer: Repairer | None = getattr(storage, "repairer", None)
+        self._salvages = self.repairer.salvages if self.repairer is not None else []
         self.is_rebuilding = bool(self._salvages)
         """The log was split at the start, and still lacks entries that it had."""
         self.is_due = self.is_rebuilding
@@ -80,7 +80,7 @@ class CorruptionRepair:
         self._replace_from: Index = 0
         """The index of a corrupt snapshot that has not been replaced yet, or 0."""
         self._parts: tuple[SnapshotFetch, Holes, Rebuild] | None = None
-        if self.mender is None:
+        if self.repairer is None:
             return
 
         def may_ask(node: NodeId) -> bool:  # the cluster version can be lost with the hard state
@@ -90,13 +90,13 @@ class CorruptionRepair:
             return Inquiry(node_id, core, codec, cluster, self._now_ticks, may_ask)
 
         report: Callable[[RepairKind, str], None] = journal.report
-        fetch = SnapshotFetch(node_id, core, self.mender, snapshots, restorer)
-        holes = Holes(core, storage, self.mender, applier, snapshots, self._donor, new_inquiry, fetch, report)
+        fetch = SnapshotFetch(node_id, core, self.repairer, snapshots, restorer)
+        holes = Holes(core, storage, self.repairer, applier, snapshots, self._donor, new_inquiry, fetch, report)
         self._parts = (fetch, holes, Rebuild(node_id, core, self._salvages, self._donor, new_inquiry(), fetch, report))
         self._applier = applier
         entries.is_corrupt = self._is_corrupt
-        if self.mender.skipped_snapshot_index > snapshots.index:
-            self._replace_from = self.mender.skipped_snapshot_index
+        if self.repairer.skipped_snapshot_index > snapshots.index:
+            self._replace_from = self.repairer.skipped_snapshot_index
         self._is_state_missing = quarantine.restore_error is not None
         if self._is_state_missing:  # the checkpoint is useless without it
             snapshots.lose()
@@ -130,9 +130,9 @@ class CorruptionRepair:
     def _is_corrupt(self, index: Index) -> bool:
         """Whether corruption explains why reading the entry `index` has failed."""
         assert self._parts is not None
-        assert self.mender is not None
+        assert self.repairer is not None
         suspects = self._parts[1].suspects
-        if index not in suspects and self.mender.find_hole(index) is not None:
+        if index not in suspects and self.repairer.find_hole(index) is not None:
             self.found(SuspectEntries(index))
         return index in suspects
 
@@ -215,21 +215,21 @@ class CorruptionRepair:
 
     def _repair_files(self, fetch: SnapshotFetch) -> Iterator[Effect]:
         """Replace corrupt snapshots, and a corrupt hard state."""
-        snapshots, mender, report = self._snapshots, self.mender, self._journal.report
-        assert mender is not None
+        snapshots, repairer, report = self._snapshots, self.repairer, self._journal.report
+        assert repairer is not None
         while self._findings and not snapshots.is_writing:  # its compaction relies on the snapshots that are there
             match self._findings.pop():
                 case CorruptHardState(reason):
-                    yield Persist(Write(mend=RewriteHardState()))
+                    yield Persist(Write(repair=RewriteHardState()))
                     report(RepairKind.HARD_STATE_REPAIRED, f"{reason}. Wrote it again from memory. Check the disk.")
-                case CorruptSnapshot(meta, reason) if mender.has_snapshot(meta):
-                    yield Persist(Write(mend=SetAside(meta)))
+                case CorruptSnapshot(meta, reason) if repairer.has_snapshot(meta):
+                    yield Persist(Write(repair=SetAside(meta)))
                     report(RepairKind.SNAPSHOT_DAMAGED, f"{reason}. It is no longer used. Check the disk.")
                     if meta.index == snapshots.index:
                         snapshots.lose()
                         self._replace_from = meta.index
                     else:
-                        mender.prune_evidence()
+                        repairer.prune_evidence()
                 case _:
                     pass
         if not self._replace_from:
@@ -240,7 +240,7 @@ class CorruptionRepair:
                 text, self._is_state_missing = f"received the state at index {snapshots.index} from a peer.", False
             report(RepairKind.SNAPSHOT_REPLACED, text)
             self._replace_from = 0
-            mender.prune_evidence()
+            repairer.prune_evidence()
         elif self._quarantine.restore_error is not None:
             yield from fetch.want(self._replace_from, sorted(self._core.peers), self._now_ticks)
         elif self._applier.applied_index >= self._replace_from:

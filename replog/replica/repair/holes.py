@@ -29,9 +29,9 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.replica.snapshots.policy import Snapshots
 from replog.storage.corruption.lineage import Lineage
-from replog.storage.corruption.mender import Hole, Mender
+from replog.storage.corruption.repairer import Hole, Repairer
 from replog.storage.interface import Storage, Write
-from replog.storage.mend_steps import DropThrough, Patch
+from replog.storage.repair_steps import DropThrough, Patch
 from replog.storage.repairs import RepairKind, name_entries
 from replog.types import Index
 
@@ -43,7 +43,7 @@ class Holes:
         self,
         core: RaftCore,
         storage: Storage,
-        mender: Mender,
+        repairer: Repairer,
         applier: Applier,
         snapshots: Snapshots,
         donor: Donor,
@@ -59,7 +59,7 @@ class Holes:
         """Names the entries that this node needs and cannot get."""
         self._core = core
         self._storage = storage
-        self._mender = mender
+        self._repairer = repairer
         self._applier = applier
         self._snapshots = snapshots
         self._donor = donor
@@ -73,12 +73,12 @@ class Holes:
         """Advance the repair. The core must have no `Ready`."""
         self.has_progressed, self.problem = False, ""
         suspect = min(self.suspects)
-        hole = self._mender.find_hole(suspect)
+        hole = self._repairer.find_hole(suspect)
         if hole is None:
             self.suspects.discard(suspect)
             self._open, self.has_progressed = None, True
         elif hole.last < hole.first:
-            yield Persist(Write(mend=Patch(suspect)))
+            yield Persist(Write(repair=Patch(suspect)))
             self._repaired(f"{hole.window.path}: restored the segment's header and size. Check the disk.")
         else:
             yield from self._repair(suspect, hole, replies, now_ticks)
@@ -95,7 +95,7 @@ class Holes:
         offers += [(reply.source, inquiry.accept(reply, hole.first, lineage)) for reply in replies]
         for source, frames in offers:
             if frames is not None:
-                yield Persist(Write(mend=Patch(suspect, frames)))
+                yield Persist(Write(repair=Patch(suspect, frames)))
                 named = name_entries(hole.first, min(hole.last, frames.last_index))
                 self._repaired(f"repaired {named} of the log with the copy of {source}.")
                 return
@@ -118,7 +118,7 @@ class Holes:
         if meta is None or meta.index < hole.last or snapshots.is_lost:
             yield from snapshots.take_soon()
             return
-        yield Persist(Write(mend=DropThrough(suspect, meta.index)))
+        yield Persist(Write(repair=DropThrough(suspect, meta.index)))
         self._core.compacted(self._storage.first_index, meta)
         named = name_entries(hole.first, hole.last)
         self._repaired(f"compacted the log through corrupt {named}; the snapshot at index {meta.index} replaces that.")

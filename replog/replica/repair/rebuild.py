@@ -32,7 +32,7 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.interface import Write
-from replog.storage.mend_steps import RemoveSalvage
+from replog.storage.repair_steps import RemoveSalvage
 from replog.storage.repairs import RepairKind, name_entries
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
 
@@ -117,7 +117,7 @@ class Rebuild:
     def _remove_superseded(self) -> Iterator[Effect]:
         for salvage in tuple(self._salvages):
             if self._core.last_entry >= self._bounded(salvage.plan.possible):
-                yield Persist(Write(mend=RemoveSalvage(salvage.number)))
+                yield Persist(Write(repair=RemoveSalvage(salvage.number)))
         if not self._salvages and (self._is_corrupt or self._sources):
             sources = [
                 f"{count} {'entry' if count == 1 else 'entries'} from {'this disk' if node == self._node_id else node}"

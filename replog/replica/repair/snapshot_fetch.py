@@ -13,9 +13,9 @@ from replog.replica.effects import Effect, Persist, Send
 from replog.replica.messages import SnapshotRequest
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
-from replog.storage.corruption.mender import Mender
+from replog.storage.corruption.repairer import Repairer
 from replog.storage.interface import Write
-from replog.storage.mend_steps import PublishReceived
+from replog.storage.repair_steps import PublishReceived
 from replog.types import EntryId, Index, NodeId, SnapshotMeta
 
 _ASK_TICKS: Final = 25
@@ -28,7 +28,7 @@ class SnapshotFetch:
     """Call `want` on every tick for as long as a snapshot is needed."""
 
     def __init__(
-        self, node_id: NodeId, core: RaftCore, mender: Mender, snapshots: Snapshots, restorer: Restorer
+        self, node_id: NodeId, core: RaftCore, repairer: Repairer, snapshots: Snapshots, restorer: Restorer
     ) -> None:
         self.index: Index = 0
         """The lowest index of a useful snapshot, or 0 if none is wanted."""
@@ -36,7 +36,7 @@ class SnapshotFetch:
         """A snapshot that `adopt` has yet to use."""
         self._node_id = node_id
         self._core = core
-        self._mender = mender
+        self._repairer = repairer
         self._snapshots = snapshots
         self._restorer = restorer
         self._asked_tick = -_ASK_TICKS
@@ -64,7 +64,7 @@ class SnapshotFetch:
         core, meta, self.arrived = self._core, self.arrived, None
         if (
             meta is None
-            or not self._mender.has_received(meta)
+            or not self._repairer.has_received(meta)
             or meta.index < self._snapshots.index
             or meta.term > core.term
         ):
@@ -74,6 +74,6 @@ class SnapshotFetch:
                 self.arrived = meta
             core.adopt_snapshot(meta)
         elif meta.index + 1 >= core.first_index:
-            yield Persist(Write(mend=PublishReceived(meta)))
+            yield Persist(Write(repair=PublishReceived(meta)))
             yield from self._restorer.installed(meta)
             core.compacted(core.first_index, meta)

@@ -2,6 +2,6 @@
 
 - `blocks` finds the intact entries in a corrupt segment, and `lineage` says which log they are of.
 - At the start, `survey` decides how much of the log can be used, and `salvage` keeps the rest.
-- While the node runs, `scrub` looks for corruption, and `mender` patches it in place.
+- While the node runs, `scrub` looks for corruption, and `repairer` patches it in place.
 - `evidence` keeps the corrupt bytes.
 """

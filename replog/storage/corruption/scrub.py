@@ -1,7 +1,7 @@
 """Rereads a data directory from the disk, and verifies its checksums.
 
 It runs in a thread, beside the node's writes. So what it finds in the log is only a suspicion,
-which `Mender.find_hole` confirms.
+which `Repairer.find_hole` confirms.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from replog.storage.snapshots.files import is_medium_error, read_header
 from replog.storage.snapshots.format import snapshot_name
 from replog.storage.snapshots.store import SnapshotStore
 from replog.types import Index, SnapshotMeta
-from replog.wal.mending import LogMender, Window
+from replog.wal.patching import LogPatcher, Window
 
 STEP_BYTES: Final = 256 * 1024
 
@@ -60,7 +60,7 @@ def scrub_hard_state(fs: FileSystem, directory: str) -> Iterator[Step]:
         yield CorruptHardState(_reason(path, error))
 
 
-def scrub_log(fs: FileSystem, log: LogMender) -> Iterator[Step]:
+def scrub_log(fs: FileSystem, log: LogPatcher) -> Iterator[Step]:
     index, last, path = log.first_sequence, log.next_sequence - 1, ""
     while index <= last and (window := log.window(max(index, log.first_sequence), STEP_BYTES)) is not None:
         try:

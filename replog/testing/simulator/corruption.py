@@ -204,8 +204,8 @@ class Corruption:
             for name in lacking
             if replicas[name].storage.recovered.maybe_promised
             or (
-                (mender := replicas[name].corruption.mender)
-                and any(s.plan.possible > s.plan.certain for s in mender.salvages)
+                (repairer := replicas[name].corruption.repairer)
+                and any(s.plan.possible > s.plan.certain for s in repairer.salvages)
             )
         }
         return bool(lacking & self._unsure) and 2 * len(lacking & self._unsure | torn) >= len(replicas)

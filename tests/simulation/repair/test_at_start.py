@@ -265,7 +265,7 @@ def test_a_power_cut_at_every_step_of_the_split_loses_no_entry(corrupt):
         storage = open_virtual_storage(disk, config)
 
         assert storage.recovered.salvaged_upto == max(entries).index
-        assert len(storage.mender.salvages) == 1
+        assert len(storage.repairer.salvages) == 1
         assert readable(disk) == entries
     assert fuse > 15
 

@@ -1,7 +1,7 @@
-"""`Mender`: finds and repairs corruption in an open data directory.
+"""`Repairer`: finds and repairs corruption in an open data directory.
 
-The replica reads through it directly. It makes changes with a `Mend` in a `Write`, so that they
-are ordered with its other writes.
+The replica reads through it directly. It makes changes with a `RepairStep` in a `Write`, so that
+they are ordered with its other writes.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from replog.storage.corruption.salvage import Salvage
 from replog.storage.corruption.scrub import Step
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import HardStateFile
-from replog.storage.mend_steps import (
+from replog.storage.repair_steps import (
     DropThrough,
-    Mend,
     Patch,
     PublishReceived,
     RemoveSalvage,
+    RepairStep,
     RewriteHardState,
     SetAside,
 )
@@ -34,7 +34,7 @@ from replog.storage.snapshots.store import SnapshotStore
 from replog.types import EntryFrames, Index, SnapshotMeta
 from replog.wal import Log
 from replog.wal.format.header import HEADER_BYTES
-from replog.wal.mending import LogMender, Window
+from replog.wal.patching import LogPatcher, Window
 
 
 class Hole(NamedTuple):
@@ -50,7 +50,7 @@ class Hole(NamedTuple):
     window: Window
 
 
-class Mender:
+class Repairer:
     """Only `scrub` and `check_snapshot` may run concurrently with the storage's other calls."""
 
     def __init__(
@@ -75,9 +75,9 @@ class Mender:
         self._evidence = evidence
 
     @property
-    def _log(self) -> LogMender:
+    def _log(self) -> LogPatcher:
         """The storage reopens its log after a full disk."""
-        return LogMender(self._fs, self._open_log())
+        return LogPatcher(self._fs, self._open_log())
 
     # -- reading --
 
@@ -146,7 +146,7 @@ class Mender:
 
     # -- writing --
 
-    def carry_out(self, step: Mend) -> None:
+    def carry_out(self, step: RepairStep) -> None:
         """Durable on return. Raises `DiskFull`, `StorageFailed` or `WalError`."""
         try:
             match step:

@@ -1,4 +1,4 @@
-"""The changes that repair an open data directory, as values for `Write.mend`."""
+"""The changes that repair an open data directory, as values for `Write.repair`."""
 
 from __future__ import annotations
 
@@ -43,4 +43,4 @@ class RewriteHardState(Struct, frozen=True):
     """Write the hard state again, from memory."""
 
 
-Mend = Patch | DropThrough | RemoveSalvage | SetAside | PublishReceived | RewriteHardState
+RepairStep = Patch | DropThrough | RemoveSalvage | SetAside | PublishReceived | RewriteHardState

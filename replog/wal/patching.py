@@ -36,7 +36,7 @@ class Window(NamedTuple):
         return not is_padded and file.pread(HEADER_BYTES, 0) == encode_header(self.header)
 
 
-class LogMender:
+class LogPatcher:
     """Only `window` may be called concurrently with the log's writer. Errors are `OSError`."""
 
     def __init__(self, fs: FileSystem, log: Log) -> None:
