@@ -67,12 +67,18 @@ def all_answer(sample: Sample) -> bool:
     return all(row["answers"] and row["staleness_seconds"] is not None for row in sample["report"]["nodes"])
 
 
+def all_caught_up(sample: Sample) -> bool:
+    return all(row["lag"] == 0 for row in sample["report"]["nodes"])
+
+
 async def test_a_followers_page_knows_how_far_all_are_and_who_leads_after_a_leaders_end() -> None:
     async with nodes(3) as cluster:
         leader, follower = await cluster.leader(), cluster.followers()[0]
         await leader.propose(b"one")
         async with opened(follower) as page:
-            well = await page.until(lambda sample: all_answer(sample) and not sample["report"]["notes"])
+            well = await page.until(
+                lambda sample: all_answer(sample) and all_caught_up(sample) and not sample["report"]["notes"]
+            )
             await leader.propose(b"x" * 10_000)
             await page.until(lambda sample: (sample["bytes_per_second"] or 0) > 10_000)
             old = leader.config.node_id
@@ -85,9 +91,7 @@ async def test_a_followers_page_knows_how_far_all_are_and_who_leads_after_a_lead
                 )
             )
 
-    rows = well["report"]["nodes"]
     assert (well["node"], well["report"]["leader"]) == (follower.config.node_id, old)
-    assert all(row["lag"] == 0 for row in rows)
     [gone] = [row for row in after["report"]["nodes"] if not row["answers"]]
     assert gone["node"] == old
     assert f"{old} at {leader.bound_address}: no answer for 0 s: Connection refused" in after["report"]["notes"]
