@@ -62,9 +62,14 @@ class Server:
             self.kill_postgres()
 
     def status(self) -> dict[str, Any]:
-        """What Patroni says; empty: it does not answer."""
+        return self.request("GET", "/patroni")
+
+    def request(self, method: str, path: str, body: object = None) -> dict[str, Any]:
+        """Call Patroni's REST API. The result is empty if the call fails."""
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(f"http://127.0.0.1:{self.page_port}{path}", data, method=method)
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.page_port}/patroni", timeout=2) as answer:
+            with urllib.request.urlopen(request, timeout=2) as answer:
                 found: dict[str, Any] = json.load(answer)
         except OSError:
             return {}

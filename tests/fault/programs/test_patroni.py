@@ -7,12 +7,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from replog.server.local import LocalCluster
 from tests.fault.programs import postgres
 from tests.fault.programs.postgres import Inserting, Server
+from tests.integration.restore.clusters import replog, restore_all
 
 MakeCluster = Callable[..., LocalCluster]
 pytestmark = [
@@ -109,3 +111,39 @@ def kill_everybody_once(cluster: LocalCluster) -> None:
 
     assert not lost
     assert len(inserting.acknowledged) > 1500
+
+
+async def test_running_servers_resynchronise_after_a_restore(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = make_cluster()
+    cluster.start_all()
+    await cluster.wait_leader()
+    await asyncio.to_thread(restore_under_patroni, cluster, tmp_path / "backup.rbk")
+    await cluster.disconnect()
+
+
+def restore_under_patroni(cluster: LocalCluster, backup: Path) -> None:
+    """Each Patroni serves `/config` from a cache that a watch keeps current."""
+    with postgres.servers(cluster.addresses, count=2) as made:
+
+        def until_all_see(note: str) -> None:
+            until(lambda: all(server.request("GET", "/config").get("note") == note for server in made), made)
+
+        def publish(note: str) -> None:
+            until(lambda: made[0].request("PATCH", "/config", {"note": note}).get("note") == note, made)
+            until_all_see(note)
+
+        for server in made:
+            server.start()
+        until(lambda: has_standby(made), made)
+        publish("in the backup")
+        done = replog("backup", "create", backup, "--endpoints", ",".join(cluster.addresses))
+        assert done.code == 0, done.err
+        publish("lost")
+
+        cluster.kill(*cluster.nodes)
+        restore_all(backup, [node.config_path for node in cluster.nodes.values()], "--force")
+        cluster.start_all()
+
+        until_all_see("in the backup")
+        publish("after the restore")
+        until(lambda: has_standby(made), made)
