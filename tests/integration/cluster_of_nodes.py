@@ -12,6 +12,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.node.driver.owner import Observer
 from replog.node.node import Node
 from replog.node.services.interfaces import MoreServices
+from replog.node.status import NodeStatus
 from replog.server.local_files import free_ports
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage
@@ -76,15 +77,20 @@ class NodeCluster:
         return node
 
     async def leader(self, *, other_than: str | None = None) -> Node:
-        """The node that leads, once all running nodes follow it."""
+        """The leader, once it has applied an entry of its term. Followers may still lag."""
         found: list[Node] = []
 
-        def agreed() -> bool:
+        def is_established() -> bool:
             found[:] = [node for name, node in self.nodes.items() if node.is_leader and name != other_than]
-            return len(found) == 1
+            return len(found) == 1 and _has_applied_its_term(found[0])
 
-        await until(agreed)
+        await until(is_established)
         return found[0]
+
+    async def settled(self) -> Node:
+        """The leader, once the running nodes have `settled`."""
+        await settled(*(node for node in self.nodes.values() if node._group.is_running))
+        return await self.leader()
 
     def followers(self) -> list[Node]:
         return [node for node in self.nodes.values() if not node.is_leader]
@@ -94,9 +100,39 @@ class NodeCluster:
         await asyncio.gather(*stops)
 
 
+def _has_applied_its_term(node: Node) -> bool:
+    replica = node._group.started().replica
+    return replica.core.term_at(replica.applied_index) == replica.core.term
+
+
+async def settled(*members: Node) -> None:
+    """Wait until `members` are connected, follow one of them, and have applied its whole log.
+
+    By then the leader has logged their incarnations and the cluster version, so an idle cluster's
+    log stays as it is.
+    """
+    await until(lambda: _are_settled([node.status() for node in members]))
+
+
+def _are_settled(statuses: Sequence[NodeStatus]) -> bool:
+    leader = max(statuses, key=lambda status: status.role == "leader")
+    matched = {leader.node_id: leader.last_index} | {peer.node: peer.match_index for peer in leader.peers}
+    are_all_running = len(statuses) == len(leader.membership.members)
+    version = min(status.cluster_version_max for status in statuses) if are_all_running else 0
+    return leader.role == "leader" and all(
+        (status.leader, status.term) == (leader.node_id, leader.term)
+        and status.applied_index == matched.get(status.node_id) == leader.last_index
+        and leader.membership.members[status.node_id].incarnation == status.incarnation
+        and status.cluster_version >= version
+        and status.staleness_seconds is not None
+        and not (status.bootstrap_pending or status.peer_errors.keys() & {other.node_id for other in statuses})
+        for status in statuses
+    )
+
+
 @asynccontextmanager
 async def nodes(size: int = 3, *, authority: Authority | None = None, **settings: Any) -> AsyncIterator[NodeCluster]:
-    """A running cluster with a leader; with `authority` it speaks TLS."""
+    """A running, settled cluster; with `authority` it speaks TLS."""
     made = NodeCluster(size, **settings)
     made.authority = authority
     async with running(made) as cluster:
@@ -105,11 +141,11 @@ async def nodes(size: int = 3, *, authority: Authority | None = None, **settings
 
 @asynccontextmanager
 async def running(cluster: NodeCluster) -> AsyncIterator[NodeCluster]:
-    """Start all its nodes, and wait for a leader."""
+    """Start all its nodes, and wait until they have settled."""
     try:
         for name in cluster.names:
             await cluster.start(name)
-        await cluster.leader()
+        await cluster.settled()
         yield cluster
     finally:
         await cluster.stop()

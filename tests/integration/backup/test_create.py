@@ -72,7 +72,6 @@ async def test_a_folder_gets_generated_names_and_a_file_is_never_overwritten(tmp
 async def test_a_backup_that_compaction_overtakes_starts_again_from_a_new_snapshot(create, tmp_path, monkeypatch):
     async with nodes(1, **COMPACTING) as cluster:
         node, writer = await cluster.leader(), Writer()
-        await node.read_barrier()  # a new leader may have applied nothing yet
         assert await node.take_snapshot()
         await writer.write(node, 100, b"x" * 100)
         read_log = exporter.Exporter._read_log
@@ -93,7 +92,6 @@ async def test_a_backup_that_compaction_overtakes_starts_again_from_a_new_snapsh
 async def test_an_entry_larger_than_a_reply_arrives_whole(create, tmp_path):
     async with nodes(1) as cluster:
         node, writer = await cluster.leader(), Writer()
-        await node.read_barrier()
         assert await node.take_snapshot()
         await writer.write(node, 1, b"x" * 5 * MIB)
         made = await create(node, tmp_path / "b.rbk")
@@ -106,7 +104,6 @@ async def test_an_entry_larger_than_a_reply_arrives_whole(create, tmp_path):
 async def test_an_interrupted_backup_leaves_no_file(create, event, tmp_path, monkeypatch):
     async with nodes(1) as cluster:
         node, visible = await cluster.leader(), []
-        await node.read_barrier()
         assert await node.take_snapshot()
         await Writer().write(node, 10)
         read_log = exporter.Exporter._read_log

@@ -28,7 +28,7 @@ from replog.node.node import Node
 from replog.storage.data_directory import DiskStorage
 from replog.storage.quorum_recovery import plan_lost_quorum_recovery
 from tests.fault.operations.operating import replog
-from tests.integration.cluster_of_nodes import NodeCluster, until
+from tests.integration.cluster_of_nodes import NodeCluster, running, until
 
 pytestmark = pytest.mark.slow
 
@@ -66,14 +66,6 @@ class DiskCluster(NodeCluster):
         index = leader.status().applied_index
         await until(lambda: all(node.status().applied_index >= index for node in self.nodes.values()))
 
-    async def recorded(self) -> None:
-        await until(
-            lambda: all(
-                all(one.incarnation for one in node.status().membership.members.values())
-                for node in self.nodes.values()
-            )
-        )
-
     @property
     def endpoints(self) -> str:
         return ",".join(self.cluster.initial_members.values())
@@ -82,15 +74,9 @@ class DiskCluster(NodeCluster):
 @asynccontextmanager
 async def cluster_in(root: Path) -> AsyncIterator[DiskCluster]:
     cluster = DiskCluster(root)
-    try:
-        for name in cluster.names:
-            await cluster.start(name)
-        await cluster.leader()
-        await cluster.recorded()
+    async with running(cluster):
         await cluster.write()
         yield cluster
-    finally:
-        await cluster.stop()
 
 
 def segments(data: Path) -> list[Path]:

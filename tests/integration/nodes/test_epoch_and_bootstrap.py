@@ -17,8 +17,8 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
 from replog.testing.disks.memory_storage import MemoryStorage
 from replog.types import EntryKind, HardState, Member, Membership
-from tests.integration.cluster_of_nodes import NodeCluster, until
-from tests.integration.nodes.test_membership import all_recorded, machine, new_disk, three
+from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
+from tests.integration.nodes.test_membership import machine, new_disk
 
 EPOCH = 1
 
@@ -51,8 +51,8 @@ def recover(cluster: NodeCluster, name: str) -> None:
 
 
 async def test_a_wiped_majority_does_not_begin_anew_while_the_survivor_is_there() -> None:
-    async with three() as cluster:
-        leader = await all_recorded(cluster)
+    async with nodes() as cluster:
+        leader = await cluster.leader()
         await leader.propose(b"kept")
         await until(lambda: all(b"kept" in machine(node).commands for node in cluster.nodes.values()))
         for name in ("n1", "n2"):
@@ -109,8 +109,8 @@ async def test_all_initial_members_together_begin_without_waiting() -> None:
 
 
 async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_more() -> None:
-    async with three() as cluster:
-        leader = await all_recorded(cluster)
+    async with nodes() as cluster:
+        leader = await cluster.leader()
         await leader.propose(b"before")
         await until(lambda: all(b"before" in machine(node).commands for node in cluster.nodes.values()))
         await stop_all(cluster)
@@ -143,8 +143,7 @@ async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_mor
 
 async def test_old_members_are_fenced_by_a_survivor_that_has_forgotten_them(monkeypatch) -> None:
     monkeypatch.setattr("replog.raft.rules.reconfiguration.REMOVED_TIMEOUTS", 1)
-    async with three() as cluster:
-        await all_recorded(cluster)
+    async with nodes() as cluster:
         await stop_all(cluster)
         recover(cluster, "n3")
         survivor = await cluster.start("n3")
@@ -157,8 +156,7 @@ async def test_old_members_are_fenced_by_a_survivor_that_has_forgotten_them(monk
 
 
 async def test_a_directory_that_was_shut_out_comes_back_wiped_as_a_learner() -> None:
-    async with three() as cluster:
-        await all_recorded(cluster)
+    async with nodes() as cluster:
         await stop_all(cluster)
         recover(cluster, "n3")
         survivor = await cluster.start("n3")

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import count
-from typing import Any
 
 import pytest
 
@@ -70,14 +67,6 @@ async def wipe(cluster: NodeCluster, name: str, *, knows_the_others: bool) -> No
     return await cluster.start(name)
 
 
-async def all_recorded(cluster: NodeCluster) -> Node:
-    """The leader, once every member's directory stands in the membership."""
-    leader = await cluster.leader()
-    await until(lambda: all(member.incarnation for member in leader.status().membership.members.values()))
-    await until(lambda: leader.status().membership_index <= leader.status().committed_index)
-    return leader
-
-
 async def at_leader(cluster: NodeCluster, call: str, *arguments: str) -> None:
     """Make the call wherever the leader is, as an operator's tool does."""
     for _ in range(20):
@@ -89,15 +78,8 @@ async def at_leader(cluster: NodeCluster, call: str, *arguments: str) -> None:
     raise AssertionError(f"{call} found no leader in 20 attempts")
 
 
-@asynccontextmanager
-async def three(**settings: Any) -> AsyncIterator[NodeCluster]:
-    async with nodes(3, **settings) as cluster:
-        await all_recorded(cluster)
-        yield cluster
-
-
 async def test_a_new_node_gets_the_log_and_becomes_a_voter_by_itself() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         for number in range(50):
             await leader.propose(b"%d" % number)
@@ -115,7 +97,7 @@ async def test_a_new_node_gets_the_log_and_becomes_a_voter_by_itself() -> None:
 
 @pytest.mark.parametrize("how", ["for good", "no promotion configured"])
 async def test_a_read_replica_stays_a_learner(how: str) -> None:
-    async with three(auto_promote=how == "for good") as cluster:
+    async with nodes(auto_promote=how == "for good") as cluster:
         leader = await cluster.leader()
         new = await join(cluster, "n4")
 
@@ -134,7 +116,7 @@ async def test_a_read_replica_stays_a_learner(how: str) -> None:
 
 
 async def test_a_demoted_voter_is_not_promoted_behind_its_operators_back() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         name = cluster.followers()[0].config.node_id
 
@@ -146,7 +128,7 @@ async def test_a_demoted_voter_is_not_promoted_behind_its_operators_back() -> No
 
 
 async def test_a_removed_node_learns_of_it_and_serves_no_more() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         gone = cluster.followers()[0]
         name = gone.config.node_id
@@ -167,7 +149,7 @@ async def test_a_removed_node_learns_of_it_and_serves_no_more() -> None:
 
 
 async def test_a_removed_node_still_knows_after_a_restart_and_serves_again_when_it_is_added_again() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         name = cluster.followers()[0].config.node_id
         await leader.change_membership([RemoveNode(node=name)], timeout=10)
@@ -184,7 +166,7 @@ async def test_a_removed_node_still_knows_after_a_restart_and_serves_again_when_
 
 
 async def test_a_leader_that_is_removed_hands_over() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         name = leader.config.node_id
         elections = sum(node._observations.elections_started for node in cluster.followers())
@@ -202,7 +184,7 @@ async def test_a_leader_that_is_removed_hands_over() -> None:
 
 
 async def test_a_learner_that_has_not_caught_up_is_promoted_when_it_has_or_by_force() -> None:
-    async with three(auto_promote=False) as cluster:
+    async with nodes(auto_promote=False) as cluster:
         leader = await cluster.leader()
         await leader.propose_many([b"%d" % number for number in range(2000)])
         absent = f"127.0.0.1:{free_ports(1)[0]}"
@@ -225,8 +207,8 @@ async def test_another_directory_than_the_one_that_was_removed_is_not_told_of_it
     """It would get the log up to its removal, and say that it was removed, where it is only to be
     added.
     """
-    async with three() as cluster:
-        leader = await all_recorded(cluster)
+    async with nodes() as cluster:
+        leader = await cluster.leader()
         name = cluster.followers()[0].config.node_id
         await cluster.nodes.pop(name).stop()
         await leader.change_membership([RemoveNode(node=name)], timeout=10)
@@ -245,7 +227,6 @@ async def test_another_directory_than_the_one_that_was_removed_is_not_told_of_it
 async def test_a_change_waits_for_the_one_that_is_under_way() -> None:
     async with nodes(3) as cluster:
         leader = await cluster.leader()
-        # Right after the start the leader records the members' directories: no waiting for it here.
         changes = [
             leader.change_membership([UpdateMember(node="n1", address=f"127.0.0.1:{cluster.ports[0]}")], timeout=10)
             for _ in range(5)
@@ -257,7 +238,7 @@ async def test_a_change_waits_for_the_one_that_is_under_way() -> None:
 
 
 async def test_what_is_refused_for_good_is_refused_at_once() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         name = cluster.followers()[0].config.node_id
         began = asyncio.get_running_loop().time()
@@ -273,7 +254,7 @@ async def test_what_is_refused_for_good_is_refused_at_once() -> None:
 
 
 async def test_a_change_that_would_lose_the_quorum_of_healthy_nodes_is_refused_unless_forced() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         first, second = (node.config.node_id for node in cluster.followers())
         await cluster.nodes[first].stop()
@@ -288,7 +269,7 @@ async def test_a_change_that_would_lose_the_quorum_of_healthy_nodes_is_refused_u
 
 
 async def test_an_address_may_change_only_if_a_majority_stays_in_reach() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         first, second = (node.config.node_id for node in cluster.followers())
         await leader.change_membership([UpdateMember(node=first, address="127.0.0.1:1")], timeout=5)
@@ -305,7 +286,7 @@ async def test_an_address_may_change_only_if_a_majority_stays_in_reach() -> None
 
 async def test_a_leader_hands_over_before_its_address_changes() -> None:
     """The others would answer it where it does not listen yet."""
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         change = [UpdateMember(node=leader.config.node_id, address="127.0.0.1:1")]
 
@@ -320,7 +301,7 @@ async def test_a_leader_hands_over_before_its_address_changes() -> None:
 
 
 async def test_a_pending_refusal_is_told_as_such_when_it_does_not_pass() -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         for follower in cluster.followers():
             await follower.stop()
@@ -336,7 +317,7 @@ async def test_a_pending_refusal_is_told_as_such_when_it_does_not_pass() -> None
 
 
 async def test_a_new_node_gets_its_snapshot_from_the_leader() -> None:
-    async with three(**FEW) as cluster:
+    async with nodes(**FEW) as cluster:
         leader = await cluster.leader()
         for number in range(300):
             await leader.propose(b"%d" % number)

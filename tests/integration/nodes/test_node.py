@@ -130,9 +130,6 @@ async def test_an_oversized_command_is_refused_before_it_is_queued() -> None:
 async def test_a_batch_that_would_fill_the_memory_is_refused_and_smaller_ones_go_on() -> None:
     async with nodes(1, uncommitted_bytes_max=10_000) as cluster:
         node = await cluster.leader()
-        # The batch fits only once the new leader's own entries are committed.
-        await until(lambda: node.status().membership.members["n1"].incarnation)
-        await node.propose(b"first")
 
         with pytest.raises(ProposalTooLarge, match="uncommitted_bytes_max"):
             await node.propose_many([bytes(100)] * 101, timeout=5)

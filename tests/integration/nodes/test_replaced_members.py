@@ -10,22 +10,20 @@ from replog.errors import (
     Unavailable,
 )
 from replog.raft.rules.membership import AddLearner, RemoveNode
-from tests.integration.cluster_of_nodes import until
+from tests.integration.cluster_of_nodes import nodes, until
 from tests.integration.nodes.test_membership import (
     address_of,
-    all_recorded,
     at_leader,
     join,
     machine,
     new_disk,
-    three,
     wipe,
 )
 
 
 @pytest.mark.parametrize("who", ["a follower", "the leader"])
 async def test_a_member_is_replaced_in_one_call(who: str) -> None:
-    async with three() as cluster:
+    async with nodes() as cluster:
         leader = await cluster.leader()
         old = (leader if who == "the leader" else cluster.followers()[0]).config.node_id
         for number in range(30):
@@ -43,7 +41,7 @@ async def test_a_member_is_replaced_in_one_call(who: str) -> None:
 
 
 async def test_a_replacement_that_is_interrupted_at_any_point_goes_on_when_it_is_called_again() -> None:
-    async with three(auto_promote=False) as cluster:
+    async with nodes(auto_promote=False) as cluster:
         leader = await cluster.leader()
         old = cluster.followers()[0].config.node_id
         await leader.propose(b"x")
@@ -68,7 +66,7 @@ async def test_a_replacement_that_is_interrupted_at_any_point_goes_on_when_it_is
 
 @pytest.mark.parametrize("knows_the_others", [True, False], ids=["with initial members", "joining"])
 async def test_a_wiped_voter_is_refused_by_its_incarnation_and_taken_back_as_a_learner(knows_the_others: bool) -> None:
-    async with three(auto_readmit=False) as cluster:
+    async with nodes(auto_readmit=False) as cluster:
         leader = await cluster.leader()
         for number in range(40):
             await leader.propose(b"%d" % number)
@@ -99,8 +97,8 @@ async def test_a_readmission_waits_for_the_node_itself_and_does_not_take_its_las
     """Answered at once, while the leader knew only the handshake of the run before, it let an
     operator wipe the next node: two wiped nodes made a new cluster.
     """
-    async with three(auto_readmit=False) as cluster:
-        leader = await all_recorded(cluster)
+    async with nodes(auto_readmit=False) as cluster:
+        leader = await cluster.leader()
         name = cluster.followers()[0].config.node_id
         await cluster.nodes.pop(name).stop()
 
@@ -117,7 +115,7 @@ async def test_a_readmission_waits_for_the_node_itself_and_does_not_take_its_las
 
 
 async def test_a_wiped_voter_may_also_be_removed_and_added_under_its_name() -> None:
-    async with three(auto_readmit=False) as cluster:
+    async with nodes(auto_readmit=False) as cluster:
         leader = await cluster.leader()
         name = cluster.followers()[0].config.node_id
         wiped = await wipe(cluster, name, knows_the_others=False)

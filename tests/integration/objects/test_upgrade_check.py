@@ -12,7 +12,7 @@ from replog.errors import ConfigError, IncompatibleSchema
 from replog.testing import check_upgrade
 from tests import ROOT
 from tests.data.compat import generate
-from tests.integration.cluster_of_nodes import free_ports
+from tests.integration.cluster_of_nodes import free_ports, settled
 from tests.unit.objects.releases import Sale, Store, release_1, release_2
 
 MODULE = "tests.unit.objects.releases"
@@ -24,6 +24,7 @@ async def node(tmp_path):
     cluster = replog.ClusterConfig(initial_members={"n1": address})
     config = replog.NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address, preallocate=False)
     async with replog.Node(cluster, config, release_1()) as node:
+        await settled(node)
         await node.call(Store().put, "free", 0.0)
         await node.take_snapshot()
         await node.call(Store().sell, Sale("tea"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import io
 from contextlib import asynccontextmanager
@@ -12,6 +11,7 @@ from replog.cli import main
 from replog.server.config_file import load, render
 from replog.server.local_files import free_ports
 from replog.server.process import make_node
+from tests.integration.cluster_of_nodes import settled, until
 from tests.integration.etcd.stores import Store
 
 _TIMING = {"tick_ms": 10, "heartbeat_ticks": 3, "election_timeout_ticks_min": 25, "election_timeout_ticks_max": 50}
@@ -59,9 +59,8 @@ async def running(configs):
     async with contextlib.AsyncExitStack() as stack:
         for node in nodes:
             await stack.enter_async_context(node)
-        async with asyncio.timeout(60):
-            while any(node.not_ready_reason() for node in nodes):
-                await asyncio.sleep(0.01)
+        await settled(*nodes)
+        await until(lambda: not any(node.not_ready_reason() for node in nodes))
         async with Store(nodes[0].bound_address) as store:
             yield nodes, store
 
