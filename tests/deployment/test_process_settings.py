@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import re
 import signal
 import sys
 import threading
@@ -50,7 +51,8 @@ async def test_sighup_applies_what_it_can_names_the_rest_and_ignores_a_broken_fi
 
     news = await reload(cluster, "n1", edited + '[etcd]\nquota_bytes = "1 KiB"\n', "restart")
 
-    assert [(each["level"], each["message"]) for each in map(json.loads, news.splitlines())][-2:] == [
+    records = map(json.loads, news[news.index('{"time"') :].splitlines())  # text lines may precede the reload
+    assert [(each["level"], each["message"]) for each in records if re.search("reload|restart", each["message"])] == [
         ("info", "reloaded the configuration: process.log_format = json, etcd.quota_bytes = 1024"),
         ("warning", "these changes need a restart: cluster.tick_ms"),
     ]
@@ -58,7 +60,7 @@ async def test_sighup_applies_what_it_can_names_the_rest_and_ignores_a_broken_fi
 
     for broken in ("[etcd]\nquota_bytes = 5\noperations_max = 0\n", "[etcd\n"):
         news = await reload(cluster, "n1", original + broken, "nothing was changed")
-        assert json.loads(news.splitlines()[-1])["level"] == "error"
+        assert [json.loads(line)["level"] for line in news.splitlines() if "nothing was changed" in line] == ["error"]
         assert "replog_kv_quota_bytes 1024.0" in fetch(local, "/metrics")
 
     assert "restart" not in await reload(cluster, "n1", original, "INFO n1: reloaded")

@@ -15,6 +15,7 @@ from tests.unit.replica.harness import Register
 
 COMPACTING = {"segment_bytes_max": 4 * KIB, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
 """A snapshot discards the log before it."""
+NEVER = {"backup_interval_seconds": 3600}
 
 
 def commands_at(location, **point):
@@ -49,7 +50,16 @@ async def shipped(node):
     """Wait until the store has all that the leader `node` has applied."""
     await node.read_barrier()
     index = node.applied_index
-    await until(lambda: node.status().backup.index >= index)
+
+    def is_uploaded():
+        if node.status().backup.index >= index:
+            return True
+        # A new leader's only round may have begun before it applied the entries of its own term.
+        if node.config.backup_interval_seconds == NEVER["backup_interval_seconds"] and node._shipper._tenure:
+            node._shipper._tenure._is_due.set()
+        return False
+
+    await until(is_uploaded)
 
 
 def notes_of(cluster):

@@ -17,6 +17,7 @@ from replog.node.backup import shipper
 from replog.node.node import Node
 from tests.integration.backup.support import (
     COMPACTING,
+    NEVER,
     Writer,
     a_moment,
     commands_at,
@@ -29,7 +30,12 @@ from tests.integration.cluster_of_nodes import NodeCluster, metric, nodes, runni
 from tests.unit.replica.harness import Register
 
 OFTEN = {"backup_interval_seconds": 0.02}
-NEVER = {"backup_interval_seconds": 3600}
+
+
+@pytest.fixture(autouse=True)
+def patient_shutdown(monkeypatch):
+    """The last upload syncs real files, which can take seconds on a busy machine."""
+    monkeypatch.setattr(shipper, "_FLUSH_SECONDS", 20)
 
 
 @pytest.fixture
@@ -143,13 +149,13 @@ async def test_a_leader_change_does_not_reset_the_age_of_a_failing_backup(failin
             if failing_call == "children":
                 await until(lambda: all(metric(node, "replog_backup_failing") for node in cluster.nodes.values()))
                 assert sum("backup check failed: the store is down" in note for note in notes_of(cluster)) == 2
-            failing_since = time.monotonic()
+            failing_since = asyncio.get_running_loop().time()
             await asyncio.sleep(0.5)
             await leader.transfer_leadership()
             leader = await cluster.leader(other_than=leader.config.node_id)
             await until(lambda: "upload failed" in leader.status().backup.error)
 
-            elapsed = time.monotonic() - failing_since
+            elapsed = asyncio.get_running_loop().time() - failing_since
             assert metric(leader, "replog_backup_age_seconds") > elapsed - 0.4
         await shipped(leader)
         await until(lambda: notes_of(cluster) == ())

@@ -244,13 +244,13 @@ async def test_where_no_node_answers_at_all_callers_are_told_by_their_deadline(
     serve: Callable[..., Awaitable[None]],
 ) -> None:
     async with listening(serve) as address, ReplogClient([address]) as client:
-        began = time.monotonic()
+        began = asyncio.get_running_loop().time()
         outcomes = await asyncio.gather(
             client.propose(b"x", timeout=0.3), client.query(b"x", timeout=0.3), return_exceptions=True
         )
 
         assert all(isinstance(outcome, ReplogError) for outcome in outcomes), outcomes
-        assert time.monotonic() - began < 2
+        assert asyncio.get_running_loop().time() - began < 2
 
 
 @pytest.mark.parametrize("words", [b"\x00", b"\xff" * 40])

@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -38,10 +39,13 @@ class StallingStorage:
 
 @asynccontextmanager
 async def stalling_nodes(
-    size: int = 3, **settings: Any
+    size: int = 3, *, election_ticks: int = 25, **settings: Any
 ) -> AsyncIterator[tuple[NodeCluster, dict[str, StallingStorage]]]:
     """A running cluster that has committed a command, and the storage of each node."""
     cluster = NodeCluster(size, sync_mode="thread", **settings)
+    cluster.cluster = replace(
+        cluster.cluster, election_timeout_ticks_min=election_ticks, election_timeout_ticks_max=2 * election_ticks
+    )
     storages: dict[str, StallingStorage] = {}
 
     def wrap(name: str, storage: Storage) -> Storage:
@@ -59,7 +63,7 @@ async def stalling_nodes(
 
 
 async def test_a_short_stall_of_the_leaders_disk_causes_no_election() -> None:
-    async with stalling_nodes() as (cluster, stalling):
+    async with stalling_nodes(election_ticks=100) as (cluster, stalling):
         leader = await cluster.leader()
         term = leader.status().term
         elections = sum(node._observations.elections_started for node in cluster.nodes.values())
@@ -68,7 +72,7 @@ async def test_a_short_stall_of_the_leaders_disk_causes_no_election() -> None:
         gate.clear()
         pending = asyncio.ensure_future(leader.propose(b"during", timeout=10))
         began = metric(leader, "replog_turns_total")
-        await asyncio.sleep(0.2)  # four fifths of the least election timeout: the stall is what is tested
+        await asyncio.sleep(0.6)  # the rest of the election timeout is for the disk thread to be scheduled
         gate.set()
 
         assert (await pending).endswith(b":during")

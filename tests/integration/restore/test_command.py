@@ -218,6 +218,7 @@ async def test_a_location_follows_a_cluster_to_its_restored_successor(tmp_path):
         await store.put(b"kept", b"")
         index = node.applied_index
         await store.put(b"undone", b"")
+        await shipped(node)
     first = plan_restore(backups, to_index=index)
     restore_all(backups, configs, "--force", "--to-index", index)
     async with running(configs) as ((node,), store):

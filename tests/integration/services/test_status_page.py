@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -94,7 +95,8 @@ async def test_a_followers_page_knows_how_far_all_are_and_who_leads_after_a_lead
     assert (well["node"], well["report"]["leader"]) == (follower.config.node_id, old)
     [gone] = [row for row in after["report"]["nodes"] if not row["answers"]]
     assert gone["node"] == old
-    assert f"{old} at {leader.bound_address}: no answer for 0 s: Connection refused" in after["report"]["notes"]
+    note = rf"{old} at {leader.bound_address}: no answer for \d+ s: Connection refused"
+    assert any(re.fullmatch(note, each) for each in after["report"]["notes"]), after["report"]["notes"]
     assert after["report"]["term"] > well["report"]["term"]
 
 

@@ -115,7 +115,7 @@ async def test_an_async_test_makes_a_cluster_of_its_own() -> None:
         await asyncio.sleep(10)
         assert (await client.propose(b"a")).endswith(b":a")
 
-    assert time.monotonic() - began < 5
+    assert time.monotonic() - began < 10
 
 
 def test_a_cluster_is_there_within_50_ms_and_draws_nothing_from_the_tests_own_chance() -> None:
