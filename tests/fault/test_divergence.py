@@ -14,6 +14,7 @@ from cluster.writers import Writers
 from replog.server.local import LocalCluster
 from replog.types import NodeId
 from tests.fault.conftest import FAST
+from tests.fault.operations.operating import status_of
 from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied_everywhere
 
 MakeCluster = Callable[..., LocalCluster]
@@ -47,8 +48,7 @@ async def test_a_process_that_dropped_a_command_is_found_out_and_heals_itself_un
         await wait_applied_everywhere(cluster)
 
         await assert_nothing_is_lost(cluster, writers.record)
-        statuses = await cluster.statuses()
-        assert [status["diverged_since"] for status in statuses.values() if status] == [None] * 3
+        assert [(await status_of(cluster, node_id))["diverged_since"] for node_id in cluster.nodes] == [None] * 3
         divergences = [
             await asyncio.to_thread(metric, cluster, node_id, "replog_state_divergences_total")
             for node_id in cluster.nodes

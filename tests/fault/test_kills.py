@@ -12,6 +12,7 @@ from cluster.writers import Record, Writers, judge, read_everything
 from replog.kv.client import KeyValueClient
 from replog.server.local import LocalCluster
 from replog.types import NodeId
+from tests.fault.operations.operating import settled, status_of
 
 MakeCluster = Callable[..., LocalCluster]
 pytestmark = [pytest.mark.fault, pytest.mark.slow]
@@ -19,10 +20,11 @@ pytestmark = [pytest.mark.fault, pytest.mark.slow]
 
 @asynccontextmanager
 async def running(cluster: LocalCluster) -> AsyncIterator[NodeId]:
-    """The cluster's leader, once there is one; at the end the nodes stop cleanly."""
+    """The cluster's leader, once it has settled; at the end the nodes stop cleanly."""
     cluster.start_all()
     try:
         await cluster.wait_serving()
+        await settled(cluster)
         yield await cluster.wait_leader()
         codes = await asyncio.to_thread(cluster.stop_all)
         assert not any(codes.values()), codes
@@ -113,8 +115,7 @@ async def test_a_leader_that_is_frozen_is_replaced_and_follows_when_it_thaws(mak
             await writers.wait_acknowledged(200)
 
         await assert_nothing_is_lost(cluster, writers.record)
-        status = (await cluster.statuses([leader]))[leader]
-        assert status is not None
+        status = await status_of(cluster, leader)
         assert status["failure"] is None
 
 
@@ -145,8 +146,7 @@ async def test_a_follower_that_was_away_for_many_entries_catches_up(make_cluster
         await cluster.wait_serving(away)
         await wait_applied_everywhere(cluster)
 
-        status = (await cluster.statuses([away]))[away]
-        assert status is not None
+        status = await status_of(cluster, away)
         assert (status["snapshot_index"] > 0) == (by == "a snapshot")
         held = await read_everything(cluster.client_of(away))
         assert len(held) == entries

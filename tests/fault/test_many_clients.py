@@ -19,6 +19,7 @@ from replog.config import CertificateFiles
 from replog.kv import commands
 from replog.kv.client import KeyValueClient
 from replog.server.local import LocalCluster
+from tests.fault.test_kills import wait_applied_everywhere
 
 CLIENTS = 1_000
 REQUEST = b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -79,6 +80,8 @@ async def test_a_thousand_clients_with_tls_come_back_at_once_and_nobody_is_elect
 
     async with ReplogClient(addresses, tls=files, timeout=60.0) as client:
         await client.propose(commands.encode_put(b"key", b"before"))
+        await wait_applied_everywhere(cluster)  # the first node knows the leader
+        await cluster.disconnect()
         before = await term_and_leader(addresses[0], files)
         for _ in range(2):
             await asyncio.gather(*(come_back(number) for number in range(CLIENTS)))

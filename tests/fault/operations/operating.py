@@ -124,23 +124,34 @@ def memory_bytes(cluster: LocalCluster, node_id: NodeId) -> int:
 async def until_status(
     cluster: LocalCluster, holds: Callable[[dict[str, Any]], bool], seconds: float = 90.0
 ) -> dict[NodeId, Any]:
-    """Wait until `holds` of the statuses of all nodes that are known (None: no answer); returns
+    """Wait until `holds` of the statuses of all nodes that are known (None: not running); returns
     them.
     """
     async with asyncio.timeout(seconds):
         while True:
             found = await cluster.statuses()
-            if holds(found):
+            if all(status or not cluster.is_running(node) for node, status in found.items()) and holds(found):
                 return found
             await asyncio.sleep(0.02)
 
 
-async def recorded(cluster: LocalCluster) -> None:
-    """Until every member's data directory stands in the membership that every node has."""
+async def status_of(cluster: LocalCluster, node_id: NodeId) -> Any:
+    """The status of a running node. On a busy machine, a single request may time out."""
+    async with asyncio.timeout(90):
+        while (status := (await cluster.statuses([node_id]))[node_id]) is None:
+            await asyncio.sleep(0.02)
+    return status
+
+
+async def settled(cluster: LocalCluster) -> None:
+    """Until every node has applied each member's incarnation and the newest cluster version."""
     await until_status(
         cluster,
         lambda found: all(
-            status and all(one["incarnation"] for one in status["membership"]["members"].values())
+            status
+            and all(one["incarnation"] for one in status["membership"]["members"].values())
+            and status["applied_index"] >= status["membership_index"]
+            and status["cluster_version"] == status["cluster_version_max"]
             for status in found.values()
         ),
     )

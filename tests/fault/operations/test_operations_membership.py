@@ -19,10 +19,10 @@ from tests.fault.operations.operating import (
     log_of,
     plant,
     ready,
-    recorded,
     replog,
     report,
     row,
+    status_of,
     until_status,
     voters_are,
     wipe,
@@ -136,7 +136,6 @@ async def test_a_read_replica_follows_and_is_not_promoted_until_it_is_asked_for(
 async def test_a_wiped_disk_is_recognised_and_the_node_comes_back_by_one_command(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(node={"auto_readmit": False})
     async with running(cluster) as leader:
-        await recorded(cluster)
         lost = others_than(cluster, leader)[0]
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(500)
@@ -191,7 +190,6 @@ async def test_a_removed_node_says_so_and_clients_go_elsewhere(make_cluster: Mak
 async def test_changes_that_would_lose_the_quorum_are_refused_with_what_is_missing(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     async with running(cluster) as leader:
-        await recorded(cluster)
         first, second = others_than(cluster, leader)
         cluster.kill(first)
         await until_status(
@@ -243,15 +241,13 @@ async def test_a_node_that_hears_a_follower_but_not_the_leader_disturbs_nobody(m
             plant(cluster, half, "--deaf-to", leader)
             cluster.start(half)
             await cluster.wait_serving(half)
-            before = (await cluster.statuses([leader]))[leader]
-            assert before is not None
+            before = await status_of(cluster, leader)
             await until_status(cluster, lambda found: bool(found[half] and found[half]["role"] == "pre-candidate"))
 
             await writers.wait_acknowledged(2000)
             await until_status(cluster, lambda found: log_of(cluster, half).count("pre-candidate") >= 3)
 
-            after = (await cluster.statuses([leader]))[leader]
-            assert after is not None
+            after = await status_of(cluster, leader)
             assert (after["role"], after["term"]) == ("leader", before["term"])
         cluster.kill(half)
         del cluster.command_prefixes[half]

@@ -13,7 +13,6 @@ from tests.fault.operations.operating import (
     endpoints,
     log_of,
     ready,
-    recorded,
     replog,
     report,
     until_status,
@@ -32,7 +31,6 @@ async def test_one_survivor_becomes_the_cluster_and_the_old_members_are_shut_out
 ) -> None:
     cluster = make_cluster()
     async with running(cluster):
-        await recorded(cluster)
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(500)
         await wait_applied_everywhere(cluster)
@@ -108,7 +106,6 @@ async def test_a_wiped_majority_does_not_found_a_new_cluster_beside_the_survivor
 ) -> None:
     cluster = make_cluster()
     async with running(cluster):
-        await recorded(cluster)
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(300)
         await wait_applied_everywhere(cluster)

@@ -15,7 +15,7 @@ from replog.kv.client import KeyValueClient
 from replog.server.local import LocalCluster
 from replog.types import NodeId
 from tests.fault.conftest import FAST, STEADY, MakeCluster
-from tests.fault.operations.operating import log_of, memory_bytes, until_status
+from tests.fault.operations.operating import log_of, memory_bytes, status_of, until_status
 from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied_everywhere
 
 pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
@@ -59,7 +59,7 @@ async def test_a_follower_that_stands_still_does_not_grow_the_leaders_memory_and
         await write(cluster, 160)
 
         grown = memory_bytes(cluster, leader) - before
-        behind = next(peer for peer in (await cluster.statuses([leader]))[leader]["peers"] if peer["node"] == slow)  # type: ignore[index]
+        behind = next(peer for peer in (await status_of(cluster, leader))["peers"] if peer["node"] == slow)
         cluster.resume(slow)
         await wait_applied_everywhere(cluster)
         assert grown < 48 * MIB, f"{grown / MIB:.0f} MiB"
@@ -75,8 +75,7 @@ async def test_a_leader_that_is_terminated_hands_over_first(make_cluster: MakeCl
     async with running(cluster) as leader:
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(300)
-            before = (await cluster.statuses([leader]))[leader]
-            assert before is not None
+            before = await status_of(cluster, leader)
             assert await asyncio.to_thread(cluster.stop, leader) == {leader: 0}  # by SIGTERM
             successor: NodeId = await cluster.wait_leader(
                 among=[node_id for node_id in cluster.nodes if node_id != leader]
@@ -84,8 +83,7 @@ async def test_a_leader_that_is_terminated_hands_over_first(make_cluster: MakeCl
             await writers.wait_acknowledged(300)
         told = log_of(cluster, leader)
         assert f"transfer to {successor} done" in told
-        after = (await cluster.statuses([successor]))[successor]
-        assert after is not None
+        after = await status_of(cluster, successor)
         assert after["term"] == before["term"] + 1, "one election, that the leader asked for"
         cluster.start(leader)
         await cluster.wait_serving(leader)

@@ -24,7 +24,7 @@ from tests.fault.operations.operating import (
     until_status,
     voters_are,
 )
-from tests.fault.test_kills import assert_nothing_is_lost, running
+from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied_everywhere
 
 pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow]
 
@@ -37,6 +37,7 @@ async def take_snapshots(cluster: LocalCluster) -> int:
     """Have every node take a snapshot of the same entries; returns the least index."""
     async with cluster.client() as client:
         await client.propose_many([b"%060d" % number for number in range(500)], timeout=30)
+    await wait_applied_everywhere(cluster)
     done = await replog("snapshot", "take", "-e", endpoints(cluster))
     assert done.out.count("snapshot of index") == len(cluster.nodes)
     found = await until_status(cluster, lambda found: all(status["first_index"] > 1 for status in found.values()))

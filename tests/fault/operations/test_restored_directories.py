@@ -18,7 +18,7 @@ from replog.errors import OperatorError
 from replog.server.local import LocalCluster
 from replog.types import NodeId
 from tests.fault.conftest import FAST, MakeCluster
-from tests.fault.operations.operating import endpoints, log_of, recorded, replog, until_status, voters_are
+from tests.fault.operations.operating import endpoints, log_of, replog, until_status, voters_are
 from tests.fault.test_kills import assert_nothing_is_lost, running, wait_applied_everywhere
 
 ELECTION_SECONDS_MAX = FAST["election_timeout_ticks_max"] * FAST["tick_ms"] / 1000
@@ -60,7 +60,6 @@ async def test_a_copy_of_a_running_nodes_files_is_known_even_where_nobody_has_se
 ) -> None:
     cluster = make_cluster(node={"auto_readmit": False})
     async with running(cluster):
-        await recorded(cluster)
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(100)
             await wait_applied_everywhere(cluster)
@@ -90,7 +89,6 @@ async def test_a_disk_that_was_set_back_is_known_by_its_runs_also_after_all_node
 ) -> None:
     cluster = make_cluster(node={"auto_readmit": False})
     async with running(cluster):
-        await recorded(cluster)
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(100)
             await asyncio.to_thread(cluster.stop, "n3")
@@ -125,12 +123,12 @@ async def test_a_disk_that_was_set_back_within_one_run_is_known_by_what_it_has_a
 ) -> None:
     cluster = make_cluster(node={"auto_readmit": False})
     async with running(cluster) as leader:
-        await recorded(cluster)
         restored = next(node_id for node_id in cluster.nodes if node_id != leader)
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(100)
             copy = back_up(cluster, restored)
             await writers.wait_acknowledged(200)
+            await wait_applied_everywhere(cluster)  # a majority need not include it
             cluster.kill(restored)
             await set_back(cluster, restored, copy, whole_disk=True)
             cluster.start(restored)
@@ -151,7 +149,6 @@ async def test_a_directory_that_was_moved_while_its_node_was_stopped_goes_on_whe
 ) -> None:
     cluster = make_cluster()
     async with running(cluster):
-        await recorded(cluster)
         async with Writers(cluster.client) as writers:
             await writers.wait_acknowledged(100)
         for node_id in cluster.nodes:
