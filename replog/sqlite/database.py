@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from functools import lru_cache, partial
 from typing import Any, Final
 
 from replog.errors import LocalFailure, StateCorrupt
+from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 
 RECORD_TABLE: Final = "_replog_checkpoint"
 Parameters = Sequence[Any] | Mapping[str, Any]
@@ -107,6 +108,13 @@ def _refused_keyword(sql: str) -> str:
     return next((reason for pattern, reason in _KEYWORDS if re.search(pattern, words, re.IGNORECASE)), "")
 
 
+@lru_cache(maxsize=256)
+def _table_change(sql: str) -> str:
+    """`CREATE` or `ALTER` if the statement does that to a table; otherwise empty."""
+    found = re.match(r"[\s;]*(CREATE|ALTER)\s+TABLE\b", _NOT_KEYWORDS.sub(" ", sql), re.IGNORECASE)
+    return found[1].upper() if found else ""
+
+
 def _has_keyword(sql: str, pattern: str) -> bool:
     return re.search(pattern, _NOT_KEYWORDS.sub(" ", sql), re.IGNORECASE) is not None
 
@@ -171,6 +179,9 @@ class Database:
         if reason:
             raise RefusedSQL(f"refused {reason}")
         self._sql, self._refusal = sql, ""
+        change = _table_change(sql) if self._mode == "command" else ""
+        if change == "ALTER":
+            self._internally(unguard_rowids)
         try:
             # A statement left active by a failed fetch would block savepoints, commits and DROP.
             with closing(self._connection.cursor()) as cursor:
@@ -182,10 +193,24 @@ class Database:
             self._failure = local_failure(error, self._path)
             if self._failure is not None:
                 raise self._failure from error
-            if self._refusal:
-                raise RefusedSQL(f"refused {self._refusal}") from None
+            if self._refusal or str(error) == TOO_LARGE:
+                raise RefusedSQL(f"refused {self._refusal or TOO_LARGE}") from None
             raise
+        finally:
+            if change and self._failure is None:
+                self._internally(guard_rowids)
         return rows
+
+    def _internally(self, work: Callable[[sqlite3.Connection], None]) -> None:
+        """Run statements that the authorizer would refuse the application."""
+        mode, self._mode = self._mode, ""
+        try:
+            work(self._connection)
+        except (sqlite3.Error, MemoryError) as error:
+            self._failure = local_failure(error, self._path)
+            raise self._failure or error from None
+        finally:
+            self._mode = mode
 
     def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
         reason = self._objection(action, (first or "").lower(), (second or "").lower(), database) if self._mode else ""
@@ -211,6 +236,11 @@ class Database:
         # `CREATE TRIGGER temp.name` shows its database only in the insert into the schema.
         if database == "temp" and (action in _CREATES or action == sqlite3.SQLITE_INSERT):
             return "a temporary table, view or trigger: it would not survive a restart"
+        # SQLite does these on behalf of ALTER TABLE and DROP TABLE.
+        sets_rowid = first == "sqlite_sequence" and action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE)
+        is_guard = action == sqlite3.SQLITE_DROP_TEMP_TRIGGER
+        if (sets_rowid or is_guard) and not _has_keyword(self._sql, r"^[\s;]*(?:ALTER|DROP)\s+TABLE\b"):
+            return f"a change of {first}: it keeps the rowids in range"
         if first in _PHYSICAL_TABLES or (action != sqlite3.SQLITE_READ and second in _PHYSICAL_TABLES):
             return f"the table {first if first in _PHYSICAL_TABLES else second}: it differs between nodes"
         return ""

@@ -18,6 +18,7 @@ from typing import BinaryIO, Final, TypeVar
 from replog.errors import LocalFailure, SnapshotDamaged, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.database import RECORD_TABLE, Database, local_failure
+from replog.sqlite.rowids import guard_rowids
 
 FILE_NAME: Final = "state.sqlite3"
 _T = TypeVar("_T")
@@ -87,6 +88,7 @@ class DatabaseFile:
         for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{_CACHE_KIB}"):
             self._run(f"PRAGMA {setting}")
         self._truncate_wal()
+        guard_rowids(connection)
         self._run("BEGIN IMMEDIATE")
         connection.set_progress_handler(self._is_cancelled, _PROGRESS_STEPS)
 

@@ -211,6 +211,51 @@ def test_a_slow_command_pauses_and_stays_out_of_a_checkpoint(machine, tmp_path):
     assert rows(machine) == "[(1,)]"
 
 
+LAST = 2**63 - 1
+
+
+@pytest.mark.parametrize("reopens", [False, True])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"INSERT INTO auto (id) VALUES ({LAST})",
+        f"INSERT INTO auto (id) VALUES ('{LAST - 1}'), (NULL), (NULL)",
+        f"INSERT OR IGNORE INTO auto VALUES ({LAST}, 'taken')",
+        f"INSERT INTO auto (x) VALUES ('taken') ON CONFLICT DO UPDATE SET id = {LAST}",
+        f"UPDATE auto SET oid = {LAST}",
+        f"UPDATE sqlite_sequence SET seq = {LAST}",
+        "DROP TRIGGER _replog_INSERT_auto",
+        f"INSERT INTO t (rowid) VALUES ({LAST})",
+        f"ALTER TABLE auto RENAME TO other; INSERT INTO other (id) VALUES ({LAST})",
+        f"ALTER TABLE auto RENAME TO other; CREATE TABLE auto (x); INSERT INTO auto (rowid) VALUES ({LAST})",
+        f"ALTER TABLE auto ADD COLUMN _rowid_; INSERT INTO auto (id) VALUES ({LAST})",
+        f'CREATE TABLE "a""b" (rowid, _rowid_, oid, id INTEGER PRIMARY KEY); INSERT INTO "a""b" (id) VALUES ({LAST})',
+    ],
+)
+def test_a_command_cannot_exhaust_the_rowids(machine, tmp_path, sql, reopens):
+    run(machine, "CREATE TABLE auto (id INTEGER PRIMARY KEY AUTOINCREMENT, x UNIQUE)")
+    run(machine, "INSERT INTO auto (x) VALUES ('taken')")
+    if reopens:
+        checkpoint(machine)()
+        machine.close()
+        machine.open(str(tmp_path))
+
+    with pytest.raises(RefusedSQL, match="rowid"):
+        run(machine, sql)
+
+    run(machine, "INSERT INTO auto (x) VALUES ('next')")
+    assert rows(machine, "SELECT id FROM auto ORDER BY id") == "[(1,), (2,)]"
+
+
+def test_large_numbers_are_refused_only_as_rowids(machine):
+    run(machine, f"CREATE TABLE wide (id INTEGER PRIMARY KEY) WITHOUT ROWID; INSERT INTO wide VALUES ({LAST})")
+    run(machine, f"CREATE TABLE named (_rowid_, id INT PRIMARY KEY); INSERT INTO named VALUES ({LAST}, {LAST})")
+    run(machine, f"INSERT INTO t (rowid, x) VALUES ({LAST - 2**40}, 1), (NULL, 2); UPDATE t SET x = -x")
+    run(machine, "DROP TABLE named; ALTER TABLE stamped DROP COLUMN at")
+
+    assert rows(machine, "SELECT x FROM t ORDER BY rowid") == "[(-1,), (-2,)]"
+
+
 def test_a_full_disk_is_a_local_failure_and_no_checkpoint_follows(machine):
     machine._submit(lambda: machine._file._run("PRAGMA max_page_count = 20")).result()
     with pytest.raises(LocalFailure, match="full"):

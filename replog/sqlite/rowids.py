@@ -1,0 +1,58 @@
+"""Temporary triggers that keep commands away from the largest rowid.
+
+After that rowid SQLite picks the next at random, so replicas would diverge. With AUTOINCREMENT it
+reports a full disk instead and rolls back the open transaction, which would stop every node.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+ROWID_MAX: Final = 2**63 - 2**40
+"""The largest rowid that a command may choose. The rest is left for SQLite to count up."""
+TOO_LARGE: Final = f"a rowid above {ROWID_MAX}: SQLite would run out of them; use another column"
+_NAMES: Final = ("_rowid_", "rowid", "oid")
+_UNGUARDED: Final = r"""
+    SELECT name FROM main.sqlite_master AS t
+    WHERE type = 'table' AND rootpage AND name NOT LIKE 'sqlite\_%' ESCAPE '\'
+    AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master)
+    AND NOT EXISTS (  -- the storage of a virtual table
+        SELECT 1 FROM main.sqlite_master WHERE type = 'table' AND NOT rootpage AND instr(t.name, name || '_') = 1
+    )
+"""
+
+
+def guard_rowids(connection: sqlite3.Connection) -> None:
+    """Add the triggers to each ordinary table that lacks them."""
+    for (table,) in connection.execute(_UNGUARDED).fetchall():
+        rowid = _rowid_of(connection, table)
+        if rowid is None:
+            continue
+        for event, is_changed in (("INSERT", "1"), ("UPDATE", f"new.{rowid} != old.{rowid}")):
+            connection.execute(
+                f"CREATE TEMP TRIGGER {_quoted(f'_replog_{event}_{table}')} BEFORE {event} ON main.{_quoted(table)}"
+                f" WHEN new.{rowid} > {ROWID_MAX} AND {is_changed} BEGIN SELECT RAISE(ABORT, '{TOO_LARGE}'); END"
+            )
+
+
+def unguard_rowids(connection: sqlite3.Connection) -> None:
+    """Drop all triggers, which ALTER TABLE may outdate."""
+    for (name,) in connection.execute("SELECT name FROM sqlite_temp_master").fetchall():
+        connection.execute(f"DROP TRIGGER temp.{_quoted(name)}")
+
+
+def _rowid_of(connection: sqlite3.Connection, table: str) -> str | None:
+    """A name for the table's rowid, or None if commands have none."""
+    if connection.execute("SELECT 1 FROM pragma_index_info(?)", [table]).fetchall():
+        return None  # WITHOUT ROWID
+    columns = connection.execute("SELECT lower(name), upper(type), pk FROM pragma_table_xinfo(?)", [table]).fetchall()
+    keys = [(name, kind) for name, kind, is_key in columns if is_key]
+    free = [name for name in _NAMES if all(name != column[0] for column in columns)]
+    if free:
+        return free[0]
+    return _quoted(keys[0][0]) if len(keys) == 1 and keys[0][1] == "INTEGER" else None
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
