@@ -99,6 +99,8 @@ class ChaosNodes:
         self.count = count
         self._sightings: dict[NodeId, Sighting] = {}
         self._killed: set[subprocess.Popen[bytes]] = set()
+        """Processes that were sent SIGKILL or SIGTERM."""
+        self._sigkilled: set[subprocess.Popen[bytes]] = set()
         self._excused: dict[subprocess.Popen[bytes], str] = {}
         """Processes that were exposed to a disk fault, and its kind."""
         self._reported: set[subprocess.Popen[bytes]] = set()
@@ -186,6 +188,7 @@ class ChaosNodes:
             node_id for node_id in node_ids if node_id in self.cluster.nodes and self.cluster.is_running(node_id)
         ]
         self._killed.update(self.cluster.process(node_id) for node_id in running)
+        self._sigkilled.update(self.cluster.process(node_id) for node_id in running)
         self.cluster.kill(*running)
 
     def wipe(self, node_id: NodeId) -> None:
@@ -199,7 +202,7 @@ class ChaosNodes:
     async def stop(self, node_id: NodeId) -> None:
         """Stop the node with SIGTERM.
 
-        A nonzero exit code is a failure, unless its disk is faulty.
+        A nonzero exit code is a failure, unless its disk is faulty or another fault kills it.
         """
         if not self.cluster.is_running(node_id):
             return
@@ -207,9 +210,9 @@ class ChaosNodes:
         self._killed.add(process)
         process.send_signal(signal.SIGCONT)
         codes = await asyncio.to_thread(self.cluster.stop, node_id)
-        expected = (
-            (0,) if served else (0, -signal.SIGTERM)
-        )  # before it serves, the interpreter may not have come to its handlers
+        expected = [0] if served else [0, -signal.SIGTERM]  # it may not have its handlers yet
+        if process in self._sigkilled:
+            expected.append(-signal.SIGKILL)
         if codes[node_id] not in expected and self._excuse_of(node_id, process) is None:
             self.fail(
                 f"{node_id} exited with code {codes[node_id]} after SIGTERM: {self.cluster.last_log_line(node_id)}"
