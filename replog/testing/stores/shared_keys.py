@@ -228,13 +228,18 @@ class SharedKeys:
 
         Returns the violations: watches that made no progress for `seconds`.
         """
-        until, last = self._clock() + seconds, 0
+        until, last, newest = self._clock() + seconds, 0, 0
         while not last or min(self._positions.values(), default=last) < last:
             if self._clock() > until:
                 behind = [user for user, position in self._positions.items() if position < (last or NEVER)]
                 return f"{', '.join(behind)} did not see revision {last} of {self.prefix} within {seconds:g} s"
             outcome, revision = await self._do(store, "end", "put", (_END, self._value()), _READ_SECONDS_MAX)
-            last = last or (revision if outcome == "ok" else 0)
+            newest = revision if outcome == "ok" else newest
+            last = last or newest
+            await asyncio.sleep(_PAUSE_SECONDS)
+        while self._positions and self._covered < newest:  # the later puts are in the history too
+            if self._clock() > until + seconds:
+                return f"no watch saw revision {newest} of {self.prefix} within {seconds:g} s"
             await asyncio.sleep(_PAUSE_SECONDS)
         return ""
 
