@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import re
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
+from pathlib import Path
 from threading import Lock, Thread
 from time import sleep
 from typing import Any, Final, Protocol
@@ -32,7 +34,10 @@ _SIGNS_OF_CORRUPTION: Final = (
     "Column famil",
 )
 _UNREADABLE: Final = re.compile(r"While [\w ]*read.*Input/output error")
-"""A failed write leaves the last checkpoint intact, and may hit all nodes at once."""
+_SUSPECT: Final = "READ_FAILED"
+"""This file makes the next start read all others. One I/O error does not condemn them: it may be
+transient, and hit all nodes at once, or a node without peers.
+"""
 Rows = list[tuple[bytes, bytes]]
 
 logger = named_logger("replog.kv")
@@ -73,6 +78,7 @@ class Database:
         self._committing = Lock()
         self._reclaiming: Thread | None = None
         self._views: WeakSet[View] = WeakSet()
+        self._check_suspect()
         try:
             self._db = self._rocksdb.Rdict(path, _options(self._rocksdb, cache_bytes, create=create))
         except Exception as error:  # noqa: BLE001 - rocksdict raises nothing more specific
@@ -83,6 +89,18 @@ class Database:
         except LocalFailure:
             self.close()
             raise
+
+    def _check_suspect(self) -> None:
+        marker = Path(self.path, _SUSPECT)
+        try:
+            if marker.exists():
+                for path in marker.parent.iterdir():
+                    with path.open("rb") as file:
+                        while file.read(MIB):
+                            pass
+                marker.unlink()
+        except OSError as error:
+            raise (self.corrupt(str(error)) if error.errno == errno.EIO else self._failed(error)) from None
 
     def get(self, key: bytes) -> bytes | None:
         try:
@@ -177,8 +195,11 @@ class Database:
     def _failed(self, error: Exception) -> Exception:
         if getattr(self, "_db", ...) is None:
             return Unavailable("this node's state was closed or replaced during the read; try again")
-        if any(sign in str(error) for sign in _SIGNS_OF_CORRUPTION) or _UNREADABLE.search(str(error)):
+        if any(sign in str(error) for sign in _SIGNS_OF_CORRUPTION):
             return self.corrupt(str(error))
+        if _UNREADABLE.search(str(error)):
+            with suppress(OSError):  # the next run then meets the error again
+                Path(self.path, _SUSPECT).touch(0o600)
         return self._fail(
             LocalFailure(
                 f"{self.path}: the key-value database has failed ({error}). Free disk space or fix the disk, and"

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import io
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from unittest.mock import patch
@@ -121,26 +123,32 @@ def test_half_a_checkpoint_is_never_taken_for_a_whole_one(tmp_path):
         Database(str(tmp_path), 2**20, create=False)
 
 
+@pytest.mark.parametrize("persists", [False, True])
 @pytest.mark.parametrize(
-    ("operation", "kind"),
-    [
-        ("While appending to file", LocalFailure),
-        ("While fdatasync", LocalFailure),
-        ("While pread offset 0 len 4096", StateCorrupt),
-        ("While reading file sequentially", StateCorrupt),
-    ],
+    "operation",
+    ["While appending to file", "While fdatasync", "While pread offset 0 len 4096", "While reading file sequentially"],
 )
-def test_only_a_failed_read_condemns_the_last_checkpoint(tmp_path, operation, kind):
-    def rows():
-        yield b"ka", b"x"
-        raise OSError(f"IO error: {operation}: {tmp_path}/000009.sst: Input/output error")
+def test_only_a_read_that_fails_again_condemns_the_last_checkpoint(tmp_path, monkeypatch, operation, persists):
+    def fail(*_):
+        raise OSError(errno.EIO, "Input/output error")
 
     database = Database(str(tmp_path), 2**20, create=True)
-    with pytest.raises(LocalFailure) as raised:
-        database.commit(rows())
+    database.commit([(b"ka", b"old")])
+    error = Exception(f"IO error: {operation}: {tmp_path}/000009.sst: Input/output error")
+    with patch.object(database, "_write", side_effect=error), pytest.raises(LocalFailure) as raised:
+        database.commit([(b"ka", b"new")])
     database.close()
+    assert raised.type is LocalFailure
 
-    assert raised.type is kind
+    if persists and "read" in operation:
+        with monkeypatch.context() as disk:
+            disk.setattr(Path, "open", fail)
+            with pytest.raises(StateCorrupt, match="Input/output error"):
+                Database(str(tmp_path), 2**20, create=False)
+    for _ in range(2):
+        with closing(Database(str(tmp_path), 2**20, create=False)) as database:
+            assert database.get(b"ka") == b"old"
+        monkeypatch.setattr(Path, "open", fail)  # the files are not read a second time
 
 
 FILLS_THE_DISK = """
