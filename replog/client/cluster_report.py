@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from replog.compat import attributes
 from replog.compat.status import completed
+from replog.config import MIB
 from replog.objects.versions import are_alike
 from replog.security.description import WARNING_DAYS, remaining
 
@@ -298,6 +299,11 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         for node, status in sorted(found.by_node.items())
         if (error := status.get("revocation_error"))
     ]
+    notes += [
+        f"{node}: {_snapshot_note(each)}"
+        for node, status in sorted(found.by_node.items())
+        for each in status.get("snapshot_progress", ())
+    ]
     notes += [f"{node}: {low}" for node, status in sorted(found.by_node.items()) if (low := status.get("disk_low"))]
     silent = {row.node for row in rows if not row.answers}
     shut_out = {row.node for row in rows if row.shut_out_by_epoch}
@@ -311,6 +317,15 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
             else:
                 notes.append(f"{node}: not connected to {peer}: {_cause(error)}")
     return notes
+
+
+def _snapshot_note(progress: Mapping[str, Any]) -> str:
+    note = f"{progress['phase']} snapshot {progress['index']}"
+    if progress["peer"]:
+        note += f" {'for' if progress['phase'] == 'writing' else 'to'} {progress['peer']}"
+    if size_bytes := progress["size_bytes"]:
+        note += f": {100 * progress['done_bytes'] // size_bytes}% of {size_bytes / MIB:,.1f} MiB"
+    return note
 
 
 def _backup_notes(found: _Sorted) -> list[str]:

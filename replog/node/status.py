@@ -15,6 +15,7 @@ from replog.compat import attributes
 from replog.node.driver.owner import Owner
 from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
+from replog.replica.snapshots.transfer import SnapshotProgress
 from replog.rpc.methods import STATUS_FORMAT
 from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.repairs import Repair, RepairKind
@@ -84,6 +85,8 @@ class NodeStatus:
     """On the leader, the replication progress of each peer; empty elsewhere."""
     acknowledgement_seconds: Mapping[NodeId, float] = field(default_factory=dict)
     """On the leader, the recent mean latency of appends to each peer, including its fsync."""
+    snapshot_progress: tuple[SnapshotProgress, ...] = ()
+    """The snapshots that this node is writing for a peer, sending or restoring."""
     turn_bytes_max: int = 0
     """The current limit on the bytes of proposals in one batch. Slow syncs lower it."""
     transfer_target: NodeId | None = None
@@ -188,6 +191,7 @@ def describe(
         membership_index=core.membership_index,
         peers=core.peers,
         acknowledgement_seconds=owner.acknowledgement_seconds([peer.node for peer in core.peers]),
+        snapshot_progress=replica.snapshots.progress(),
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,
         removed=replica.members.removed,

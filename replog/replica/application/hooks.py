@@ -79,6 +79,8 @@ class Application:
         """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
         self.is_state_missing = False
         """The start could not rebuild the state either, so a peer must send it."""
+        self.restored_bytes = 0
+        """How far `restore`, in its thread, has read the snapshot."""
         self._resumed_index: Index = 0
         self._is_open = self.disk_machine is None
 
@@ -399,8 +401,11 @@ class Application:
             self.cluster_version = cluster_version
             return
         self.set_cluster_version(cluster_version, index)
-        state = state_reader(source)
+        state = state_reader(source, self._note_restored)
         self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
+
+    def _note_restored(self, position: int) -> None:
+        self.restored_bytes = position
 
     def close(self) -> None:
         """Never raises. A failure is logged."""

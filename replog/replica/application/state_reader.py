@@ -7,6 +7,7 @@ at position 0.
 from __future__ import annotations
 
 import io
+from collections.abc import Callable
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 if TYPE_CHECKING:
@@ -15,16 +16,20 @@ if TYPE_CHECKING:
 _BUFFER_BYTES: Final = 1 << 16
 
 
-def state_reader(body: BinaryIO) -> BinaryIO:
-    """A file that begins at the current position of `body`. Closing it leaves `body` open."""
-    return cast("BinaryIO", io.BufferedReader(_Remainder(body), _BUFFER_BYTES))
+def state_reader(body: BinaryIO, on_read: Callable[[int], None]) -> BinaryIO:
+    """A file that begins at the current position of `body`. Closing it leaves `body` open.
+
+    `on_read` is given the position in `body` after each read of a part.
+    """
+    return cast("BinaryIO", io.BufferedReader(_Remainder(body, on_read), _BUFFER_BYTES))
 
 
 class _Remainder(io.RawIOBase):
-    def __init__(self, body: BinaryIO) -> None:
+    def __init__(self, body: BinaryIO, on_read: Callable[[int], None]) -> None:
         super().__init__()
         self._body = cast("io.BufferedIOBase", body)
         self._start = body.tell()
+        self._on_read = on_read
 
     def readable(self) -> bool:
         return True
@@ -33,7 +38,9 @@ class _Remainder(io.RawIOBase):
         return True
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
-        return self._body.readinto(buffer)
+        size_bytes = self._body.readinto(buffer)
+        self._on_read(self._body.tell())
+        return size_bytes
 
     def readall(self) -> bytes:
         return self._body.read()

@@ -15,7 +15,7 @@ from replog.replica.apply import Applier
 from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
-from replog.replica.snapshots.transfer import SnapshotStreams
+from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.storage.interface import Storage
 from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
 
@@ -63,6 +63,10 @@ class Snapshots:
         self._quarantine = quarantine
         self.is_writing = False
         """A snapshot is being written."""
+        self._taken_index: Index = 0
+        """The index of that snapshot."""
+        self.restoring: SnapshotMeta | None = None
+        """The snapshot that the state machine is restoring now."""
         self._scheduled_index = self.index if self.meta and self.meta.cluster_version >= VERSION_4 else -1
         """The index of the last snapshot that was due here. Earlier releases did not stagger."""
         self._ranked: object = None
@@ -194,7 +198,7 @@ class Snapshots:
         if not self._is_useful(index, is_full=is_full) or not self._applier.membership.voters:
             yield from self._answer_waiters(None)
             return
-        self.is_writing = True
+        self.is_writing, self._taken_index = True, index
         self._applier.bytes_since_snapshot = 0
         term = self._core.term_at(index)
         assert term is not None, "the applied index is in the log or at its boundary"
@@ -257,6 +261,7 @@ class Snapshots:
     def compact_fully(self) -> bool:
         """Compact without keeping trailing entries. Returns whether that removed any."""
         first_index = self._storage.first_index
+        self.streams.stop_waiting()
         if self.meta is not None and first_index <= self.meta.index and not self.is_lost:
             self._compact(self.meta, self.meta.index)
         return self._storage.first_index != first_index
@@ -307,6 +312,17 @@ class Snapshots:
             else:
                 yield from _send(messages)
 
+    def progress(self) -> tuple[SnapshotProgress, ...]:
+        """The snapshots that this node is writing for a peer, sending or restoring."""
+        waiting = sorted({*self._installs, *self._requests})
+        found = [SnapshotProgress(phase="writing", index=self._taken_index, peer=peer) for peer in waiting]
+        if (meta := self.restoring) is not None:
+            done = self._application.restored_bytes
+            found += [
+                SnapshotProgress(phase="restoring", index=meta.index, done_bytes=done, size_bytes=meta.size_bytes)
+            ]
+        return (*found, *self.streams.progress())
+
     def _resume_transfers(self) -> Iterator[Effect]:
         """Begin the waiting transfers now, before the next checkpoint supersedes the snapshot."""
         core, installs, requests = self._core, self._installs.values(), self._requests.values()
@@ -349,7 +365,6 @@ class Snapshots:
         yield from _send(outcome.messages)
         if outcome.sent is not None:
             core.snapshot_sent(*outcome.sent)
-            self.streams.installing(*outcome.sent)
         for target in outcome.failed:
             core.snapshot_failed(target)
         if outcome.arrived is not None:

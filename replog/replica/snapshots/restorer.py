@@ -40,8 +40,6 @@ class Restorer:
         clock: Clock,
         read_floor: ReadFloor,
     ) -> None:
-        self.is_under_way = False
-        """The state machine is restoring a snapshot now."""
         self.on_restored: Callable[[Index], None] = lambda _index: None
         """Called with the index of each snapshot that has replaced the state."""
         self._core = core
@@ -55,6 +53,11 @@ class Restorer:
         self._reads = reads
         self._clock = clock
         self._read_floor = read_floor
+
+    @property
+    def is_under_way(self) -> bool:
+        """Whether the state machine is restoring a snapshot now."""
+        return self._snapshots.restoring is not None
 
     def installed(self, meta: SnapshotMeta) -> Iterator[Effect]:
         """Restore the leader's now durable snapshot, unless the local state is newer and
@@ -87,9 +90,9 @@ class Restorer:
         self._quarantine.restore_error = None
         self._reads.fresh_tick = None  # the state may go back
         self._read_floor.before_restore(self._applier.applied_index)
-        self.is_under_way = True
+        self._snapshots.restoring, self._application.restored_bytes = meta, 0
         yield RestoreState(meta)
-        self.is_under_way = False
+        self._snapshots.restoring = None
         if self._quarantine.restore_error is None:
             self._applier.replaced(meta)
             self._entries.read_again()

@@ -16,9 +16,9 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, Literal
 
-from replog.config import NodeConfig
+from replog.config import KIB, NodeConfig
 from replog.errors import DiskFull, MalformedMessage, StorageError
 from replog.raft.messages import InstallSnapshot
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
@@ -32,7 +32,22 @@ _GIVE_UP_TICKS: Final = 3_000
 _REQUEST_TICKS: Final = 100
 """A requested transfer stops unless the request is repeated within this time."""
 _KEEP_TICKS: Final = 3_000
-"""The longest that compaction is held back while a receiver installs its snapshot."""
+"""The longest that compaction is held back while a receiver installs a small snapshot."""
+_INSTALL_BYTES_PER_SECOND: Final = 256 * KIB
+"""A larger one gets more time, enough for a slow receiver to restore it and then catch up."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotProgress:
+    """A snapshot that a node is writing for a peer, sending or restoring."""
+
+    phase: Literal["writing", "sending", "restoring"]
+    index: Index
+    peer: NodeId | None = None
+    """The receiver; None while restoring."""
+    done_bytes: int = 0
+    size_bytes: int = 0
+    """0 while writing."""
 
 
 @dataclass(slots=True)
@@ -75,7 +90,7 @@ class SnapshotStreams:
         self._tick_seconds = tick_seconds
         self._sending: dict[NodeId, _Sending] = {}
         self._installing: dict[NodeId, tuple[Index, int]] = {}
-        """Peers that are installing a snapshot: its index, and the tick when the transfer ended."""
+        """Peers that are installing a snapshot: its index, and the tick when they are due."""
         self.now_ticks = 0
         self._allowance_bytes = 0.0
         self._allowance_tick = 0
@@ -87,20 +102,36 @@ class SnapshotStreams:
     def keep_behind(self, match_index: Mapping[NodeId, Index]) -> Index:
         """The highest index that may be compacted.
 
-        A snapshot that is in flight or being installed needs the entries after it.
+        A snapshot that is in flight or being installed needs the entries after it. Without them,
+        a receiver that restores slowly under load would need one snapshot after another.
         """
-        for node, (index, sent_tick) in list(self._installing.items()):
-            if match_index.get(node, INDEX_MAX) >= index or self.now_ticks - sent_tick >= _KEEP_TICKS:
+        needed = [sending.meta.index for sending in self._sending.values()]
+        for node, (index, due_tick) in list(self._installing.items()):
+            match = match_index.get(node, INDEX_MAX)
+            if self.now_ticks >= due_tick + (_KEEP_TICKS if match < index else 0):
                 del self._installing[node]
-        on_their_way = [sending.meta.index for sending in self._sending.values()]
-        return min([*on_their_way, *(index for index, _ in self._installing.values())], default=INDEX_MAX)
+            else:
+                needed.append(max(index, match))
+        return min(needed, default=INDEX_MAX)
+
+    def stop_waiting(self) -> None:
+        """End the extra time for large snapshots, because the disk is running short."""
+        self._installing = {node: (index, min(due, self.now_ticks)) for node, (index, due) in self._installing.items()}
 
     def is_sending(self, target: NodeId) -> bool:
         return target in self._sending
 
-    def installing(self, target: NodeId, index: Index) -> None:
-        """`target` has the whole snapshot at `index`, and installs it now."""
-        self._installing[target] = (index, self.now_ticks)
+    def progress(self) -> list[SnapshotProgress]:
+        return [
+            SnapshotProgress(
+                phase="sending",
+                index=sending.meta.index,
+                peer=target,
+                done_bytes=sending.acknowledged,
+                size_bytes=sending.meta.size_bytes,
+            )
+            for target, sending in sorted(self._sending.items())
+        ]
 
     # -- the sender -------------------------------------------------------------------------------
 
@@ -303,6 +334,8 @@ class SnapshotStreams:
         sending.answered_tick = sending.resent_tick = self.now_ticks
         if reply.next_offset >= sending.meta.size_bytes and sending.done_sent:
             self._end(reply.source)
+            ticks = int(sending.meta.size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
+            self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + ticks)
             if sending.asked_tick is None:
                 outcome.sent = (reply.source, reply.snapshot_index)
             return outcome

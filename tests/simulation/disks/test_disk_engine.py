@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
 from replog import LocalFailure, ReplogError, StateCorrupt
+from replog.client.cluster_report import report_of
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.commands import TO_THE_END, Compact, Delete, Range, encode_command, encode_get, encode_put, encode_query
 from replog.kv.disk.database import Database
+from replog.kv.disk.versions import DiskVersions
+from replog.node.driver.snapshot_threads import SnapshotThreads
+from replog.replica.snapshots.transfer import SnapshotStreams
 from replog.testing.shell.hosts import HOST
-from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole
+from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole, wipe
 
 SMALL = {"snapshot_entries": 20, "trailing_entries": 0, "trailing_bytes": 0, "segment_bytes_max": 4096}
 ALL = encode_query(Range(key=b"\0", end=TO_THE_END))
@@ -140,3 +145,67 @@ async def test_an_idle_cluster_returns_the_space_of_what_was_compacted():
 
         databases = [node.state_machine.versions.database for node in cluster.nodes.values()]
         await until(lambda: all(each._reclaiming for each in databases), "every node rewrites its files")
+
+
+@pytest.mark.long
+@virtual
+async def test_the_log_is_kept_for_a_follower_whose_restore_takes_over_a_minute():
+    restore, restores = SnapshotThreads.restore, []
+
+    async def restore_slowly(self, meta):
+        restores.append(meta.index)
+        await asyncio.sleep(66)
+        await restore(self, meta)
+
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        leader, victim, _ = await whole(cluster)
+        for number in range(6):
+            await cluster.nodes[leader].propose(encode_put(b"%d" % number, bytes(500_000)))
+        await fill(cluster, b"a")
+        wipe(cluster, victim)
+        with patch.object(SnapshotThreads, "restore", restore_slowly):
+            await cluster.start(victim)
+            await until(lambda: restores, "the follower restores a snapshot")
+            await asyncio.sleep(62)
+            await fill(cluster, b"b")
+            await asyncio.sleep(10)
+        assert len(restores) == 1
+        assert await keys_of_all(cluster) == 126
+        first_index = cluster.nodes[leader].status().last_index
+        await fill(cluster, b"c")
+        assert cluster.nodes[leader].status().first_index > first_index
+
+
+@virtual
+async def test_the_status_shows_each_phase_of_a_catch_up():
+    notes = []
+
+    def noting(function):
+        def call(*arguments):
+            result = function(*arguments)
+            statuses = {name: json.loads(node.status().to_json()) for name, node in cluster.nodes.items()}
+            notes.extend(note for note in report_of(statuses).notes if " snapshot " in note)
+            return result
+
+        return call
+
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        leader, victim, _ = await whole(cluster)
+        for number in range(3):
+            await cluster.nodes[leader].propose(encode_put(b"%d" % number, bytes(500_000)))
+        await fill(cluster, b"a")
+        wipe(cluster, victim)
+        with (
+            patch.object(DiskKeyValueStore, "snapshot", noting(DiskKeyValueStore.snapshot)),
+            patch.object(SnapshotStreams, "_on_reply", noting(SnapshotStreams._on_reply)),
+            patch.object(DiskVersions, "adopt", noting(DiskVersions.adopt)),
+        ):
+            await cluster.start(victim)
+            await whole(cluster)
+        assert not any(node.status().snapshot_progress for node in cluster.nodes.values())
+
+    index = notes[0].split()[3]
+    assert notes[0] == f"{leader}: writing snapshot {index} for {victim}"
+    assert f"{leader}: sending snapshot {index} to {victim}: 34% of 1.4 MiB" in notes
+    assert notes[-1] == f"{victim}: restoring snapshot {index}: 100% of 1.4 MiB"
+    assert len({note for note in notes if "restoring" in note}) > 2
