@@ -28,6 +28,8 @@ from replog.storage.interface import AppliedMark, Recovered
 from replog.types import EntryId, Index
 
 _VOID: Final = AppliedMark(EntryId(0, 0))
+_UNMARKED_ENTRIES: Final = 4096
+"""Under load, a mark is written after this many entries, at most once per heartbeat interval."""
 
 
 class ReadFloor:
@@ -45,6 +47,7 @@ class ReadFloor:
         self._recalled: Index | None = None
         """The floor according to the mark."""
         self._marked: Index = 0
+        self._marked_tick = 0
         self._last_change: tuple[Index, int] = (0, 0)
         """The end of the log at the last tick, and the tick since which it has been there."""
         mark = found.applied
@@ -81,8 +84,9 @@ class ReadFloor:
     def mark_due(self, applied_index: Index, now_ticks: int, *, is_refusing: bool) -> AppliedMark | None:
         """The mark to write at this tick, once the whole log is applied and has stopped growing.
 
-        Under load a mark would be outdated at once, so none is written. `is_refusing`: the node was
-        removed or has diverged, which its next run may not find out; so it withdraws its mark.
+        A mark that is written under load gives no floor, but lets the next run replay the log
+        during the first election. `is_refusing`: the node was removed or has diverged, which its
+        next run may not find out; so it withdraws its mark.
         """
         if is_refusing:
             marked, self._marked = self._marked, 0
@@ -91,9 +95,10 @@ class ReadFloor:
         if last_index != self._last_change[0]:
             self._last_change = last_index, now_ticks
         is_idle = now_ticks - self._last_change[1] >= self._idle_ticks
-        if self.index is None or not is_idle or not self._marked < applied_index == last_index:
+        is_far = applied_index - self._marked >= _UNMARKED_ENTRIES and now_ticks - self._marked_tick >= self._idle_ticks
+        if self.index is None or not (is_far or (is_idle and self._marked < applied_index == last_index)):
             return None
-        self._marked = applied_index
+        self._marked, self._marked_tick = applied_index, now_ticks
         return self._mark(applied_index, is_final=False)
 
     def final_mark(self, applied_index: Index, *, is_refusing: bool) -> AppliedMark | None:
