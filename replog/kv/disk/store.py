@@ -25,6 +25,8 @@ from replog.types import Index, Term, Time
 
 _FLUSH_WAIT_SECONDS: Final = 0.005
 """Backpressure: the wait per batch while commands fill the buffers faster than they are flushed."""
+_READS_AT_ONCE: Final = 8
+"""Keys that are looked up between two checks of the time, since each may wait for the disk."""
 
 
 class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
@@ -36,7 +38,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
 
     _counts_as = KeyValueStore
     """See `replog.node.status.machine_name`."""
-    _gets_max = 2 * engine.STEP
+    _gets_max = _READS_AT_ONCE
 
     def __init__(self, *, cache_bytes: int = CACHE_BYTES_DEFAULT) -> None:
         """`cache_bytes` is the size of the read cache. The page cache adds to it."""
@@ -50,6 +52,8 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         self._flushed = Event()
         """Clear while a flush runs."""
         self._flushed.set()
+        self._is_over: Callable[[], bool] = bool
+        """Whether the time for the batch that is being applied has run out."""
 
     def _opened(self) -> tuple[DiskVersions, Generations]:
         assert self._disk is not None, "the node opens the store"
@@ -115,10 +119,14 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
     ) -> list[bytes | CommandError]:
         if not self._flushed.is_set() and self._opened()[0].buffered_bytes > 2 * engine.BUFFER_BYTES:
             self._flushed.wait(_FLUSH_WAIT_SECONDS)
-        return super()._apply_some(first_index, term, time, payloads, is_over)
+        self._is_over = is_over
+        try:
+            return super()._apply_some(first_index, term, time, payloads, is_over)
+        finally:
+            self._is_over = bool
 
     def _put_plainly(self, payloads: Sequence[bytes]) -> Iterable[bytes]:
-        """At most one step of puts, so that the caller checks its time."""
+        """At most one step of puts, and fewer if time runs out."""
         versions, results = self._opened()[0], []
         for payload in payloads[: engine.STEP]:
             size = payload[1] if len(payload) > 1 and payload[0] == PUT else 0
@@ -129,6 +137,8 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
                 self.leases.by_id[lease].keys.discard(key)
             self.revision += 1
             results.append(self.revision.to_bytes(8, "little"))
+            if len(results) % _READS_AT_ONCE == 0 and self._is_over():
+                break
         return results
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import compress
 from time import perf_counter
@@ -37,6 +37,8 @@ from replog.types import CommandError, Index
 logger = named_logger("replog.etcd")
 
 _pack_revision: Final = struct.Struct("<Q").pack
+_DISK_SECONDS_MAX: Final = 0.01
+"""How long the keys of one batch are read from disk before the event loop gets its turn."""
 
 
 class RequestBatcher:
@@ -58,6 +60,8 @@ class RequestBatcher:
         self._reading: list[UnaryCall] = []
         self._keys: list[bytes] = []
         """Parallel to `_reading`."""
+        self._stepping = asyncio.Lock()
+        """Held by the batch that is being answered in steps, because the disk is slow."""
         self._waiting_bytes = 0
         self._under_way: dict[_Batch, float] = {}
         """The batches in flight and their deadlines, in deadline order."""
@@ -258,12 +262,43 @@ class RequestBatcher:
 
     def answer_reads(self, batch: _Reads) -> None:
         """Respond. The caller has passed the read barrier and the gate."""
-        batch.reply(self._answers_to(batch.asked))
+        self.reply(batch, self._answers_to(batch.asked))
 
-    def _answers_to(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Encode one response per distinct key."""
+    def reply(self, batch: _Reads, answers: dict[bytes, bytes]) -> None:
+        """Send `answers`, and answer the rest of `batch` later."""
+        if not batch.reply(answers):
+            self._api.spawn(self._answer_in_steps(batch))
+
+    async def _answer_in_steps(self, batch: _Reads) -> None:
+        """The state only advances, so the barrier still holds unless the gate has closed."""
+        async with self._stepping:
+            while True:
+                await asyncio.sleep(0)
+                if self._api.gate.refusal() is not None:
+                    self._api.spawn(self._read_later(batch))
+                    return
+                try:
+                    if batch.reply(self._answers_to(batch.asked, is_step=True)):
+                        return
+                except Exception as error:  # noqa: BLE001 - as above
+                    self.fail(batch, error)
+                    return
+
+    def _in_time(self, keys: Iterable[bytes]) -> Iterator[bytes]:
+        time = self._loop.time
+        until = time() + _DISK_SECONDS_MAX
+        for key in keys:
+            yield key
+            if time() > until:
+                return
+
+    def _answers_to(self, keys: Iterable[bytes], *, is_step: bool = False) -> dict[bytes, bytes]:
+        """Encode one response per distinct key. On disk, only as many as time allows."""
         api = self._api
-        find = api.store.versions.quick_find
+        versions = api.store.versions
+        if versions.read_cost > 1:
+            keys = self._in_time(keys) if is_step or not self._stepping.locked() else ()
+        find = versions.quick_find
         header = self._headers.answer(api.store.revision, api.node.term)
         answers: dict[bytes, bytes] = {}
         for key in keys:
@@ -328,14 +363,22 @@ class _Reads(_Batch):
 
     def succeed(self, result: Index) -> None:
         if self.answers is not None and result <= self.answers_index:
-            self.reply(self.answers)
+            self.batcher.reply(self, self.answers)
         else:
             self.batcher.answer_reads(self)
 
-    def reply(self, answers: dict[bytes, bytes]) -> None:
+    def reply(self, answers: dict[bytes, bytes]) -> bool:
+        """Reply up to the first call without an answer. Returns False if any remain in `calls`."""
         for position, call in enumerate(self.calls):
-            call.reply(answers[self.asked[position]])
+            try:
+                answer = answers[self.asked[position]]
+            except KeyError:
+                self.calls, self.asked = self.calls[position:], self.asked[position:]
+                self.counts.record(self.began, position)
+                return False
+            call.reply(answer)
         self.counts.record(self.began, len(self.calls))
+        return True
 
     def fail(self, error: BaseException) -> None:
         self.batcher.not_read(self, error)
