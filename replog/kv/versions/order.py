@@ -11,10 +11,11 @@ keys one by one, which takes a second for a million.
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from itertools import chain, compress
+from itertools import chain, compress, islice, repeat
 from operator import eq, not_
 from typing import Final
 
@@ -33,6 +34,9 @@ _FEW: Final = 32
 _SORTED_MAX: Final = 16_384
 """This many keys can be sorted and taken out in one step."""
 _SAMPLED_EVERY: Final = 256
+_SHIFT: Final = 99
+_PART_SAMPLES: Final = 5
+"""The samples per merged part. Its keys are scattered in memory, and must fit the CPU's TLB."""
 Split = tuple[list[list[bytes]], list[list[bytes]]]
 """The blocks of the selected keys, and those of the rest."""
 
@@ -59,9 +63,10 @@ class KeyOrder:
     def add(self, keys: Iterable[bytes]) -> None:
         """Add `keys`, ignoring those already present."""
         ordered = sorted(keys)
-        is_beyond = len(ordered) >= _BLOCK_KEYS and (not self.blocks or ordered[0] > self._lasts[-1])
-        if is_beyond and not any(map(eq, ordered, ordered[1:])):
-            self._replace(len(self.blocks), len(self.blocks), _cut(ordered))
+        is_beyond = len(ordered) * _MANY >= _BLOCK_KEYS and (not self.blocks or ordered[0] > self._lasts[-1])
+        if is_beyond and not any(map(eq, ordered, islice(ordered, 1, None))):
+            last = max(0, len(self.blocks) - 1)
+            self._replace(last, last + 1, _cut(self.blocks[last] + ordered if self.blocks else ordered))
             return
         if ordered and not self.blocks:
             self._replace(0, 0, [ordered[:1]])
@@ -92,13 +97,21 @@ class KeyOrder:
         for start in range(0, len(keys), _SORTED_MAX):
             runs.append(uncollected(sorted(keys[start : start + _SORTED_MAX])))
             yield
-        samples = sorted(key for run in runs for key in run[::_SAMPLED_EVERY])
-        step = _SORTED_MAX // _SAMPLED_EVERY // 2
-        starts = [0] * len(runs)
-        for bound in (*samples[step::step], None):
-            ends = [len(run) if bound is None else bisect_left(run, bound) for run in runs]
-            self.add(chain.from_iterable([run[start:end] for run, start, end in zip(runs, starts, ends, strict=True)]))
-            starts = ends
+        # Runs of random keys are alike, so samples from the same positions would cluster.
+        samples = sorted(
+            key for at, run in enumerate(runs) for key in run[at * _SHIFT % _SAMPLED_EVERY :: _SAMPLED_EVERY]
+        )
+        step = max(_PART_SAMPLES, len(runs) // _PART_SAMPLES)
+        bounds = samples[step::step]
+        cuts = []
+        for run in runs:
+            cuts.append(array("I", [0, *map(bisect_left, repeat(run), bounds), len(run)]))
+            yield
+        for at in range(len(bounds) + 1):
+            part: list[bytes] = []
+            for run, cut in zip(runs, cuts, strict=True):
+                part += run[cut[at] : cut[at + 1]]
+            self.add(part)
             yield
         while runs:
             runs.pop()
