@@ -301,11 +301,20 @@ class Versions(KeySpace):
     def _clean(self) -> Iterator[None]:
         log, upto = self.log, self._freeable()
         older = bisect_left(log, upto, key=_revision_of)
+        has_garbage = False
         for start, end in steps(self._looked_at, bisect_right(log, upto, lo=older, key=_revision_of), _STEP):
             if self._ended:
                 self._ordered()  # it needs the tombstones that `supersede` drops from `newest`
-            self._former.discard(supersede(log[start:end], self.newest, upto))
+            versions = log[start:end]
+            if any(each.previous is not None or not each.version for each in versions):
+                has_garbage = True
+                self._former.discard(supersede(versions, self.newest, upto))
+            del versions
             yield
+        if not has_garbage:  # only new keys were written, so a copy of the log would equal it
+            self._shrink(0)
+            self._looked_at, self._cleaned, self._cleaning = older, upto, None
+            return
         kept, kept_marks, dropped_bytes = yield from copy_kept(log, self._marks, older, _STEP)
         self._looked_at = older + len(kept) - len(log)
         for removal in self.removals:  # all started during the copy, so their slots were copied

@@ -97,3 +97,25 @@ def test_a_replay_sorts_nothing_until_its_end():
     list(store._end_replay())
 
     assert (len(store.versions.fresh), store.versions.is_replaying, len(store)) == (0, False, 100)
+
+
+def test_a_compaction_copies_the_log_only_if_it_frees_a_version():
+    store = KeyValueStore()
+
+    def compact():
+        log = store.versions.log
+        apply(store, [encode_command(Compact(store.revision))])
+        while store.versions.hurry():
+            store.versions.clean(1)
+        return store.versions.log is not log, len(store.versions.log)
+
+    apply(store, [encode_put(b"%d" % number, b"") for number in range(10)])
+    assert compact() == (False, 10)
+    apply(store, [encode_put(b"3", b"again")])
+    assert compact() == (True, 10)
+    apply(store, [encode_command(Delete(b"4"))])
+    assert compact() == (True, 10)  # the tombstone is at the compacted revision
+    apply(store, [encode_put(b"new", b"")])
+    assert compact() == (True, 10)
+    apply(store, [encode_put(b"newer", b"")])
+    assert compact() == (False, 11)
