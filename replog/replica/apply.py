@@ -47,6 +47,8 @@ COMMAND_KINDS: Final = frozenset((_COMMAND, _FORMAT_1_COMMAND))
 _TURN_BYTES_MAX: Final = 4 * 1024 * 1024
 _TURN_ENTRIES_MAX: Final = 16_384
 """The limits per turn, which keep heartbeats on time."""
+_READ_BYTES_MAX: Final = 512 * 1024
+"""A larger read from the log would not stay in the CPU cache until it is applied."""
 
 
 class Applier:
@@ -118,7 +120,7 @@ class Applier:
         while self._backlog and room_bytes > 0 and room_entries > 0 and not application.is_turn_over:
             first, last = self._backlog.popleft()
             end = min(last, first + room_entries - 1)
-            for frames in self._fetch(first, end, room_bytes):
+            for frames in self._fetch(first, end, min(room_bytes, _READ_BYTES_MAX)):
                 done = first - frames.first_index
                 yield from self._apply_frames(frames)
                 count = self.applied_index - frames.first_index + 1

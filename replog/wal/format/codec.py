@@ -343,9 +343,8 @@ class Codec:
         depends only on their lengths, and is that of as many zero-filled frames. Corruption of one
         frame is detected exactly when its own CRC would detect it.
         """
-        blank = buffer[position : position + width] + bytes(length)
-        blank += self.crc(blank).to_bytes(self.check_bytes, "little")
-        return self.crc(buffer[position : position + count * len(blank)]) == self.crc(blank * count)
+        run = memoryview(buffer)[position : position + count * (width + length + self.check_bytes)]
+        return self.crc(run) == _checksum_of_blanks(self, bytes(run[:width]), length, count)
 
     def split(self, buffer: bytes, start: int, ends: Sequence[int]) -> list[bytes]:
         """The data of the verified frames that begin at `start` and end at `ends`."""
@@ -387,15 +386,21 @@ class Codec:
         return position, at
 
 
+@lru_cache(maxsize=256)
+def _checksum_of_blanks(codec: Codec, head: bytes, length: int, count: int) -> int:
+    """The CRC of `count` zero-filled frames, whose `length` is encoded as `head`."""
+    blank = head + bytes(length)
+    return codec.crc((blank + codec.crc(blank).to_bytes(codec.check_bytes, "little")) * count)
+
+
 def _run_length(buffer: bytes, position: int, stop: int, size: int, head_bytes: int, count_max: int) -> int:
     """How many frames from `position` on have the same encoded length, at most `count_max`."""
     count = min((stop - position) // size, count_max)
     end = position + count * size
     for offset in range(head_bytes):
         column = buffer[position + offset : end : size]
-        same = len(column) - len(column.lstrip(column[:1]))
-        if same < count:
-            count = same
+        if column != column[:1] * count:  # comparing is much faster than stripping
+            count -= len(column.lstrip(column[:1]))
             end = position + count * size
     return count
 
