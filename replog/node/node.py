@@ -273,14 +273,15 @@ class Node(ObjectAccess):
         if timeout is not None:
             return await within(timeout, self.propose(command))
         owner = self._group.running()
-        owner.replica.check_size(command)
-        if owner.replica.core.is_leader and not owner.disk.stalls:
+        if len(command) > owner.inbox.command_bytes_max:  # otherwise the last turn has made these checks
+            owner.replica.check_size(command)
+            if not owner.replica.core.is_leader or owner.disk.stalls:
+                return await self._group.reproposer.elsewhere(command)
             if owner.inbox.is_full:
                 await owner.inbox.room()
                 if self._group.running().disk.stalls:
                     return await self._group.reproposer.elsewhere(command)
-            return await owner.inbox.add(command)
-        return await self._group.reproposer.elsewhere(command)
+        return await owner.inbox.add(command)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
         """Start proposing `command`, and return a future for its result or error.

@@ -78,7 +78,7 @@ class Inbox:
         inputs.waiters.append(future)
         payloads = inputs.payloads
         payloads.append(command)
-        if len(payloads) >= self._proposals_max:
+        if len(payloads) + self._grouped >= self._proposals_max:
             self.command_bytes_max = -1
         if self.waiter is not None:
             self.wake()
@@ -88,6 +88,8 @@ class Inbox:
         """As in `Inputs.groups`."""
         self.inputs.groups.append((payloads, waiter, numbers))
         self._grouped += len(payloads)
+        if self.is_full:
+            self.command_bytes_max = -1
         if self.waiter is not None:
             self.wake()
 

@@ -78,3 +78,17 @@ async def test_the_owner_wakes_when_something_comes() -> None:
     inbox.wake()
 
     await asyncio.wait_for(waiting, 1)
+
+
+async def test_groups_count_towards_the_limit_of_unchecked_commands() -> None:
+    inbox = Inbox(proposals_max=3, turn_bytes_max=1000)
+    inbox.admit(100)
+    inbox.add_group([b"a", b"b"], None)
+    assert inbox.command_bytes_max == 100
+    inbox.add(b"c")
+    assert inbox.command_bytes_max == -1
+
+    inbox.drain()
+    inbox.admit(100)
+    inbox.add_group([b"a", b"b", b"c"], None)
+    assert inbox.command_bytes_max == -1
