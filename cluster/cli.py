@@ -312,8 +312,9 @@ def bench(
         list[str] | None,
         typer.Option(
             "--scale",
-            help="Measure how cost grows: cost, payload, nodes, sessions, certificates, memory, startup, failover,"
-            " restart, watches, keys, stalls, backup, rollback, fast-paths or all; may be given several times.",
+            help="Measure how cost grows: cost, callers, payload, nodes, sessions, certificates, memory, startup,"
+            " failover, restart, watches, keys, stalls, backup, rollback, fast-paths or all; may be given several"
+            " times.",
         ),
     ] = None,
     entries: Annotated[

@@ -6,11 +6,14 @@ With it, `bench --app counter` measures the log and not the application.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import BinaryIO
+from struct import Struct
+from typing import BinaryIO, Final
 
 from replog.errors import SnapshotDamaged
 from replog.statemachine import CommandError, StateMachine
 from replog.types import Entry, Index, Term, Time
+
+_pack_count: Final = Struct("<Q").pack
 
 
 class CommandCounter(StateMachine):
@@ -32,7 +35,7 @@ class CommandCounter(StateMachine):
     ) -> list[bytes | CommandError]:
         start = self.count + 1
         self.count += len(payloads)
-        return [count.to_bytes(8, "little") for count in range(start, self.count + 1)]
+        return [*map(_pack_count, range(start, self.count + 1))]
 
     def query(self, request: bytes) -> bytes:  # noqa: ARG002 - there is one question
         return self.count.to_bytes(8, "little")

@@ -9,8 +9,10 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import pairwise, repeat
 from typing import Any
+
+from replog.client.futures import set_results
 
 Operation = Callable[[Any], Awaitable[object]]
 
@@ -23,6 +25,8 @@ class LoadResult:
     seconds: float
     operations_before: int
     """Operations of the warm-up."""
+    cpu_seconds: float
+    """CPU time of this process, with the warm-up and without the evaluation of the latencies."""
     p50_ms: float
     p99_ms: float
     max_ms: float
@@ -65,20 +69,44 @@ async def closed_loop(
             if now >= deadline:
                 return
 
+    cpu_before = time.process_time()
     workers = [asyncio.create_task(worker()) for _ in range(in_flight)]
     try:
         await asyncio.gather(*workers)
     finally:
         for task in workers:
             task.cancel()
-    elapsed = clock() - start
+    elapsed, cpu_seconds = clock() - start, time.process_time() - cpu_before
     ordered = sorted(ended - began for mine in ends for began, ended in pairwise(mine))
     assert ordered, "every worker does at least one operation"
     return LoadResult(
         operations=len(ordered),
         seconds=elapsed,
         operations_before=before,
+        cpu_seconds=cpu_seconds,
         p50_ms=ordered[len(ordered) // 2] * 1e3,
         p99_ms=ordered[len(ordered) * 99 // 100] * 1e3,
         max_ms=ordered[-1] * 1e3,
     )
+
+
+async def bare_futures(*, in_flight: int, seconds: float) -> LoadResult:
+    """The same load on an operation that does nothing: its future resolves in the next iteration.
+
+    No library that gives each caller a future can be faster on this loop.
+    """
+    loop = asyncio.get_running_loop()
+    waiting: list[asyncio.Future[None]] = []
+
+    def resolve() -> None:
+        set_results(waiting, repeat(None, len(waiting)))
+        waiting.clear()
+
+    def operation(_: None) -> asyncio.Future[None]:
+        if not waiting:
+            loop.call_soon(resolve)
+        future = loop.create_future()
+        waiting.append(future)
+        return future
+
+    return await closed_loop(operation, repeat(None), in_flight=in_flight, seconds=seconds)

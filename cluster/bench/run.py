@@ -14,7 +14,6 @@ import json
 import resource
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict, dataclass
@@ -121,10 +120,10 @@ async def run_in_node(node: Node, line: str) -> None:
         if options.operation == "read":
             await node.propose_many(load_commands(options))  # something to read
         operation, arguments = load_of(options, node)
-        started, persists = time.process_time(), _persists(node)
+        persists = _persists(node)
         with nullcontext() if options.sessions else planted(WITHOUT_SESSIONS):
             result = await closed_loop(operation, arguments, in_flight=options.in_flight, seconds=options.seconds)
-        answer = row(options, result, seconds_used=time.process_time() - started)
+        answer = row(options, result)
         answer["entries_per_write"] = round(answer["operations_all"] / max(1, _persists(node) - persists), 1)
     sys.stdout.write(json.dumps(answer) + "\n")
     sys.stdout.flush()
@@ -135,7 +134,7 @@ def _persists(node: Node) -> float:
     return node.registry.get_sample_value("replog_persists_total") or 0.0
 
 
-def row(options: BenchOptions, result: LoadResult, *, seconds_used: float) -> dict[str, Any]:
+def row(options: BenchOptions, result: LoadResult) -> dict[str, Any]:
     """One line of the report.
 
     `cpu_us_per_op` is the CPU time of the process that drives the load, with the warm-up.
@@ -155,7 +154,7 @@ def row(options: BenchOptions, result: LoadResult, *, seconds_used: float) -> di
         "operations": operations,
         "seconds": round(result.seconds, 3),
         "operations_all": operations_all,
-        "cpu_us_per_op": round(seconds_used / operations_all * 1e6, 2),
+        "cpu_us_per_op": round(result.cpu_seconds / operations_all * 1e6, 2),
         "rss_mib": round(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / _RSS_UNITS_A_MIB, 1),
     }
 
@@ -215,8 +214,9 @@ async def run_bench(
             followers = [seconds for name, seconds in used.items() if name != leader]
             if tls:
                 found["system"] = found["system"].removesuffix(")") + ", TLS)"
+            leader_us = round(used[leader] / found["operations_all"] * 1e6, 2)
             yield found | {
-                "leader_cpu_us_per_op": round(used[leader] / found["operations_all"] * 1e6, 2),
+                "leader_cpu_us_per_op": found["cpu_us_per_op"] if run.via == "embedded" else leader_us,
                 "follower_cpu_us_per_op": round(
                     sum(followers) / max(1, len(followers)) / found["operations_all"] * 1e6, 2
                 ),
@@ -248,6 +248,5 @@ async def _via_client(local: LocalCluster, options: BenchOptions) -> dict[str, A
         await client.propose_many(load_commands(options))  # finds the leader, and gives reads something to read
         operation, arguments = load_of(options, client)
         quieten_garbage_collection()
-        started = time.process_time()
         result = await closed_loop(operation, arguments, in_flight=options.in_flight, seconds=options.seconds)
-        return row(options, result, seconds_used=time.process_time() - started)
+        return row(options, result)

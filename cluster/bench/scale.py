@@ -23,12 +23,14 @@ from cluster.bench.compare import machine
 from cluster.bench.endurance import memory, startup
 from cluster.bench.fast_paths import fast_paths
 from cluster.bench.large_store import large_store
+from cluster.bench.load import bare_futures
 from cluster.bench.outages import failover, restart
 from cluster.bench.rollback import rollback
 from cluster.bench.run import BenchOptions, run_bench
 from cluster.bench.stalls import stalls
 from cluster.bench.watches import watches
 from replog.config import KIB, MIB, check_choice, check_range
+from replog.server.process import loop_factory, quieten_garbage_collection
 from replog.system import platform
 
 COSTS: Final = ((1, 1), (64, 1), (1024, 1), (4096, 1), (64, 10), (64, 100), (64, 1000))
@@ -107,6 +109,36 @@ async def cost(options: ScaleOptions, where: str) -> Lines:
             f"| {in_flight:,} | {batch:,} | {row['entries_per_write']:,.0f} | {row['ops_per_second']:,.0f} "
             f"| {row['leader_cpu_us_per_op']:.2f} | {row['follower_cpu_us_per_op']:.2f} |"
         )
+
+
+async def callers(options: ScaleOptions, where: str) -> Lines:
+    """Where the CPU time of an awaited command goes.
+
+    A single caller with batches of the same size gives the share of the log, and bare futures give
+    that of asyncio.
+    """
+
+    def floor_us(in_flight: int) -> float:
+        with asyncio.Runner(loop_factory=loop_factory()) as runner:
+            result = runner.run(bare_futures(in_flight=in_flight, seconds=options.seconds))
+        return result.cpu_seconds / (result.operations + result.operations_before) * 1e6
+
+    yield (
+        "| in flight | leader, us of CPU per command | of that: bare future, task and load generator"
+        " | log, replication and apply | the rest | follower, us of CPU per command |"
+    )
+    yield "|---:|---:|---:|---:|---:|---:|"
+    quieten_garbage_collection()  # as in a node
+    for in_flight in (64, 1024, 4096):
+        singly = BenchOptions(in_flight=in_flight, seconds=options.seconds, app="counter")
+        each, batched = [
+            row
+            async for row in run_bench(f"{where}/{in_flight}", [singly, replace(singly, in_flight=1, batch=in_flight)])
+        ]
+        total, log = each["leader_cpu_us_per_op"], batched["leader_cpu_us_per_op"]
+        floor = await asyncio.to_thread(floor_us, in_flight)
+        figures = (total, floor, log, total - floor - log, each["follower_cpu_us_per_op"])
+        yield f"| {in_flight:,} | {' | '.join(f'{each:.2f}' for each in figures)} |"
 
 
 async def payload(options: ScaleOptions, where: str) -> Lines:
@@ -241,6 +273,7 @@ async def _stalls(options: ScaleOptions, where: str) -> Lines:
 
 MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "cost": cost,
+    "callers": callers,
     "payload": payload,
     "nodes": nodes,
     "sessions": sessions,
