@@ -199,12 +199,14 @@ class Group:
         is_bulk = committed_index - replica.applied_index >= _BULK_REPLAY_ENTRIES_MIN
         if is_bulk and isinstance(machine, BuiltInStateMachine):
             machine._begin_replay()
+            replica.snapshots.is_replaying = True
         # A node that refuses reads may never apply the rest.
         while replica.applied_index < committed_index and self.is_running and replica.refusal() is None:  # noqa: ASYNC110
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if is_bulk and isinstance(machine, BuiltInStateMachine):
             for _ in machine._end_replay():
                 await asyncio.sleep(0)
+            replica.snapshots.is_replaying = False
 
     def mark_ended(self) -> None:
         """Wake callers that wait for the node's end or for a leader."""

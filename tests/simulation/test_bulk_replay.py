@@ -37,3 +37,30 @@ def test_the_gate_stays_closed_until_the_deferred_work_is_done():
 
     assert refusals
     assert all("replaying its log" in str(refusal) for refusal in refusals)
+
+
+def test_no_snapshot_begins_until_the_deferred_work_is_done():
+    began_while_replaying, nodes = [], []
+
+    class Store(KeyValueStore):
+        def snapshot(self):
+            began_while_replaying.append(self.versions.is_replaying)
+            if len(nodes) == 1:
+                raise RuntimeError("leave the snapshot to the next run")
+            return super().snapshot()
+
+    async def main():
+        async with VirtualCluster(
+            Store, count=1, services=nodes.append, node_options={"snapshot_entries": 10_000}
+        ) as cluster:
+            node = cluster.nodes[await cluster.leader()]
+            await node.propose_many([encode_put(b"%d" % number, b"") for number in range(10_000)])
+            await asyncio.sleep(2)
+            await cluster.stop()
+            began_while_replaying.clear()
+            await cluster.start()
+            await nodes[-1].propose(encode_put(b"later", b""))
+
+    run(main(), seed=1)
+
+    assert began_while_replaying == [False]

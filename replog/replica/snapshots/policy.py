@@ -63,6 +63,8 @@ class Snapshots:
         self._quarantine = quarantine
         self.is_writing = False
         """A snapshot is being written."""
+        self.is_replaying = False
+        """The state machine has not finished a bulk replay and the work that it deferred."""
         self._taken_index: Index = 0
         """The index of that snapshot."""
         self.restoring: SnapshotMeta | None = None
@@ -139,7 +141,7 @@ class Snapshots:
             return False
         if not self._is_staggered:
             return grown >= 1
-        if applier.applied_index < self._recovered_index and applier.applied_index < self._core.committed_index:
+        if self.is_replaying or applier.applied_index < min(self._recovered_index, self._core.committed_index):
             return False  # a snapshot would slow down the replay after a restart
         return grown >= (1 if self._scheduled_index == self.index else self._first_interval())
 
