@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import replog
-from replog import CommandFailed, LocalFailure, NodeStopped, OutcomeUnknown
+from replog import CommandFailed, LocalFailure, NodeStopped, OutcomeUnknown, Unavailable
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import VirtualCluster, run
 from replog.types import CommandError
@@ -196,3 +196,69 @@ async def test_the_read_barrier_of_an_embedding_application_waits_for_the_repair
         await node.read_barrier()
 
         assert node.state_machine.pairs["lost"] == "1"
+
+
+class Digested(Pairs):
+    def state_digest(self):
+        return repr(sorted(self.pairs.items())).encode()
+
+
+@pytest.mark.parametrize("role", [0, 1], ids=["leader", "follower"])
+@virtual
+async def test_from_a_divergence_until_after_its_repair_no_embedded_read_is_wrong_or_goes_back(role):
+    options = {**FAST, "state_digest_entries": 16}
+    async with VirtualCluster(Digested, count=3, cluster_options=options) as cluster, cluster.client() as client:
+        node = cluster.nodes[(await whole(cluster))[role]]
+        await client.propose_many([b"k=good", b"count=0"])
+        await node.read_barrier()
+        node.state_machine.pairs["k"] = "bad"
+        acknowledged, refused, detected = 0, set(), asyncio.Event()
+
+        async def direct(barrier, key):
+            await barrier
+            return node.state_machine.query(key)
+
+        async def with_index(key):
+            return (await node.query_with_index(key))[0]
+
+        reads = {
+            "query": node.query,
+            "query with a timeout": lambda key: node.query(key, timeout=5),
+            "query with its index": with_index,
+            "lease query": lambda key: node.query(key, "lease"),
+            "barrier": lambda key: direct(node.read_barrier(), key),
+            "barrier with a timeout": lambda key: direct(node.read_barrier(timeout=5), key),
+            "lease": lambda key: direct(node.lease_read(), key),
+            "stale": lambda key: node.query(key, "stale"),
+            "stale with an age": lambda key: node.query(key, "stale", 5),
+        }
+
+        async def write():
+            nonlocal acknowledged
+            for number in range(1, 200):
+                await client.propose(b"count=%d" % number)
+                acknowledged = number
+                await asyncio.sleep(0.005)
+
+        async def read(name):
+            await detected.wait()
+            seen = 0
+            while not writing.done():
+                at_least = seen if "stale" in name else acknowledged
+                try:
+                    assert await reads[name](b"k") == b"good", name
+                    seen = int(await reads[name](b"count"))
+                    assert seen >= at_least, name
+                except Unavailable:
+                    refused.add(name)
+                await asyncio.sleep(0.002)
+            assert seen, f"{name} is never served again"
+
+        writing = asyncio.create_task(write())
+        reading = asyncio.gather(*map(read, reads))
+        while not node.status().divergences:
+            assert not writing.done(), "the divergence is not detected"
+            await asyncio.sleep(0.001)
+        detected.set()
+        await asyncio.gather(writing, reading)
+        assert refused >= reads.keys() - {"barrier"}
