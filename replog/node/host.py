@@ -122,6 +122,8 @@ class Host:
             on_roster_seen=replica.incarnations.presented,
             is_related=replica.incarnations.is_related,
             on_replacement_seen=replica.readmission.answered,
+            testify=replica.reclaim.testify,
+            on_testimony=replica.reclaim.heard,
             on_log_seen=replica.bootstrap.log_seen,
             on_epoch_seen=replica.epoch_guard.epoch_seen,
             promises=replica.process_runs.own,

@@ -365,6 +365,10 @@ class RaftCore:
         """
         repair.limit_votes(self._s, lost, required)
 
+    def assume_promised(self, term: Term, index: Index) -> None:
+        """Continue in the higher `term`, as a node that may have lost entries up to `index`."""
+        repair.assume_promised(self._s, term, index)
+
     def extend_log(self, entries: EntryRange, frames: object) -> None:
         """Append entries that are known to follow the last one in some leader's log."""
         repair.extend_log(self._s, entries, frames)

@@ -99,7 +99,7 @@ class RepairReply(PeerMessage, frozen=True, kw_only=True):
     snapshot_index: Index
     last: EntryId
     is_leader: bool
-    """The sending process leads or has led the term of `last`, so it has all of that term."""
+    """The sender has led the term of `last`, and has every entry that was committed until then."""
     is_damaged: bool
     """The sender may have acknowledged and lost entries from `first_index` on."""
     membership: Membership

@@ -51,6 +51,7 @@ from replog.replica.guards.process_runs import ProcessRuns
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.read_floor import ReadFloor
 from replog.replica.guards.readmission import Readmission
+from replog.replica.guards.reclaim import Reclaim
 from replog.replica.guards.slow_disk import SlowDisk
 from replog.replica.guards.state_digest import StateDigests
 from replog.replica.guards.state_repair import StateRepair
@@ -75,7 +76,7 @@ from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
 from replog.replica.start import base_membership, initial_applied_index, membership_at, newest_time, start_core
 from replog.statemachine import StateMachine
-from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
+from replog.storage.interface import AppliedMark, FrameCodec, Reclaimed, Storage, Write
 from replog.storage.repairs import RepairKind
 from replog.types import Index, NodeId, SnapshotMeta, Time
 
@@ -201,6 +202,9 @@ class Replica:
             recovered,
         )
         self.readmission = Readmission(config.cluster, config.node, self.core, self.announcer.is_connected)
+        self.reclaim = Reclaim(
+            config.cluster, config.node, self.core, found, self.process_runs, self.announcer.is_connected
+        )
         self.read_rounds = ReadRounds(
             self.core, self._pending_reads, self._applier, self.epoch_guard, self.process_runs, self.quarantine
         )
@@ -220,6 +224,7 @@ class Replica:
             self.quarantine,
             self.repairs,
             self._knows_version_4,
+            self.reclaim.problem,
         )
         self._preferred_leader = PreferredLeader(config.cluster, config.node, self.core, may_request=self._may_lead)
         self._peer_messages = PeerMessages(
@@ -365,6 +370,8 @@ class Replica:
         if self.epoch_guard.epoch:
             yield from self.epoch_guard.refuse(inputs)
             return
+        if inputs.ticks and self.reclaim.is_pending and (reclaimed := self.reclaim.due(inputs.now_ticks)):
+            yield from self._reclaim(reclaimed)
         if inputs.wants_commits is not self._wants_commits:
             self._wants_commits = inputs.wants_commits
             core.want_commits(wanted=inputs.wants_commits)
@@ -416,6 +423,15 @@ class Replica:
         self._read_floor.forget(self.read_rounds.now_ticks)
         self.core.step_down()
         yield from self.members.reconnect()  # peers must see the new incarnation
+
+    def _reclaim(self, reclaimed: Reclaimed) -> Iterator[Effect]:
+        """Resume the incarnation that was lost with the hard state."""
+        yield Persist(Write(reclaimed=reclaimed))
+        self.incarnations.seen(self.config.node.node_id, reclaimed.incarnation)
+        self.reclaim.finish(reclaimed)
+        text = f"no leader could readmit this node; with every member's consent it resumes in term {reclaimed.term}."
+        self.repairs.report(RepairKind.MEMBER_READMITTED, text)
+        yield from self.members.reconnect()
 
     def _shut_out(self) -> Iterator[Effect]:
         """Fence this node. The epoch is durable before anything reveals it."""
@@ -497,6 +513,8 @@ class Replica:
         if self.quarantine.is_restore_due(now_ticks) and (meta := self.snapshots.meta) and not meta.is_checkpoint:
             yield from self._restorer.restore(meta)
         self.corruption.tick()
+        if self._applier.membership.epoch and self._is_recovery_uncovered():
+            yield from self.snapshots.take_soon()
         self.process_runs.tick(now_ticks)
         if self._preferred_leader.is_active:
             yield from self._preferred_leader.tick()
@@ -510,6 +528,12 @@ class Replica:
                 self.core.take_leases_on_demand()
             self.incarnations.record()
             self._proposals.tick()
+
+    def _is_recovery_uncovered(self) -> bool:
+        """Corruption before a quorum recovery can be repaired only once a snapshot covers both."""
+        node, meta = self.config.node, self.snapshots.meta
+        is_covered = meta is not None and meta.membership.epoch >= self._applier.membership.epoch
+        return not is_covered and bool(node.snapshot_entries or node.snapshot_bytes)
 
     # -- one Ready, in the order of its fields ----------------------------------------------------
 

@@ -101,16 +101,32 @@ class Accepted(_message.Message):
     def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
 
 class Refused(_message.Message):
-    __slots__ = ("field", "found", "expected", "incarnation")
+    __slots__ = ("field", "found", "expected", "incarnation", "testimony")
     FIELD_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    TESTIMONY_FIELD_NUMBER: _ClassVar[int]
     field: str
     found: str
     expected: str
     incarnation: int
-    def __init__(self, field: _Optional[str] = ..., found: _Optional[str] = ..., expected: _Optional[str] = ..., incarnation: _Optional[int] = ...) -> None: ...
+    testimony: Testimony
+    def __init__(self, field: _Optional[str] = ..., found: _Optional[str] = ..., expected: _Optional[str] = ..., incarnation: _Optional[int] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ...) -> None: ...
+
+class Testimony(_message.Message):
+    __slots__ = ("incarnation", "term", "next_index", "run", "members")
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    NEXT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    incarnation: int
+    term: int
+    next_index: int
+    run: int
+    members: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, incarnation: _Optional[int] = ..., term: _Optional[int] = ..., next_index: _Optional[int] = ..., run: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Message(_message.Message):
     __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "leadership_request", "low_space", "outcome_query", "outcome_reply")

@@ -60,13 +60,20 @@ def load(fs: FileSystem, directory: str, owner: StoredHardState) -> AppliedMark 
         return None
     if is_final and run == owner.run.number:
         # The disk was too full to record this run, so the next would think that we wrote the mark.
-        try:
-            fs.remove(path)
-            fs.sync_dir(directory)
-        except OSError as error:
-            raise storage_error(error, f"{path}: removing") from error
+        remove(fs, directory)
     # A run in between, perhaps of a release without marks, may have applied more.
     return AppliedMark(EntryId(term, index), is_final=bool(is_final) and run + 1 == owner.run.number)
+
+
+def remove(fs: FileSystem, directory: str) -> None:
+    """Remove the mark durably, if there is one. Raises `StorageFailed`."""
+    path = join(directory, FILE_NAME)
+    try:
+        if fs.exists(path):
+            fs.remove(path)
+            fs.sync_dir(directory)
+    except OSError as error:
+        raise storage_error(error, f"{path}: removing") from error
 
 
 def _with_checksum(fields: bytes) -> bytes:

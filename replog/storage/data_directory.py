@@ -57,7 +57,7 @@ from replog.storage.batches import append_several
 from replog.storage.corruption import salvage
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
-from replog.storage.hard_state import HardStateFile, StoredHardState, changed
+from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered
 from replog.storage.interface import Recovered, Write
 from replog.storage.lost_hard_state import replace_hard_state
 from replog.storage.opening import (
@@ -144,6 +144,8 @@ class DiskStorage:
             met=stored.met,
             cluster_version=stored.cluster_version,
             lease_promise_ms=stored.lease_promise_ms,
+            led_term=stored.led_term,
+            reclaimable=stored.reclaimable,
             applied=mark,
             salvaged_upto=max([0, *(each.plan.possible.index for each in salvages)]),
             moved_addresses=opened.moved_addresses,
@@ -268,6 +270,7 @@ class DiskStorage:
                 or write.discard_from is not None
                 or write.epoch > self._kept.epoch
                 or write.is_restored
+                or write.reclaimed is not None
             ):
                 self._persist_rare(write)
             elif write.met or write.record_durable_index or write.lease_promise_ms:
@@ -329,10 +332,13 @@ class DiskStorage:
         kept.epoch = max(kept.epoch, write.epoch)
         stored = changed(kept.state, write, self.last_index)
         if write.is_restored:
-            stored = replace(stored, incarnation=self._draw_incarnation(), copied_from=stored.incarnation)
+            stored = renumbered(stored, self._draw_incarnation(), copied_from=stored.incarnation)
+        elif write.reclaimed is not None:
+            applied_mark.remove(self._fs, self.directory)  # its run may be numbered like one of ours
         kept.write(stored, self.last_index)
+        if stored.incarnation != self.recovered.incarnation:
+            self.recovered = replace(self.recovered, incarnation=stored.incarnation, led_term=0, reclaimable=0)
         if write.is_restored:
-            self.recovered = replace(self.recovered, incarnation=stored.incarnation)
             self._restored.append(restored(self.directory, stored.node_id, stored.copied_from, stored.incarnation))
         if write.install is not None:
             self._record_cluster_version(write.install.cluster_version)

@@ -12,8 +12,8 @@
     | CRC-32 of all preceding bytes u32 |                     end of file
 
 From cluster version 4 on, the file holds that record twice, so that one corrupt sector loses
-nothing. Each also has `lease promise u32` after `met`, and is padded with zeros before its checksum
-to a whole number of sectors::
+nothing. Each also has `lease promise u32 | led term u64 | reclaimable u64` after `met`, and is
+padded with zeros before its checksum to a whole number of sectors::
 
     | record | record | CRC-32 of both u32 |
 
@@ -63,10 +63,11 @@ _FIXED: Final = struct.Struct("<4sHHQQQQQQQQQQ")
 _KEY: Final = struct.Struct("<I")
 _MET: Final = struct.Struct("<QQI")
 _LEASE: Final = struct.Struct("<I")
+_REPAIR: Final = struct.Struct("<QQ")
 _CHECK: Final = struct.Struct("<I")
 _FILE_BYTES_MIN: Final = _FIXED.size + 1 + 3 + 1 + _CHECK.size
 _FILE_BYTES_MAX: Final = _FILE_BYTES_MIN + KEYS_MAX * _KEY.size + 3 * 255 + MET_MAX * (256 + _MET.size)
-_RECORD_BYTES_MAX: Final = _FILE_BYTES_MAX + _LEASE.size + SECTOR_BYTES
+_RECORD_BYTES_MAX: Final = _FILE_BYTES_MAX + _LEASE.size + _REPAIR.size + SECTOR_BYTES
 _READ_BYTES_MAX: Final = 1 << 20
 """The file of a newer release may be longer than `_FILE_BYTES_MAX`."""
 
@@ -97,6 +98,10 @@ class StoredHardState:
     """No entry or snapshot in the directory has a higher one. Raised before either is written."""
     lease_promise_ms: int = 0
     """No run has an outstanding promise that is longer (`replog.replica.peer_settings`)."""
+    led_term: Term = 0
+    """A term that this incarnation has led; not necessarily the last one."""
+    reclaimable: int = 0
+    """The incarnation that was lost with an earlier file, if it may be resumed; otherwise 0."""
     is_copy: bool = field(default=False, compare=False)
     """Whether the file that was loaded is a copy of the one that was stored."""
     corruption: str = field(default="", compare=False)
@@ -128,7 +133,7 @@ def encode(state: StoredHardState, number: int = 0) -> bytes:
     head = fixed + keys + b"".join(texts) + bytes((len(met),)) + b"".join(met)
     if state.cluster_version < VERSION_4:
         return _with_checksum(head)
-    head += _LEASE.pack(state.lease_promise_ms)
+    head += _LEASE.pack(state.lease_promise_ms) + _REPAIR.pack(state.led_term, state.reclaimable)
     return _with_checksum(2 * _with_checksum(head + bytes(-(len(head) + _CHECK.size) % SECTOR_BYTES)))
 
 
@@ -221,6 +226,8 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
             met.append(PeerRun(node, its_incarnation, Run(its_run, (its_key,))))
         has_lease = cluster_version >= VERSION_4 and fields.position < len(data) - _CHECK.size
         (lease_promise_ms,) = fields.numbers(_LEASE) if has_lease else (0,)
+        has_repair = has_lease and fields.position + _REPAIR.size <= len(data) - _CHECK.size
+        led_term, reclaimable = fields.numbers(_REPAIR) if has_repair else (0, 0)
     except (IndexError, struct.error):
         raise HardStateDamaged(f"{path}: a field extends past the end of the file") from None
     padding = data[fields.position : -_CHECK.size]
@@ -229,7 +236,7 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         or len(keys) > KEYS_MAX
         or (version != VERSION and cluster_version)
         or not incarnation
-        or max(term, index_term) > TERM_MAX
+        or max(term, index_term, led_term) > TERM_MAX
         or max(durable, promised, index) > INDEX_MAX
     ):
         raise HardStateDamaged(f"{path}: a field is out of range")
@@ -247,6 +254,8 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         met=tuple(met),
         cluster_version=cluster_version or VERSION_2,
         lease_promise_ms=lease_promise_ms,
+        led_term=led_term,
+        reclaimable=reclaimable,
         is_copy=number > 1 and stored_number > 1 and number != stored_number,
     )
 
@@ -299,6 +308,11 @@ def next_run(state: StoredHardState, key: int) -> StoredHardState:
     return replace(state, run=Run(state.run.number + 1, (key, *state.run.keys)[:KEYS_MAX]))
 
 
+def renumbered(state: StoredHardState, incarnation: int, *, copied_from: int) -> StoredHardState:
+    """The state of a directory that has turned out to be a copy, whose log proves nothing."""
+    return replace(state, incarnation=incarnation, copied_from=copied_from, led_term=0, reclaimable=0)
+
+
 def remember(state: StoredHardState, met: Iterable[PeerRun]) -> StoredHardState:
     """Record the peers' latest runs, keeping the `MET_MAX` most recently seen peers."""
     newest = {one.node: one for one in state.met}
@@ -319,7 +333,10 @@ def changed(state: StoredHardState, write: Write, last_index: Index) -> StoredHa
     if write.met:
         state = remember(state, write.met)
     if write.record_durable_index:
-        state = replace(state, durable_index=last_index)
+        state = replace(state, durable_index=last_index, led_term=write.led_term or state.led_term)
+    if (reclaimed := write.reclaimed) is not None:
+        state = replace(state, incarnation=reclaimed.incarnation, reclaimable=0, run=reclaimed.run)
+        state = replace(state, hard_state=HardState(term=reclaimed.term), maybe_promised=reclaimed.maybe_promised)
     if write.lease_promise_ms:
         state = replace(state, lease_promise_ms=write.lease_promise_ms)
     if write.install is not None:

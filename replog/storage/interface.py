@@ -42,6 +42,16 @@ class AppliedMark(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Reclaimed:
+    """What stands in for a lost hard state; see `replog.replica.guards.reclaim`."""
+
+    incarnation: int
+    term: Term
+    maybe_promised: Index
+    run: Run
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Recovered:
     """The state recovered when the storage was opened."""
 
@@ -79,6 +89,10 @@ class Recovered:
     """The highest one that an entry or snapshot here has had. It rises while this is open."""
     lease_promise_ms: int = 0
     """The longest lease that this run or an earlier one may have promised; 0 if unknown."""
+    led_term: Term = 0
+    """The last `Write.led_term` of this incarnation."""
+    reclaimable: int = 0
+    """The incarnation that was lost with the hard state, if it may be resumed; otherwise 0."""
     applied: AppliedMark | None = None
     """The last `Write.applied` that has survived. It is final only if the previous run wrote it."""
     moved_addresses: Mapping[NodeId, str] = field(default_factory=dict)
@@ -107,6 +121,10 @@ class Write(Struct, frozen=True, kw_only=True):
     """Record the log's current end in the hard state, so that a later loss is detected."""
     lease_promise_ms: int = 0
     """Lower `Recovered.lease_promise_ms` to this, for the next start."""
+    led_term: Term = 0
+    """A term that this node leads. It is recorded only with `record_durable_index`."""
+    reclaimed: Reclaimed | None = None
+    """Resume `Recovered.reclaimable`. A write of its own."""
     is_restored: bool = False
     """Peers know of votes or entries that this directory lacks, so it needs a new incarnation."""
     repair: RepairStep | None = None

@@ -2,9 +2,11 @@
 
 The node has forgotten its vote, and must not cast another in the same term. So it keeps its log but
 takes a new incarnation, like a restored directory. Its peers refuse that until the leader has
-readmitted it as a learner (`replog.replica.guards.readmission`).
+readmitted it as a learner (`replog.replica.guards.readmission`). If the end of its log is
+readable, the new file also records the former incarnation, which the node resumes if there is no
+leader to readmit it (`replog.replica.guards.reclaim`).
 
-That relies on the old incarnation being recorded in the membership, in the part of the log that the
+Both rely on the old incarnation being recorded in the membership, in the part of the log that the
 node starts with. The rest of a corrupt log is repaired as usual once the node has been readmitted.
 
 If that record is unreadable, two such nodes would accept each other, repair their logs and elect a
@@ -40,7 +42,8 @@ from replog.storage.snapshots.format import DAMAGED_SUFFIX
 from replog.storage.snapshots.store import newest_usable
 from replog.types import INDEX_MAX, EntryId, HardState
 
-_TERMS_SKIPPED: Final = 1_000
+TERMS_SKIPPED: Final = 1_000
+"""More elections than can fail in a row without leaving a trace on any member."""
 
 
 def replace_hard_state(
@@ -83,11 +86,17 @@ def replace_hard_state(
             salvage.begin(fs, log, Plan(nothing, end, end, nothing, segment=0, offset=0, restart=1, is_sealed=True))
     elif version < VERSION_4 and not survey.is_only_torn:
         raise error
-    elif is_alone:
-        stored, term = replace(stored, incarnation=member.incarnation), term + _TERMS_SKIPPED
-        mark = applied_mark.load(fs, directory, stored)
-        if plans or Survey(fs, log, codec, stored, newest, mark).missing():
+    else:
+        former = replace(stored, incarnation=member.incarnation)
+        mark = applied_mark.load(fs, directory, former)
+        marked = Survey(fs, log, codec, former, newest, mark)
+        if is_alone and (plans or marked.missing()):
             raise HardStateDamaged(f"{error}, and the log in {log} is corrupt or incomplete")
+        is_end_readable = marked.plan.certain.index == survey.plan.certain.index <= survey.last_entry.index
+        if is_alone:
+            stored, term = former, term + TERMS_SKIPPED
+        elif is_end_readable and not plans and version >= VERSION_4:
+            stored = replace(stored, reclaimable=member.incarnation)
     path = join(directory, hard_state_file.FILE_NAME)
     kept = ""
     if fs.exists(path):
@@ -95,5 +104,5 @@ def replace_hard_state(
         kept = f" The old file is {path}{DAMAGED_SUFFIX}."
     stored = replace(stored, hard_state=HardState(term=term, vote=node.node_id), cluster_version=version)
     hard_state_file.store(fs, directory, stored)
-    effect = "" if is_alone else f" {node.node_id} has lost its vote, so it rejoins as a learner."
+    effect = "" if is_alone else f" {node.node_id} has lost its vote, so it must be readmitted."
     return Repair(RepairKind.HARD_STATE_REPLACED.value, f"{error}. Wrote a new one.{effect}{kept} Check the disk.")

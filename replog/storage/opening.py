@@ -325,9 +325,10 @@ def _begin_run(
         # It would elect itself immediately, even if the cluster has grown since.
         raise DirectoryCopied(directory, stored.node_id)
     if stored.is_copy:
-        stored = replace(stored, copied_from=stored.copied_from or stored.incarnation, incarnation=draw_incarnation())
-    elif stored.copied_from and member is not None and member.incarnation == stored.incarnation:
-        stored = replace(stored, copied_from=0)  # readmitted under its new incarnation
+        original = stored.copied_from or stored.incarnation
+        stored = hard_state_file.renumbered(stored, draw_incarnation(), copied_from=original)
+    elif member is not None and member.incarnation == stored.incarnation:
+        stored = replace(stored, copied_from=0, reclaimable=0)  # readmitted under its new incarnation
     stored = replace(stored, is_copy=False)
     try:
         hard_state_file.store(fs, directory, stored)

@@ -55,3 +55,16 @@ class Roster(NamedTuple):
     """Its last committed entry, if the membership there records its own incarnation; else zeros."""
     known: tuple[int, ...] = ()
     """The incarnations of present and former members."""
+
+
+class Testimony(NamedTuple):
+    """What a member tells a node without its hard state; see `replog.replica.guards.reclaim`."""
+
+    incarnation: int
+    """The member's own, or the one that it has lost with its hard state."""
+    term: Term
+    next_index: Index
+    """Beyond its log, and at least the last entry that it may have lost."""
+    run: int
+    """The number of the latest run of that node that it knows."""
+    members: tuple[NodeId, ...]

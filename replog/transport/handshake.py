@@ -35,7 +35,7 @@ from replog.config import ClusterConfig, check_address, first_difference
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION, describe_versions, is_understood
-from replog.storage.process_runs import DurableHistory, Roster, Run
+from replog.storage.process_runs import DurableHistory, Roster, Run, Testimony
 from replog.transport.fields import check_peer_name
 from replog.transport.limits import WireLimits
 from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
@@ -135,6 +135,10 @@ class Identity:
     """Whether a log with this roster can be a copy of this cluster's."""
     on_replacement_seen: Callable[[NodeId, int], None] = _forget
     """Called with the incarnation that answers at a member's address, if nothing else is wrong."""
+    testify: Callable[[NodeId, int], Testimony | None] = lambda _node, _own_incarnation: None
+    """What to tell a node of this epoch that is refused for its incarnation."""
+    on_testimony: Callable[[NodeId, int, Testimony], None] = lambda _node, _expected, _testimony: None
+    """Called with a member that refuses this node, and the incarnation that it expects instead."""
     on_log_seen: Callable[[NodeId], None] = _forget_log
     """Called when a node of this cluster turns out to have a log."""
     on_epoch_seen: Callable[[NodeId, int], None] = _forget
@@ -245,6 +249,10 @@ class Identity:
                 self.on_settings_seen(hello.source, settings)
             self.on_version_seen(hello.source, hello.cluster_version_max or VERSION_2)
             self.on_application_seen(hello.source, hello.state_machine[:_NAME_CHARACTERS_MAX], hello.commands)
+        elif refused.field == "incarnation" and hello.epoch == self.epoch:
+            testimony = self.testify(hello.source, self.incarnation)
+            if testimony is not None:
+                refused.testimony.CopyFrom(pb.Testimony(**testimony._asdict()))
         return refused
 
     def _conflict(self, hello: pb.Hello, fingerprint: str, theirs: ClusterConfig | None) -> tuple[str, str, str] | None:
@@ -304,6 +312,8 @@ class Identity:
             self.on_rejected(node, describe(refused))
         if refused.field == "incarnation":
             self.on_log_seen(node)  # otherwise it would expect no incarnation
+            if refused.HasField("testimony"):
+                self._take_testimony(node, refused.expected, refused.testimony)
         elif (
             refused.field == "epoch"
             and self.expected_incarnation(node) in (0, refused.incarnation)
@@ -314,6 +324,13 @@ class Identity:
                 self.on_epoch_seen(node, int(theirs))
         elif refused.field in _OF_PROMISES and self.expected_incarnation(node) == refused.incarnation:
             self.on_restored(node, describe(refused))
+
+    def _take_testimony(self, node: NodeId, expected: str, shown: pb.Testimony) -> None:
+        term_max, index_max = self.reach()
+        is_possible = shown.term < term_max and shown.next_index < index_max and shown.run < INDEX_MAX
+        if is_possible and expected.isdecimal() and len(expected) < 20:
+            testimony = Testimony(shown.incarnation, shown.term, shown.next_index, shown.run, tuple(shown.members))
+            self.on_testimony(node, int(expected), testimony)
 
     def _may_be_foreign(self, node: NodeId) -> bool:
         """Whether `node` may belong to an earlier restore of the same backup, with the same origin.

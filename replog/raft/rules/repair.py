@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from replog.raft.messages import EntryRange
 from replog.raft.rules import follower
-from replog.raft.rules.roles import STEPPED_DOWN, follow_membership, step_down
+from replog.raft.rules.roles import HIGHER_TERM, STEPPED_DOWN, follow_membership, step_down
 from replog.raft.state import ANYTHING, NOTHING, State
-from replog.types import EntryId, Role, SnapshotMeta
+from replog.types import EntryId, Index, Role, SnapshotMeta, Term
 
 
 def limit_votes(state: State, lost: EntryId, required: EntryId) -> None:
@@ -17,6 +17,13 @@ def limit_votes(state: State, lost: EntryId, required: EntryId) -> None:
     state.lost, state.lost_required = lost, required
     if state.promised == ANYTHING and lost != NOTHING:
         state.promised = NOTHING  # the log is empty, but it is known how far it had reached
+
+
+def assume_promised(state: State, term: Term, index: Index) -> None:
+    """See `RaftCore.assume_promised`."""
+    assert index > state.log.last_index
+    step_down(state, term, None, HIGHER_TERM)
+    state.promised = (term, index)
 
 
 def extend_log(state: State, entries: EntryRange, frames: object) -> None:

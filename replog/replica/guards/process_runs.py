@@ -112,7 +112,8 @@ class ProcessRuns:
         """
         met, self._unsaved = tuple(self._unsaved.values()), {}
         is_end_due, self._is_end_due = self._is_end_due, False
-        return replace(write, met=met, record_durable_index=is_end_due)
+        led_term = self._core.term if self._core.is_leader else 0
+        return replace(write, met=met, record_durable_index=is_end_due, led_term=led_term)
 
     def on_restored(self, node: NodeId, reason: str) -> None:
         """The verified member `node` reports that this directory was rolled back.
@@ -127,6 +128,19 @@ class ProcessRuns:
     def renumbered(self, incarnation: int) -> None:
         """The directory's new incarnation is durable."""
         self.restored, self._is_renumbered = "", True
+        self.on_renumbered(incarnation)
+
+    def last_met(self, node: NodeId) -> int:
+        """The number of the latest known run of `node`, or 0."""
+        return self._met[node].run.number if node in self._met else 0
+
+    def after(self, number: int) -> Run:
+        """This run, numbered so that it follows any run up to `number`."""
+        return Run(max(number, self._run.number) + 1, self._run.keys[:1])
+
+    def reclaimed(self, incarnation: int, run: Run) -> None:
+        """The directory has durably resumed its former incarnation, as this `run`."""
+        self._run = run
         self.on_renumbered(incarnation)
 
 

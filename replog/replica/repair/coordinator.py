@@ -53,8 +53,10 @@ class CorruptionRepair:
         quarantine: Quarantine,
         journal: RepairJournal,
         understands: Callable[[NodeId], bool],
+        hard_state_problem: Callable[[], str],
     ) -> None:
         """`understands` says whether a peer is connected and knows the repair messages."""
+        self._hard_state_problem = hard_state_problem
         self.repairer: Repairer | None = getattr(storage, "repairer", None)
         self._salvages = self.repairer.salvages if self.repairer is not None else []
         self.is_rebuilding = bool(self._salvages)
@@ -62,7 +64,7 @@ class CorruptionRepair:
         self.is_due = self.is_rebuilding
         """`run` has work to do."""
         self.problem = ""
-        """Names the entries that cannot be repaired; empty if there are none."""
+        """Names what cannot be repaired; empty if there is nothing."""
         self.scrubs = 0
         """The number of complete scrubs since the start."""
         self._node_id = node_id
@@ -71,7 +73,8 @@ class CorruptionRepair:
         self._quarantine = quarantine
         self._journal = journal
         self._now_ticks = 0
-        self._led_term = -1
+        self._storage = storage
+        self._led_term = 0
         """The last term that this process has led."""
         self._requests: dict[NodeId, RepairRequest] = {}
         self._replies: list[RepairReply] = []
@@ -161,7 +164,8 @@ class CorruptionRepair:
     def tick(self) -> None:
         if self._core.is_leader:
             self._led_term = self._core.term
-        self.is_due = self.is_due or bool(self.snapshot_wanted) or self.is_active
+        is_stuck = bool(self.problem or self._hard_state_problem())
+        self.is_due = self.is_due or bool(self.snapshot_wanted) or self.is_active or is_stuck
 
     # -- a turn --
 
@@ -188,7 +192,7 @@ class CorruptionRepair:
             yield from rebuild.step(replies, now_ticks)
             self.is_rebuilding = bool(self._salvages)
             self.is_due |= rebuild.has_progressed
-        problem = holes.problem or rebuild.problem(now_ticks)
+        problem = self._hard_state_problem() or holes.problem or rebuild.problem(now_ticks)
         if problem and problem != self.problem:
             logger.error("%s: %s", self._node_id, problem)
         self.problem = problem
@@ -208,10 +212,19 @@ class CorruptionRepair:
             lineage=lineage,
             snapshot_index=self._snapshots.index,
             last=core.last_entry,
-            is_leader=core.last_entry.term == self._led_term,
+            is_leader=self._has_led_last_term(),
             is_damaged=core.lost_index >= request.first_index,
             membership=core.membership,
         )
+
+    def _has_led_last_term(self) -> bool:
+        """Whether the log has every entry that was committed up to the term of its last one.
+
+        A leader syncs its entries before it reads their acknowledgements, so that survives a crash.
+        """
+        core = self._core
+        led_term = max(self._led_term, self._storage.recovered.led_term)
+        return 0 < led_term == core.last_entry.term and not core.may_have_lost_entries
 
     def _repair_files(self, fetch: SnapshotFetch) -> Iterator[Effect]:
         """Replace corrupt snapshots, and a corrupt hard state."""

@@ -111,7 +111,7 @@ class Rebuild:
         return inquiry.is_overdue(now_ticks) or inquiry.is_refused_by(inquiry.peers, self._core.last_index + 1)
 
     def _bounded(self, end: EntryId) -> EntryId:
-        """All that this node acknowledged in a term is in the log of that term's leader."""
+        """What a term's leader has committed with this node's help is in that leader's log."""
         return min(end, self._leader_ends.get(end.term, EntryId(TERM_MAX, INDEX_MAX)))
 
     def _remove_superseded(self) -> Iterator[Effect]:
@@ -160,4 +160,9 @@ class Rebuild:
             return ""
         first = core.last_index + 1
         missing = name_entries(first, max(first, self._last_missing(self._salvages[-1])))
-        return f"cannot repair {missing} of the log: {self.inquiry.outcome()}"
+        return f"cannot repair {missing} of the log: {self.inquiry.outcome()}{self._remedy(first)}"
+
+    def _remedy(self, first: Index) -> str:
+        if not self.inquiry.is_refused_by(self.inquiry.peers, first) or self.inquiry.with_snapshot(first):
+            return ""
+        return "; to continue without what may be lost, see `replog recover`"

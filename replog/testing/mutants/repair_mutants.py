@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import closing
 from typing import Final
 
-from replog.replica.repair import donor, inquiry, rebuild
+from replog.replica.repair import coordinator, donor, inquiry, rebuild
 from replog.storage import data_directory
 from replog.storage.corruption import survey
 from replog.testing.mutants.cluster_scenarios import idle_cluster
@@ -16,7 +17,10 @@ from replog.testing.simulator.liveness import settle
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
 
+_HAS_LED: Final = "CorruptionRepair._has_led_last_term"
 _LAST_RESORT_SECONDS: Final = 4.0
+_NOTE_SECONDS: Final = 10.5
+"""Until the hard state records the end of the log, and the leader's term."""
 _TO_THE_PREVIOUS_ENTRY: Final = 50
 """From a payload back into the entry before it: here the first one of the new term."""
 
@@ -100,6 +104,28 @@ def log_is_split_at_the_applied_mark() -> None:
     simulator.seconds(1)
 
 
+def _cut(node: SimulatedNode, number: int) -> None:
+    """Truncate the log within the command with this number."""
+    for path in node.disk.paths():
+        if (at := node.disk.inodes[path].content.find(b"value%d" % number)) >= 0:
+            with closing(node.disk.open(path, writable=True)) as file:
+                file.truncate(at)
+                file.sync()
+            node.record.rotten = True
+
+
+def last_leader_has_lost_its_end_too() -> None:
+    """The only intact log is of a follower that lacks committed entries."""
+    simulator, leader = idle_cluster()
+    follower, lagging = _others(simulator, leader)
+    lagging.stop(power=False)
+    _put(simulator, leader, 1, 2, seconds=_NOTE_SECONDS)
+    for node in (leader, follower):
+        _cut(node, 1)
+    _restart(simulator, simulator.nodes.values())
+    simulator.seconds(_LAST_RESORT_SECONDS)
+
+
 REPAIR: tuple[Mutant, ...] = (
     Mutant(
         name="split log votes freely",
@@ -146,6 +172,18 @@ REPAIR: tuple[Mutant, ...] = (
             Edit(rebuild.__name__, "Rebuild._continues", "salvage.lineage.has(self._core.last_entry)", "True"),
         ),
         kills=(Scenario(peer_has_other_entries_at_those_indexes, ("S3",)),),
+    ),
+    Mutant(
+        name="damaged leader bounds lost entries",
+        breaks="a former leader's log counts as the end of its term, although it has lost entries too",
+        edits=(Edit(coordinator.__name__, _HAS_LED, " and not core.may_have_lost_entries", ""),),
+        kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
+    ),
+    Mutant(
+        name="follower bounds lost entries",
+        breaks="a follower's intact log counts as the end of its term",
+        edits=(Edit(coordinator.__name__, _HAS_LED, "0 < led_term == core.last_entry.term and ", ""),),
+        kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
     ),
     Mutant(
         name="split log trusts its applied mark",

@@ -1,6 +1,7 @@
 """Random disk faults under load, on whole nodes, with only a supervisor that restarts them.
 
-Data is lost on one node at a time. Disks fill up and state machines fail on any number of nodes.
+Logs are lost on one node at a time. Hard states are lost, disks fill up and state machines fail on
+any number of nodes.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ class Storm:
 
     async def lose_data(self, name):
         cluster = self.cluster
-        kind = self.random.choice(("wipe", "hard state", "older copy"))
+        kind = self.random.choice(("wipe", "hard state", "older copy", "hard states"))
         self.met[kind] += 1
         cluster.kill(name)
         if kind == "wipe":
@@ -98,8 +99,28 @@ class Storm:
             # The restored node cannot start past that run before a peer has seen it.
             await cluster.start(name)
             await asyncio.sleep(0.2)
-        else:
+        elif kind == "hard state":
             lose_hard_state(cluster, name)
+        else:
+            await self.lose_hard_states(name)
+
+    async def lose_hard_states(self, first):
+        """On a majority or more, and not all at once. The first node may be rolled back too."""
+        cluster, random = self.cluster, self.random
+        others = [name for name in cluster.names if name != first]
+        image = image_of(cluster, first)
+        await cluster.start(first)
+        await asyncio.sleep(random.random())
+        victims = [first, *random.sample(others, random.randint(len(others) // 2, len(others)))]
+        for name in victims:
+            cluster.kill(name, power=random.random() < 0.5)
+            lose_hard_state(cluster, name)
+            await asyncio.sleep(random.choice((0, 0.01, 0.4)))
+        if random.random() < 0.3:
+            cluster.disks[first] = image
+            lose_hard_state(cluster, first)
+        await self.supervise()
+        await asyncio.sleep(random.random() * 4)  # so that the next faults strike at any stage
 
     def crash(self, name):
         if name in self.cluster.nodes:

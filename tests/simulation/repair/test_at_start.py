@@ -12,6 +12,7 @@ import pytest
 from replog.config import NodeConfig
 from replog.errors import Unavailable, WalDamaged
 from replog.replica.replica import ReplicaConfig
+from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.memory_files import MemoryFile
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.shell import VirtualCluster, run
@@ -106,7 +107,8 @@ def test_without_a_good_copy_the_cluster_names_the_entry_and_waits_for_one(numbe
 
             assert not cluster.leaders()
             assert cluster.nodes["n1"].status().corruption == (
-                f"cannot repair entry {index} of the log: no good copy on n2, n3"
+                f"cannot repair entry {index} of the log: no good copy on n2, n3; "
+                "to continue without what may be lost, see `replog recover`"
             )
             with pytest.raises(Unavailable, match=f"entry {index} "):
                 await cluster.nodes["n1"].query(b"", "stale")
@@ -344,6 +346,59 @@ def test_a_deposed_leader_still_bounds_what_its_followers_may_have_lost():
             await until(lambda: not scene.cluster.leaders())
 
             await scene.cluster.start(*followers)
+
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+async def crash_and_lose_the_ends(scene, intact):
+    await asyncio.sleep(10)  # until the leader has recorded its term
+    for name in scene.cluster.names:
+        scene.cluster.kill(name)
+        if name != intact:
+            scene.remove(name, scene.paths(name, ".wal")[-1])
+    await scene.cluster.start()
+
+
+@pytest.mark.parametrize("count", sweep([3, 5]))
+def test_after_a_crash_of_all_nodes_the_last_leader_bounds_what_the_others_have_lost(count):
+    async def main():
+        async with scene_with(count=count) as scene:
+            await crash_and_lose_the_ends(scene, intact=await scene.cluster.leader())
+
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+def test_a_follower_cannot_do_that_so_the_status_names_the_command():
+    async def main():
+        async with scene_with() as scene:
+            leader, follower, _ = await scene.roles()
+            await crash_and_lose_the_ends(scene, intact=follower)
+            await asyncio.sleep(60)
+
+            assert not scene.cluster.leaders()
+            said = scene.cluster.nodes[leader].not_ready_reason()
+            assert re.fullmatch(r"cannot repair entry \d+ and any later ones .* see `replog recover`", said)
+
+    run(main())
+
+
+def test_corruption_before_a_quorum_recovery_is_covered_by_a_snapshot():
+    async def main():
+        async with scene_with(snapshot_entries=10_000, trailing_entries=10_000) as scene:
+            cluster = scene.cluster
+            await cluster.stop()
+            disk = cluster.disks["n1"]
+            execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", fs=disk), fs=disk)
+            await cluster.start("n1")
+            await scene.write(1)
+            await cluster.stop("n1")
+            scene.flip("n1", 50)
+
+            await cluster.start("n1")
 
             await scene.check_everything_is_served()
 

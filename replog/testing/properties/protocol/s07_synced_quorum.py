@@ -1,4 +1,7 @@
-"""S7: when a leader commits an index, it is durable on a quorum of the membership."""
+"""S7: when a leader commits an index, it is durable on a quorum of the membership.
+
+It is also durable on the leader. Raft does not need that, but the repair of corrupt logs does.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +36,8 @@ class SyncedQuorum(Property):
         lacking = [self._lacking(membership, after, wanted) for membership in memberships]
         if all(lacking):
             self.broken(f"{record.node} commits {after}, synced only by {lacking[0]}")
+        if not self._holds(record.node, after, wanted):
+            self.broken(f"{record.node} commits {after} before it has synced that itself")
 
     def _lacking(self, membership: Membership, after: Index, wanted: int | None) -> str:
         """The half of `membership` without a majority that holds the entry.
