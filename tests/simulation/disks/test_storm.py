@@ -18,7 +18,7 @@ from replog.config import KIB, TEST_MIN
 from replog.errors import CommandFailed, StorageError
 from replog.raft.events import LeaderChanged
 from replog.testing.shell import VirtualCluster, run
-from tests.simulation.disks.support import FAST, Pairs, image_of, local_failure, lose_hard_state, whole, wipe
+from tests.simulation.disks.support import FAST, Pairs, image_of, local_failure, lose_hard_state, until, whole, wipe
 from tests.sweeps import sweep
 
 
@@ -59,6 +59,8 @@ class Storm:
             self.is_over = True
             await writing
             await self.heal()
+            await until(lambda: not any(node.status().disk_low for node in cluster.nodes.values()), "space")
+            await asyncio.sleep(1)  # until the leader has heard of that
             await client.propose(b"last=1")
             await whole(cluster)
             states = [node.state_machine.pairs for node in cluster.nodes.values()]
