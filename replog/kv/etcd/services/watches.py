@@ -112,7 +112,7 @@ class _Watched:
         self.with_previous = request.prev_kv
         self.in_fragments = request.fragment
         self.tells_progress = request.progress_notify
-        self.has_news = True
+        self.has_news = False
         """Whether it has had events since the last periodic progress notification."""
 
     def passes(self, version: Version) -> bool:
