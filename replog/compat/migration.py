@@ -242,7 +242,7 @@ def _converted_segment(reader: wal.Reader, segment: Segment, terms: list[tuple[I
         try:
             buffer, ends = codec.encode_frames([format_1.convert_entry(data) for data in batch.datas()])
             frames = entries.from_wal(Frames(first_sequence=index, buffer=buffer, ends=ends, codec=codec))
-            extend_terms(terms, frames)
+            extend_terms(terms, frames.terms)
             memberships_in(frames)
         except MalformedMessage as error:
             raise WalDamaged(segment.path, offset, index, f"in the block that begins there: {error}") from None

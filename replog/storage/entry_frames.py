@@ -17,8 +17,11 @@ Small and mixed-length batches use a plain loop. Both paths produce the same byt
 
 from __future__ import annotations
 
+import re
 from array import array
 from collections.abc import Callable, Sequence
+from itertools import pairwise
+from operator import sub
 from struct import Struct
 from typing import Final
 
@@ -65,6 +68,7 @@ _CHAINS_MAX: Final = 16
 _COLUMNS_PAYLOAD_BYTES_MAX: Final = 512
 """Above it the two copies of the buffer that the columns need cost more than they save."""
 _ENTRY_KINDS: Final = bytes(EntryKind)
+_INTERNAL_KIND: Final = re.compile(b"[%b]" % bytes((EntryKind.MEMBERSHIP, EntryKind.SYSTEM)))
 _HEADS: Final = {
     LengthEncoding.UINT16: Struct("<HQQB24s"),
     LengthEncoding.UINT32: Struct("<IQQB24s"),
@@ -329,59 +333,85 @@ class EntryFrameCodec:
 
         Raises `MalformedMessage` if they are not Raft entries, or have the wrong indexes.
         """
+        buffer, ends = self._reencoded(frames)
+        return self._extract(buffer, frames.first_sequence, ends)
+
+    def outline(self, frames: Frames) -> tuple[tuple[tuple[Index, Term], ...], list[EntryFrames]]:
+        """The runs of equal term in `frames`, and each MEMBERSHIP or SYSTEM entry on its own.
+
+        It validates like `from_wal`, but does not copy the commands. `frames` must not be empty.
+        """
+        buffer, ends = self._reencoded(frames)
+        first_index = frames.first_sequence
+        heads, offset, stride, ends = self._heads(buffer, ends)
+        terms, kinds = _terms_and_kinds(heads, offset, stride, first_index, len(ends))
+        return terms, [
+            self.decode(buffer[ends[at - 1] if at else 0 : ends[at]], first_index + at)
+            for at in [found.start() for found in _INTERNAL_KIND.finditer(kinds)]
+        ]
+
+    def _reencoded(self, frames: Frames) -> tuple[bytes, Sequence[int]]:
         codec = frames.codec
         if (codec.length_encoding, codec.checksum_type) == (self.codec.length_encoding, self.codec.checksum_type):
-            return self._extract(frames.buffer, frames.first_sequence, frames.ends)
-        buffer, ends = self.codec.encode_frames(codec.split(frames.buffer, 0, frames.ends))
-        return self._extract(buffer, frames.first_sequence, ends)
+            return frames.buffer, frames.ends
+        return self.codec.encode_frames(codec.split(frames.buffer, 0, frames.ends))
 
     def _extract(self, buffer: bytes, first_index: Index, ends: Sequence[int]) -> EntryFrames:
         """Parse frames whose lengths and checksums are already verified."""
         count = len(ends)
         if not count:
             return EntryFrames(first_index, (), (), b"", buffer, (), [])
-        if first_index < 1 or first_index > INDEX_MAX - count:
-            raise MalformedMessage(
-                f"entries {first_index} to {first_index + count - 1}; indexes are from 1 to {INDEX_MAX}"
-            )
-        heads, offset, stride, payloads, ends = self._split(buffer, ends)
-        kinds = heads[offset + _KIND_OFFSET :: stride]
-        check_indexes(heads, offset + _INDEX_OFFSET, stride, first_index, count)
-        unknown = kinds.translate(None, _ENTRY_KINDS)
-        if unknown:
-            index = first_index + kinds.index(unknown[0])
-            raise UnknownEntryKind(f"entry {index}", unknown[0])
-        terms = term_runs(heads, offset + _TERM_OFFSET, stride, first_index, count)
+        heads, offset, stride, ends = self._heads(buffer, ends)
+        terms, kinds = _terms_and_kinds(heads, offset, stride, first_index, count)
         origins = origin_runs(heads, offset + _ORIGIN_OFFSET, stride, first_index, count)
+        before, behind = (offset or self.codec.head_bytes) + ENTRY_HEAD_BYTES, self.codec.check_bytes
+        if offset:
+            payloads = cut_out(buffer, before, stride - before - behind, behind)
+        elif self.codec.head_bytes:
+            payloads = [buffer[start + before : end - behind] for start, end in pairwise([0, *ends])]
+        else:
+            payloads = [data[ENTRY_HEAD_BYTES:] for data in self.codec.split(buffer, 0, ends)]
         return EntryFrames(first_index, terms, origins, kinds, buffer, ends, payloads)
 
-    def _split(self, buffer: bytes, ends: Sequence[int]) -> tuple[bytes, int, int, list[bytes], Sequence[int]]:
-        """The entry heads (bytes, offset of the first, stride), the payloads, and the ends.
+    def _heads(self, buffer: bytes, ends: Sequence[int]) -> tuple[bytes, int, int, Sequence[int]]:
+        """The entry heads (bytes, offset of the first, stride), and the ends.
 
-        The ends are a range if all frames have one length.
+        If all frames have one length, the heads stay in `buffer`, and the ends are a range.
+        Otherwise the heads are joined, and the offset is 0.
         """
-        check_bytes, count, stride = self.codec.check_bytes, len(ends), ends[0]
+        count, stride = len(ends), ends[0]
         decoded = self.codec.decode_length(buffer, 0, len(buffer))
         assert decoded is not None
         head_bytes = decoded[1]
-        least = head_bytes + ENTRY_HEAD_BYTES + check_bytes
+        behind = head_bytes + ENTRY_HEAD_BYTES
+        least = behind + self.codec.check_bytes
         if stride * count == len(buffer) and stride >= least and are_equal(buffer, head_bytes, stride, count):
-            payloads = cut_out(buffer, head_bytes + ENTRY_HEAD_BYTES, stride - least, check_bytes)
-            return buffer, head_bytes, stride, payloads, range(stride, len(buffer) + 1, stride)
+            return buffer, head_bytes, stride, range(stride, len(buffer) + 1, stride)
         if self.codec.head_bytes:
-            starts = [head_bytes, *[end + head_bytes for end in ends[:-1]]]
-            stops = [end - check_bytes for end in ends]
-            heads = b"".join([buffer[start : start + ENTRY_HEAD_BYTES] for start in starts])
-            payloads = [buffer[start + ENTRY_HEAD_BYTES : stop] for start, stop in zip(starts, stops, strict=True)]
-            shortest = min(map(int.__sub__, stops, starts))
+            starts = [0, *ends[:-1]]
+            heads = b"".join([buffer[start + head_bytes : start + behind] for start in starts])
+            shortest = min(map(sub, ends, starts)) - least + ENTRY_HEAD_BYTES
         else:
             datas = self.codec.split(buffer, 0, ends)
             heads = b"".join([data[:ENTRY_HEAD_BYTES] for data in datas])
-            payloads = [data[ENTRY_HEAD_BYTES:] for data in datas]
             shortest = min(map(len, datas))
         if shortest < ENTRY_HEAD_BYTES:
             raise MalformedMessage(f"entry data of {shortest} bytes; at least {ENTRY_HEAD_BYTES} are needed")
-        return heads, 0, ENTRY_HEAD_BYTES, payloads, ends
+        return heads, 0, ENTRY_HEAD_BYTES, ends
+
+
+def _terms_and_kinds(
+    heads: bytes, offset: int, stride: int, first_index: Index, count: int
+) -> tuple[tuple[tuple[Index, Term], ...], bytes]:
+    """Raises `MalformedMessage` if an index, a kind or a term is invalid."""
+    if first_index < 1 or first_index > INDEX_MAX - count:
+        raise MalformedMessage(f"entries {first_index} to {first_index + count - 1}; indexes are from 1 to {INDEX_MAX}")
+    check_indexes(heads, offset + _INDEX_OFFSET, stride, first_index, count)
+    kinds = heads[offset + _KIND_OFFSET :: stride]
+    unknown = kinds.translate(None, _ENTRY_KINDS)
+    if unknown:
+        raise UnknownEntryKind(f"entry {first_index + kinds.index(unknown[0])}", unknown[0])
+    return term_runs(heads, offset + _TERM_OFFSET, stride, first_index, count), kinds
 
 
 def cluster_version_in(frames: EntryFrames, where: str) -> int:

@@ -51,7 +51,7 @@ from replog.storage.repairs import Repair
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.truncation_bound import possible_end
-from replog.types import EntryFrames, Index, Membership, NodeId, SnapshotMeta, Term
+from replog.types import Index, Membership, NodeId, SnapshotMeta, Term
 from replog.wal.format.header import HEADER_BYTES
 from replog.wal.segment import parse_segment_name
 
@@ -404,25 +404,26 @@ def read_log(
         while index < info.next_sequence:
             found = log.read_frames(index, info.next_sequence - 1, _READ_BYTES)
             try:
-                frames = codec.from_wal(found)
-                extend_terms(terms, frames)
-                memberships += memberships_in(frames)
-                cluster_version_in(frames, info.path)
+                runs, internal = codec.outline(found)
+                extend_terms(terms, runs)
+                for entry in internal:
+                    memberships += memberships_in(entry)
+                    cluster_version_in(entry, info.path)
             except MalformedMessage as error:
                 if isinstance(error, UnknownEntryKind):
                     error.raise_if_newer(info.path)
                 raise WalDamaged(info.path, offset, index, f"in the block that begins there: {error}") from None
-            index += frames.count
+            index += len(found.ends)
             offset += len(found.buffer)
     return tuple(terms), tuple(memberships)
 
 
-def extend_terms(terms: list[tuple[Index, Term]], frames: EntryFrames) -> None:
-    """Append the runs of equal term in `frames`. Raises `MalformedMessage` if the term descends."""
-    index, term = frames.terms[0]
+def extend_terms(terms: list[tuple[Index, Term]], runs: tuple[tuple[Index, Term], ...]) -> None:
+    """Append more `runs` of equal term. Raises `MalformedMessage` if the term descends."""
+    index, term = runs[0]
     if terms and term < terms[-1][1]:
         raise MalformedMessage(f"entry {index} has term {term}, but the previous entry has term {terms[-1][1]}")
-    terms += frames.terms[1:] if terms and terms[-1][1] == term else frames.terms
+    terms += runs[1:] if terms and terms[-1][1] == term else runs
 
 
 def check_terms(

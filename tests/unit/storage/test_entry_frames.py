@@ -116,6 +116,13 @@ def test_joined_batches_decode_to_what_was_joined(
     same(whole, codec.decode(whole.buffer, 77))
     wal = Frames(77, whole.buffer, list(whole.ends), codec.codec)
     same(whole, codec.from_wal(wal))
+    terms, internal = codec.outline(wal)
+    assert terms == whole.terms
+    assert [(entry.first_index, *entry.kinds, *entry.payloads) for entry in internal] == [
+        (index, kind, payload)
+        for index, (kind, payload) in enumerate(zip(whole.kinds, whole.payloads, strict=True), 77)
+        if kind in (EntryKind.MEMBERSHIP, EntryKind.SYSTEM)
+    ]
     for piece in (
         whole.slice(77, 77),
         whole.slice(whole.last_index, whole.last_index),
