@@ -9,6 +9,7 @@ import re
 import ssl
 import urllib.request
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -76,6 +77,8 @@ async def test_a_thousand_clients_with_tls_come_back_at_once_and_nobody_is_elect
                 await asyncio.sleep(random.uniform(0, min(120, 15 * 2**attempt)))
                 continue
             writer.close()
+            with suppress(OSError):  # a TLS shutdown that outlives the loop would leak its socket
+                await writer.wait_closed()
             return
 
     async with ReplogClient(addresses, tls=files, timeout=60.0) as client:
