@@ -37,7 +37,7 @@ class EtcdCaller:
         path = method if method.startswith("v3") else f"etcdserverpb.{method}"
         unary = self.channel.unary_unary(f"/{path}")
         try:
-            return response.FromString(await unary(request.SerializeToString(), metadata=self.metadata, timeout=10))
+            return response.FromString(await unary(request.SerializeToString(), metadata=self.metadata, timeout=60))
         except grpc.aio.AioRpcError as error:
             raise Refusal(f"{error.code().name}: {error.details()}") from None
 

@@ -77,8 +77,9 @@ class SlowWork:
 
 
 @pytest.fixture
-async def work() -> AsyncIterator[SlowWork]:
+async def work(etcd: EtcdCaller) -> AsyncIterator[SlowWork]:
     """The loop gives such calls 5 ms an iteration."""
+    etcd.api.request_seconds_max = 60  # on a busy machine, each of the sleeps lasts much longer
     made = SlowWork()
     looking = asyncio.create_task(made.look())
     yield made

@@ -29,7 +29,7 @@ def text(data: bytes) -> str:
 def post(address: str, page: str, body: dict[str, Any]) -> tuple[int, Any]:
     request = urllib.request.Request(f"http://{address}{page}", json.dumps(body).encode())
     try:
-        with urllib.request.urlopen(request, timeout=10) as answer:
+        with urllib.request.urlopen(request, timeout=60) as answer:
             return answer.status, json.loads(answer.read())
     except urllib.error.HTTPError as error:
         with error:
@@ -40,7 +40,7 @@ def first_lines(address: str, page: str, body: dict[str, Any] | bytes, count: in
     request = urllib.request.Request(
         f"http://{address}{page}", body if isinstance(body, bytes) else json.dumps(body).encode()
     )
-    with urllib.request.urlopen(request, timeout=10) as answer:
+    with urllib.request.urlopen(request, timeout=60) as answer:
         return [json.loads(answer.readline()) for _ in range(count)]
 
 

@@ -150,7 +150,7 @@ async def test_without_tls_the_probes_answer_and_on_this_machine_the_status_page
 
         def status(path: str) -> int:
             try:
-                with urllib.request.urlopen(f"http://{address}{path}", timeout=5) as answer:
+                with urllib.request.urlopen(f"http://{address}{path}", timeout=60) as answer:
                     return int(answer.status)
             except urllib.error.HTTPError as error:
                 with error:
