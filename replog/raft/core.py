@@ -377,9 +377,9 @@ class RaftCore:
         """Commit up to a snapshot received from any peer, or install it if the log lacks that."""
         repair.adopt_snapshot(self._s, meta)
 
-    def bar_from_leading(self, *, is_barred: bool) -> None:
-        """Set whether this node must not lead or campaign. It still votes."""
-        repair.bar_from_leading(self._s, is_barred=is_barred)
+    def bar_from_leading(self, reason: str, *, is_barred: bool) -> None:
+        """Set or clear one reason why this node must not lead or campaign. It still votes."""
+        repair.bar_from_leading(self._s, reason, is_barred=is_barred)
 
     def learn_term(self, term: Term) -> None:
         """Adopt a member's term if it is higher, from a message that the core does not handle."""

@@ -53,6 +53,7 @@ class State:
         "abstains_until",
         "after_sync",
         "applying_index",
+        "barred_by",
         "before_sync",
         "commits_in_tick",
         "conditional_votes",
@@ -71,7 +72,6 @@ class State:
         "history",
         "incarnation",
         "install",
-        "is_barred",
         "last_range",
         "leader",
         "leaderless_ticks",
@@ -147,8 +147,8 @@ class State:
         """Like `promised`, for a log that corruption has split. The replica sets and clears it."""
         self.lost_required: tuple[Term, Index] = NOTHING
         """A candidate whose log ends before this gets no vote, not even a conditional one."""
-        self.is_barred = False
-        """The node cannot read entries that a leader needs, so it does not campaign."""
+        self.barred_by: frozenset[str] = frozenset()
+        """What the node lacks that a leader needs. It does not campaign until this is empty."""
 
         # Role.
         self.role = Role.FOLLOWER

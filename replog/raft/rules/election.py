@@ -72,7 +72,7 @@ def is_promotable(state: State) -> bool:
     The exceptions are a sole voter, which cannot get them back, and founding members with empty
     logs, which must elect the first leader.
     """
-    if not state.is_elector or state.is_barred or (state.log.last_term, state.log.last_index) < state.lost_required:
+    if not state.is_elector or state.barred_by or (state.log.last_term, state.log.last_index) < state.lost_required:
         return False
     waited = state.leaderless_ticks >= LAST_RESORT_TIMEOUTS * state.election_timeout
     return not state.may_have_lost_entries or state.promised == ANYTHING or state.is_only_voter or waited

@@ -46,9 +46,9 @@ def adopt_snapshot(state: State, meta: SnapshotMeta) -> None:
         follower.replace_log(state, meta)
 
 
-def bar_from_leading(state: State, *, is_barred: bool) -> None:
+def bar_from_leading(state: State, reason: str, *, is_barred: bool) -> None:
     """See `RaftCore.bar_from_leading`."""
-    state.is_barred = is_barred
+    state.barred_by = state.barred_by | {reason} if is_barred else state.barred_by - {reason}
     if is_barred:
         _stop_campaigning(state)
 

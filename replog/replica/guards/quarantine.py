@@ -53,6 +53,7 @@ class Quarantine:
     def await_snapshot(self, problem: str) -> None:
         """The node has started without its state."""
         self.restore_error, self._failures = Unavailable(problem), 1
+        self._bar_while_time_is_unknown()
 
     def stop_reads(self) -> Iterator[Fail]:
         """Fail the pending reads if the state must not be used."""
@@ -64,12 +65,23 @@ class Quarantine:
         """The state machine has restored a snapshot, or `restore_error` says why not."""
         self._failures = self._failures + 1 if self.restore_error is not None else 0
         self._retry_tick, self.state_ahead = None, 0
+        self._bar_while_time_is_unknown()
         yield from self.stop_reads()
+
+    def _bar_while_time_is_unknown(self) -> None:
+        """A leader continues the cluster's clock from its last entry.
+
+        If the log ends at a snapshot, only the restored state has that entry's time.
+        """
+        core = self._core
+        is_unknown = self.restore_error is not None and core.last_index < core.first_index and not core.is_leader
+        core.bar_from_leading("unknown cluster time", is_barred=is_unknown)
 
     def is_restore_due(self, now_ticks: int) -> bool:
         """Whether to try the newest snapshot again now."""
         if self.restore_error is None:
             return False
+        self._bar_while_time_is_unknown()
         if self._core.is_leader:
             with suppress(ReplogError):
                 self._core.transfer_leadership(None)

@@ -82,7 +82,7 @@ class Holes:
             self._repaired(f"{hole.window.path}: restored the segment's header and size. Check the disk.")
         else:
             yield from self._repair(suspect, hole, replies, now_ticks)
-        self._core.bar_from_leading(is_barred=bool(self.problem))
+        self._core.bar_from_leading("corrupt entries", is_barred=bool(self.problem))
 
     def _repair(self, suspect: Index, hole: Hole, replies: Sequence[RepairReply], now_ticks: int) -> Iterator[Effect]:
         named = name_entries(hole.first, hole.last)

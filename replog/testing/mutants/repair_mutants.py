@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import closing
+from dataclasses import replace
 from typing import Final
 
+from replog.replica.guards import quarantine
 from replog.replica.repair import coordinator, donor, inquiry, rebuild
 from replog.storage import data_directory
 from replog.storage.corruption import survey
@@ -21,6 +23,8 @@ _HAS_LED: Final = "CorruptionRepair._has_led_last_term"
 _LAST_RESORT_SECONDS: Final = 4.0
 _NOTE_SECONDS: Final = 10.5
 """Until the hard state records the end of the log, and the leader's term."""
+_TO_THE_SNAPSHOT_BODY: Final = 5
+"""From the end of the file."""
 _TO_THE_PREVIOUS_ENTRY: Final = 50
 """From a payload back into the entry before it: here the first one of the new term."""
 
@@ -126,6 +130,36 @@ def last_leader_has_lost_its_end_too() -> None:
     simulator.seconds(_LAST_RESORT_SECONDS)
 
 
+def snapshot_is_corrupt_on_arrival() -> None:
+    """The node's log now ends at a snapshot that it cannot restore, and it is asked to lead."""
+    simulator, lagging = idle_cluster()
+    for node in _others(simulator, lagging):
+        node.config = replace(node.config, node=replace(node.config.node, trailing_entries=0, trailing_bytes=0))
+    _restart(simulator, _others(simulator, lagging))
+    simulator.seconds(2)
+    assert simulator.leader is not None
+    leader = simulator.leader
+    for number in range(200):
+        _put(simulator, leader, number, seconds=0.005)
+    leader.take_snapshot(AdminRequest("snapshot"))
+    simulator.seconds(1)
+    rename = lagging.disk.rename
+
+    def rename_and_flip(source: str, target: str) -> None:
+        rename(source, target)
+        if target.endswith(".snap"):
+            with closing(lagging.disk.open(target, writable=False)) as file:
+                lagging.disk.rot(target, file.size() - _TO_THE_SNAPSHOT_BODY, 1)
+
+    lagging.disk.rename = rename_and_flip  # type: ignore[method-assign]
+    simulator.start_node(lagging.node)
+    simulator.seconds(1)
+    replica = leader.replica
+    assert replica is not None
+    leader.request(lambda: replica.core.transfer_leadership(lagging.node), AdminRequest("transfer"))
+    simulator.seconds(1)
+
+
 REPAIR: tuple[Mutant, ...] = (
     Mutant(
         name="split log votes freely",
@@ -184,6 +218,12 @@ REPAIR: tuple[Mutant, ...] = (
         breaks="a follower's intact log counts as the end of its term",
         edits=(Edit(coordinator.__name__, _HAS_LED, "0 < led_term == core.last_entry.term and ", ""),),
         kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
+    ),
+    Mutant(
+        name="node leads without its snapshot",
+        breaks="a node that could not restore the snapshot at the end of its log sets the cluster's clock back",
+        edits=(Edit(quarantine.__name__, "Quarantine._bar_while_time_is_unknown", "=is_unknown", "=False"),),
+        kills=(Scenario(snapshot_is_corrupt_on_arrival, ("S17",)),),
     ),
     Mutant(
         name="split log trusts its applied mark",
