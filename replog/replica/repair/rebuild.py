@@ -75,7 +75,7 @@ class Rebuild:
         core, inquiry = self._core, self.inquiry
         self.has_progressed = False
         for reply in replies:
-            if reply.is_leader:
+            if reply.is_leader and not self._had_more_than(reply.last):
                 self._leader_ends.setdefault(reply.last.term, reply.last)
         yield from self._remove_superseded()
         if self._salvages:
@@ -109,6 +109,15 @@ class Rebuild:
     def _is_exhausted(self, now_ticks: int) -> bool:
         inquiry = self.inquiry
         return inquiry.is_overdue(now_ticks) or inquiry.is_refused_by(inquiry.peers, self._core.last_index + 1)
+
+    def _had_more_than(self, leader_end: EntryId) -> bool:
+        """Whether the former log is known to go on in that term.
+
+        The leader has then crashed. It may not have synced those entries, but it may also have
+        committed them and lost them unnoticed.
+        """
+        following = EntryId(leader_end.term, leader_end.index + 1)
+        return any(salvage.lineage.has(following) for salvage in self._salvages)
 
     def _bounded(self, end: EntryId) -> EntryId:
         """What a term's leader has committed with this node's help is in that leader's log."""

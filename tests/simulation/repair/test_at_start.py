@@ -403,3 +403,25 @@ def test_corruption_before_a_quorum_recovery_is_covered_by_a_snapshot():
             await scene.check_everything_is_served()
 
     run(main())
+
+
+def test_a_leader_that_has_lost_its_end_unnoticed_does_not_bound_a_log_that_reaches_further():
+    async def main():
+        async with scene_with(segment_bytes_max=65_536) as scene:
+            leader, corrupt, intact = await scene.roles()
+            await asyncio.sleep(10)  # until the leader has recorded its term
+            await scene.write(40)
+            for name in scene.cluster.names:
+                scene.cluster.kill(name)
+            scene.truncate(leader, *scene.find(leader, 125))  # it looks like a torn write
+            scene.remove(leader, "data/applied")  # that file is never synced
+            scene.flip(corrupt, 130)
+
+            await scene.cluster.start(leader, corrupt)
+            await asyncio.sleep(20)
+            assert not scene.cluster.leaders()
+
+            await scene.cluster.start(intact)
+            await scene.check_everything_is_served()
+
+    run(main())
