@@ -50,12 +50,21 @@ def crc64_go_iso(data: bytes | bytearray | memoryview, value: int = 0) -> int:
     return value ^ _ALL_ONES
 
 
+def _for_any_buffer(crc: Crc) -> Crc:
+    """`crc`, adapted if it accepts only `bytes`, as fastcrc 0.3 does."""
+    try:
+        crc(memoryview(_PROBE))
+    except TypeError:
+        return lambda data, value=0: crc(bytes(data), value)
+    return crc
+
+
 def _optional(names: Iterable[tuple[str, str]]) -> dict[str, Crc]:
     """Those of the functions ``(module, attribute)`` that are installed."""
     found: dict[str, Crc] = {}
     for module, attribute in names:
         try:
-            found[module] = getattr(importlib.import_module(module), attribute)
+            found[module] = _for_any_buffer(getattr(importlib.import_module(module), attribute))
         except (ImportError, AttributeError):
             continue
     return found

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import random
+import sys
 import zlib
 from itertools import product
+from types import SimpleNamespace
 
 import pytest
 
 from replog.errors import WalEntryTooLarge
 from replog.wal import ChecksumType, LengthEncoding, codec_of
-from replog.wal.format import Stop
+from replog.wal.format import Stop, checksum
 from replog.wal.format.checksum import crc32, crc64, crc64_go_iso
 from replog.wal.format.header import Header, HeaderFault, decode_header, encode_header
 from tests.unit.wal.support import codec, flipped
@@ -206,3 +208,16 @@ def test_a_codec_keeps_only_so_many_lengths() -> None:
 
     assert len(of.packers) <= 4097
     assert of.encode_frame(b"x" * 9_999) == of.encode_frames([b"x" * 9_999])[0]
+
+
+def test_a_library_that_accepts_only_bytes_can_check_a_view(monkeypatch: pytest.MonkeyPatch) -> None:
+    def only_bytes(data: bytes, value: int = 0) -> int:
+        if not isinstance(data, bytes):
+            raise TypeError(data)
+        return crc64_go_iso(data, value)
+
+    monkeypatch.setitem(sys.modules, "fastcrc.crc64", SimpleNamespace(go_iso=only_bytes))
+
+    library, crc = checksum._choose_crc64()
+
+    assert (library, crc(memoryview(b"cd"), crc(b"ab"))) == ("fastcrc.crc64", crc64_go_iso(b"abcd"))
