@@ -110,8 +110,9 @@ def _refused_keyword(sql: str) -> str:
 
 @lru_cache(maxsize=256)
 def _table_change(sql: str) -> str:
-    """`CREATE` or `ALTER` if the statement does that to a table; otherwise empty."""
-    found = re.match(r"[\s;]*(CREATE|ALTER)\s+TABLE\b", _NOT_KEYWORDS.sub(" ", sql), re.IGNORECASE)
+    """The keyword before `TABLE` if the statement creates, alters or drops one; otherwise empty."""
+    pattern = r"[\s;]*(?:CREATE\s+)?(CREATE|VIRTUAL|ALTER|DROP)\s+TABLE\b"
+    found = re.match(pattern, _NOT_KEYWORDS.sub(" ", sql), re.IGNORECASE)
     return found[1].upper() if found else ""
 
 
@@ -180,7 +181,7 @@ class Database:
             raise RefusedSQL(f"refused {reason}")
         self._sql, self._refusal = sql, ""
         change = _table_change(sql) if self._mode == "command" else ""
-        if change == "ALTER":
+        if change in ("ALTER", "VIRTUAL"):  # the triggers must be those that a restart would create
             self._internally(unguard_rowids)
         try:
             # A statement left active by a failed fetch would block savepoints, commits and DROP.

@@ -37,7 +37,7 @@ def guard_rowids(connection: sqlite3.Connection) -> None:
 
 
 def unguard_rowids(connection: sqlite3.Connection) -> None:
-    """Drop all triggers, which ALTER TABLE may outdate."""
+    """Drop all triggers, which ALTER TABLE or a new virtual table may outdate."""
     for (name,) in connection.execute("SELECT name FROM sqlite_temp_master").fetchall():
         connection.execute(f"DROP TRIGGER temp.{_quoted(name)}")
 

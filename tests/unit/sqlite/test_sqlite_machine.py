@@ -247,6 +247,29 @@ def test_a_command_cannot_exhaust_the_rowids(machine, tmp_path, sql, reopens):
     assert rows(machine, "SELECT id FROM auto ORDER BY id") == "[(1,), (2,)]"
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "CREATE TABLE docs_tags (x); CREATE VIRTUAL TABLE docs USING fts5(a)",
+        "CREATE VIRTUAL TABLE docs USING fts5(a); CREATE TABLE docs_tags (x); DROP TABLE docs",
+    ],
+)
+def test_a_restart_does_not_change_which_rowids_are_refused(machine, tmp_path, sql):
+    def is_refused():
+        with suppress(RefusedSQL):
+            run(machine, f"INSERT INTO docs_tags (rowid) VALUES ({LAST}); DELETE FROM docs_tags")
+            return False
+        return True
+
+    run(machine, sql)
+    before = is_refused()
+    checkpoint(machine)()
+    machine.close()
+    machine.open(str(tmp_path))
+
+    assert is_refused() == before
+
+
 def test_large_numbers_are_refused_only_as_rowids(machine):
     run(machine, f"CREATE TABLE wide (id INTEGER PRIMARY KEY) WITHOUT ROWID; INSERT INTO wide VALUES ({LAST})")
     run(machine, f"CREATE TABLE named (_rowid_, id INT PRIMARY KEY); INSERT INTO named VALUES ({LAST}, {LAST})")
