@@ -102,7 +102,7 @@ def run_chaos(
         say("interrupted; every node was stopped and every namespace removed")
         _tidy(where, keep=directory is not None)
         for number in _STOPPING:
-            signal.signal(number, signal.SIG_IGN)  # the exit code stays what it is, whoever is impatient
+            signal.signal(number, signal.SIG_IGN)  # a second signal must not change the exit code
         return EXIT_INTERRUPTED
     keep = directory is not None or not report.ok
     _tidy(where, keep=keep)

@@ -128,7 +128,7 @@ class Injector:
         except TimeoutError:
             raise Skipped("no leader is known") from None
 
-    async def _somebody(self, chance: Random) -> NodeId:
+    async def _pick_node(self, chance: Random) -> NodeId:
         """The leader half of the time, if one is known. Else any node."""
         leader = self.nodes.leader()
         if leader is not None and chance.random() < 0.5:
@@ -138,7 +138,7 @@ class Injector:
     # --- Processes
 
     async def _kill(self, episode: Episode, chance: Random) -> None:
-        await self._kill_these(episode, [await self._somebody(chance)])
+        await self._kill_these(episode, [await self._pick_node(chance)])
 
     async def _kill_two(self, episode: Episode, chance: Random) -> None:
         running = self._running()
@@ -166,14 +166,14 @@ class Injector:
                 )
 
     async def _freeze(self, episode: Episode, chance: Random) -> None:
-        victim = await self._somebody(chance)
+        victim = await self._pick_node(chance)
         if not self.nodes.is_watched_running(victim):
             raise Skipped(f"{victim} is not running")
         with self._reported(episode, f"{self._name(victim)} for {episode.seconds:.1f} s"), self.nodes.frozen(victim):
             await asyncio.sleep(episode.seconds)
 
     async def _stop(self, episode: Episode, chance: Random) -> None:
-        victim = await self._somebody(chance)
+        victim = await self._pick_node(chance)
         with self._reported(episode, self._name(victim)):
             try:
                 await self.nodes.stop(victim)
@@ -185,22 +185,22 @@ class Injector:
     # --- The network
 
     async def _cut(self, episode: Episode, chance: Random) -> None:
-        everybody = self.nodes.ids
-        if len(everybody) < 2:
+        node_ids = self.nodes.ids
+        if len(node_ids) < 2:
             raise Skipped("a single node cannot be partitioned")
-        chance.shuffle(everybody)
-        split = chance.randint(1, len(everybody) - 1)
-        here, there = everybody[:split], everybody[split:]
+        chance.shuffle(node_ids)
+        split = chance.randint(1, len(node_ids) - 1)
+        here, there = node_ids[:split], node_ids[split:]
         pairs = [*itertools.product(here, there), *itertools.product(there, here)]
         await self._hold_cut(
             episode, pairs, f"{', '.join(map(self._name, here))} | {', '.join(map(self._name, there))}"
         )
 
     async def _cut_one_way(self, episode: Episode, chance: Random) -> None:
-        everybody = self.nodes.ids
-        if len(everybody) < 2:
+        node_ids = self.nodes.ids
+        if len(node_ids) < 2:
             raise Skipped("a single node sends nothing")
-        source, target = chance.sample(everybody, 2)
+        source, target = chance.sample(node_ids, 2)
         await self._hold_cut(episode, [(source, target)], f"{self._name(source)} -/-> {self._name(target)}")
 
     async def _around_leader(self, episode: Episode, _chance: Random) -> None:
@@ -219,12 +219,12 @@ class Injector:
                 await asyncio.to_thread(network.cut_all, pairs)
                 await asyncio.sleep(episode.seconds)
             finally:
-                await asyncio.to_thread(network.mend_all, pairs)
+                await asyncio.to_thread(network.reconnect_all, pairs)
 
     async def _disturb(self, episode: Episode, chance: Random) -> None:
         network = self.nodes.network
         assert network is not None, "delay and loss need namespaces"
-        victim = await self._somebody(chance)
+        victim = await self._pick_node(chance)
         delay_ms, loss_percent = 0, 0.0
         if episode.kind == "delay":
             delay_ms = chance.choice((10, 40, 150, 400))
@@ -243,7 +243,7 @@ class Injector:
     # --- Disks
 
     async def _disk(self, episode: Episode, chance: Random) -> None:
-        victim = await self._somebody(chance)
+        victim = await self._pick_node(chance)
         if not self.nodes.is_watched_running(victim) or not self.nodes.may_start(victim):
             raise Skipped(f"{victim} is not running, or its disk is already faulty")
         sync_seconds = chance.choice((0.02, 0.2, 1.5))
@@ -266,7 +266,7 @@ class Injector:
     async def _bit_flip(self, episode: Episode, chance: Random) -> None:
         # Not while another copy is wiped or corrupt: the entry might then have no good one.
         async with self._alone(self._membership_lock):
-            victim = await self._somebody(chance)
+            victim = await self._pick_node(chance)
             if self.wiped or len(self.nodes.ids) < _COPIES_MIN or not self.nodes.may_start(victim):
                 raise Skipped("too few good copies, or the disk is broken")
             local, is_killed = self.nodes.cluster.node(victim), chance.random() < 0.5
@@ -340,7 +340,7 @@ class Injector:
 
     async def _wipe(self, episode: Episode, chance: Random) -> None:
         async with self._alone(self._membership_lock):
-            victim = await self._somebody(chance)
+            victim = await self._pick_node(chance)
             if self.wiped or not self.nodes.may_start(victim):
                 raise Skipped("a wiped node is not readmitted yet, or the disk is broken")
             # Before the leader has recorded a node's directory, nobody can notice that the node

@@ -197,7 +197,7 @@ class Network:
                 "permanent",
             )
 
-    def mend(self, source: NodeId, target: NodeId) -> None:
+    def reconnect(self, source: NodeId, target: NodeId) -> None:
         """Undo `cut`. Without a cut it does nothing."""
         if source in self._hosts and target in self._hosts:
             _succeeds(_IP, "-n", self.namespace(source), "neigh", "del", self.address(target), "dev", "eth0")
@@ -206,9 +206,9 @@ class Network:
         for source, target in pairs:
             self.cut(source, target)
 
-    def mend_all(self, pairs: Iterable[tuple[NodeId, NodeId]]) -> None:
+    def reconnect_all(self, pairs: Iterable[tuple[NodeId, NodeId]]) -> None:
         for source, target in pairs:
-            self.mend(source, target)
+            self.reconnect(source, target)
 
     def disturb(self, node_id: NodeId, *, delay_ms: int = 0, jitter_ms: int = 0, loss_percent: float = 0.0) -> None:
         """Delay what the node sends by `delay_ms`, plus or minus `jitter_ms`, and lose some."""

@@ -8,7 +8,7 @@ etcd3:
   cert: /certificates/tls.crt
   key: /certificates/tls.key
 
-# Whoever has no certificate may not even ask.
+# The REST API requires a client certificate.
 restapi:
   listen: 0.0.0.0:8008
   cafile: /certificates/ca.crt

@@ -21,7 +21,7 @@ from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.mirror.copying import FOLLOWING, Copied, Copying
 from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
-from replog.kv.mirror.relay import judged_channel
+from replog.kv.mirror.relay import verified_channel
 from replog.kv.mirror.targets import Adopting, Putting
 from replog.kv.mirror.users import Users, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
@@ -209,7 +209,7 @@ async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
     async with AsyncExitStack() as stack:
         channels = {
             address: await stack.enter_async_context(
-                judged_channel(address, _MESSAGE_BYTES_MAX, certificates, say_once)
+                verified_channel(address, _MESSAGE_BYTES_MAX, certificates, say_once)
                 if certificates is not None and certificates.trust.revoked
                 else open_channel(address, _MESSAGE_BYTES_MAX, tls=tls)
             )

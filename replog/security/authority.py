@@ -186,7 +186,7 @@ class Authority:
                 files.certificate,
                 f"a directory without one; `replog cert renew {quote(directory)}` renews it",
             )
-        if Path(files.key).exists():  # made before by somebody, or by an attempt that was interrupted
+        if Path(files.key).exists():  # it was created earlier, perhaps by an interrupted attempt
             key = read_keys(files.key)[0]
         else:
             key = ec.generate_private_key(ec.SECP256R1())

@@ -27,33 +27,33 @@ EXIT_UNUSABLE: Final = 2
 
 def add_check(commands: Any) -> None:
     """Add the command to the subparsers of ``python -m replog.testing``."""
-    judge = commands.add_parser(
+    check = commands.add_parser(
         "check",
         help="check whether a history is linearizable",
         epilog="exit code: 0 linearizable, 1 not linearizable, 2 invalid or empty history, 3 undecided",
     )
-    judge.add_argument(
+    check.add_argument(
         "file",
         help="JSON lines (see replog.testing.histories.history), Jepsen's EDN or JSON events, jepsen.util lines; -"
         " for standard input",
     )
-    judge.add_argument("--html", metavar="OUT", help="write a diagram of the failed keys to this HTML file")
-    judge.add_argument("--json", action="store_true", help="print the verdict and its reason as one JSON object")
-    judge.add_argument(
+    check.add_argument("--html", metavar="OUT", help="write a diagram of the failed keys to this HTML file")
+    check.add_argument("--json", action="store_true", help="print the verdict and its reason as one JSON object")
+    check.add_argument(
         "--model",
         choices=["auto", *MODELS, StoreModel.name],
         default="auto",
         help="auto: register, or register-empty if gets return '' and never null; store if there are watches"
         " (see replog.testing.histories.store_model)",
     )
-    judge.add_argument("--initial", metavar="VALUE", help="initial value of each key, as JSON (default: absent)")
-    judge.add_argument(
+    check.add_argument("--initial", metavar="VALUE", help="initial value of each key, as JSON (default: absent)")
+    check.add_argument(
         "--configurations-max",
         type=whole(1),
         default=CONFIGURATIONS_MAX,
         help="search budget per key; exceeding it gives the verdict undecided (default %(default)s)",
     )
-    judge.set_defaults(run=_run)
+    check.set_defaults(run=_run)
 
 
 def _run(chosen: argparse.Namespace, out: TextIO) -> int:

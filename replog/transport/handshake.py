@@ -209,7 +209,7 @@ class Identity:
         term, index = promises.term + TERMS_AHEAD_MAX, promises.last_index + ENTRIES_AHEAD_MAX
         return min(term, TERM_MAX), min(index, INDEX_MAX)
 
-    def judge(self, hello: pb.Hello, certified: NodeId | None = None) -> pb.Refused | None:
+    def validate_hello(self, hello: pb.Hello, certified: NodeId | None = None) -> pb.Refused | None:
         """Return None if the sender of `hello` is accepted, or else the mismatching field.
 
         `certified` is the node id in the peer's certificate; None without TLS. Raises
@@ -271,7 +271,7 @@ class Identity:
             return "entry_bytes_max", str(theirs.entry_bytes_max), str(ours.entry_bytes_max)
         return None
 
-    def judge_accepted(self, accepted: pb.Accepted, target: NodeId) -> None:
+    def validate_accepted(self, accepted: pb.Accepted, target: NodeId) -> None:
         """Raise `PeerRefused` unless the node that accepted us is a valid `target`."""
         if target in self._not_shown and (accepted.joining or not self._is_recorded(target, accepted.incarnation)):
             raise PeerRefused(

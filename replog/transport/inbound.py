@@ -187,22 +187,20 @@ class _Inbound:
         envelope = parse_envelope(first)
         if not envelope.HasField("hello") or envelope.messages:
             raise MalformedMessage("the first envelope of a connection must contain only a hello")
-        hello, everybody = envelope.hello, self._all
+        hello, inbounds = envelope.hello, self._all
         shown = self._caller.identity
-        refused = everybody.identity.judge(hello, shown.name if shown is not None else None)
+        refused = inbounds.identity.validate_hello(hello, shown.name if shown is not None else None)
         self._deadline.cancel()
         if refused is not None:
-            everybody.tell_refused(hello.source, self._where, self._caller, describe(refused))
+            inbounds.tell_refused(hello.source, self._where, self._caller, describe(refused))
             self.frames.write((pb.Notice(refused=refused).SerializeToString(),))
             self.frames.close()
             return
         self._source, self.incarnation = hello.source, hello.incarnation
-        identity = everybody.identity
-        self._gateway = Gateway(
-            hello.source, identity.node_id, everybody.limits, everybody.decode_frames, identity.reach
-        )
-        self.frames.write((pb.Notice(accepted=everybody.identity.accepted()).SerializeToString(),))
-        everybody.accept(hello.source, hello.address, self)
+        identity = inbounds.identity
+        self._gateway = Gateway(hello.source, identity.node_id, inbounds.limits, inbounds.decode_frames, identity.reach)
+        self.frames.write((pb.Notice(accepted=inbounds.identity.accepted()).SerializeToString(),))
+        inbounds.accept(hello.source, hello.address, self)
 
     def _take(self, gateway: Gateway, envelopes: list[bytes]) -> None:
         counters, receive = self._all.counters, self._all.receive

@@ -273,7 +273,7 @@ class Peer:
             self._counters.refused += 1
             self._identity.refused_by(self.node, notice.refused)
             raise PeerRefused(f"{self._where} refused this node: {describe(notice.refused)}")
-        self._identity.judge_accepted(notice.accepted, self.node)
+        self._identity.validate_accepted(notice.accepted, self.node)
         self._reads_short = notice.accepted.version >= SHORT_VERSION
         return credential
 

@@ -2,7 +2,7 @@
 
 Every function takes the `source` of a value (a field, variable or option) and the value, which is
 text or a TOML value. It returns the canonical form, or raises a `ConfigError` that names the cause.
-Ranges are checked by whoever uses the value.
+Ranges are checked where the value is used.
 """
 
 from __future__ import annotations

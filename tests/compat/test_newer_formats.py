@@ -160,7 +160,7 @@ async def test_a_flipped_bit_in_the_versions_of_a_snapshot_is_corruption(tmp_pat
 def test_a_peer_that_speaks_only_newer_versions_is_refused_by_name():
     identity = Identity(node_id="a", cluster_id="c", fingerprint="")
 
-    refused = identity.judge(raft_pb2.Hello(source="b", version=NEWER, oldest_version=NEWER))
+    refused = identity.validate_hello(raft_pb2.Hello(source="b", version=NEWER, oldest_version=NEWER))
 
     assert re.match(r"version: found '99', expected '1 to \d'; .*upgrade", describe(refused))
 

@@ -99,16 +99,16 @@ with Network() as network:
         subprocess.run([*source, sys.executable, "-c", send, address], check=True)
         heard.append("word" in receiver.communicate()[0])
     broken = ask(one, b)
-    network.mend("n1", "n2")
+    network.reconnect("n1", "n2")
     print(json.dumps([whole, clients, heard, broken, ask(one, b), ask(two, a)]))
 """)
 
-    whole, clients, heard, broken, *mended = found
+    whole, clients, heard, broken, *healed = found
     assert None not in whole
     assert None not in clients
     assert heard == [False, True]
     assert broken is None
-    assert None not in mended
+    assert None not in healed
 
 
 def test_delay_is_added_to_what_one_node_sends_and_ends_when_it_is_calmed() -> None:

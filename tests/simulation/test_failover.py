@@ -41,7 +41,7 @@ def break_links(cluster, links):
             connection.reset()
 
 
-def mend_links(cluster, links):
+def heal_links(cluster, links):
     for link in links:
         cluster.network.link(*link).change(refuse=False)
 
@@ -130,9 +130,9 @@ def test_a_broken_link_or_a_restarting_proxy_causes_no_election(fault):
             term, links = cluster.nodes[leader].term, FAULTS[fault](leader, followers)
             break_links(cluster, links)
             await cluster.advance(3.0 if fault.endswith("link") else 0.3)
-            mend_links(cluster, [link for link in links if leader not in link])
+            heal_links(cluster, [link for link in links if leader not in link])
             await cluster.advance(0.1)
-            mend_links(cluster, links)
+            heal_links(cluster, links)
             await cluster.advance(2.5)
             assert {node.term for node in cluster.nodes.values()} == {term}
             assert cluster.leaders() == [leader]
@@ -145,7 +145,7 @@ def test_a_reset_of_all_connections_and_a_restarting_follower_cause_no_election(
         async with settled() as (cluster, leader, followers):
             term, links = cluster.nodes[leader].term, both_ways(leader, followers)
             break_links(cluster, links)
-            mend_links(cluster, links)
+            heal_links(cluster, links)
             await cluster.advance(0.5)
             for follower in followers:
                 await cluster.restart(follower)

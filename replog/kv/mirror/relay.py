@@ -19,7 +19,7 @@ from replog.system import platform
 
 
 @asynccontextmanager
-async def judged_channel(
+async def verified_channel(
     address: str, message_bytes_max: int, certificates: Certificates, tell: Callable[[str], None]
 ) -> AsyncIterator[Any]:
     """Like `open_channel`. `certificates` must negotiate HTTP/2; `tell` gets connect errors."""

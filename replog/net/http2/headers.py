@@ -122,14 +122,14 @@ class HeaderReader:
             except HPACKError:
                 front, timeout, rest = block, "", b""
                 pairs = self._decode(block)
-            head = judge(pairs)
+            head = validate(pairs)
             _remember((front, rest), head)
         return head, timeout or head.fields.get(_TIMEOUT, "")
 
     def _request_with_table(self, block: bytes) -> tuple[Head, str]:
         table = self._decoder.header_table
         was_unused = not table.dynamic_entries and table.maxsize == TABLE_BYTES_FIRST
-        head = judge(self._decode(block))
+        head = validate(self._decode(block))
         if was_unused and not table.dynamic_entries and not _is_size_update(block):
             _remember((block, None), head)  # any entry of a block that is short enough would have fitted
         return head, head.fields.get(_TIMEOUT, "")
@@ -182,7 +182,7 @@ def _remember(key: tuple[bytes, bytes | None], head: Head) -> None:
         _remembered[key] = head
 
 
-def judge(pairs: Iterable[tuple[str, str]]) -> Head:
+def validate(pairs: Iterable[tuple[str, str]]) -> Head:
     """Validate a request's headers (RFC 9113, sections 8.2 and 8.3). Raises `BadHeaders`."""
     pseudo: dict[str, str] = {}
     fields: dict[str, str] = {}

@@ -155,11 +155,11 @@ class Roles:
         return {name: self._guarded(name, upgrade) for name, upgrade in upgrades.items()}
 
     def _guarded(self, name: str, upgrade: Upgrade) -> Upgrade:
-        def judged(request: Request) -> asyncio.Protocol | Response:
+        def authorized(request: Request) -> asyncio.Protocol | Response:
             refusal = self.refusal(request.caller, request.peer, name)
             return Response(403, refusal.encode() + b"\n") if refusal else upgrade(request)
 
-        return judged
+        return authorized
 
     def _reason(self, caller: Caller, need: Need, *, is_here: bool) -> str:
         if need == "nothing" or (need == "to be here" and is_here):

@@ -34,10 +34,10 @@ def test_a_member_that_insists_gets_one_hello_without_the_list():
     """As an earlier release does, or a member whose log does not have the caller yet."""
     caller, member = identity("c", EDITED, 3, {"a": 1}), identity("a", OLD, 1)
 
-    caller.refused_by("a", member.judge(caller.hello("a")))
+    caller.refused_by("a", member.validate_hello(caller.hello("a")))
 
-    assert member.judge(caller.hello("a")) is None
-    caller.judge_accepted(member.accepted(), "a")
+    assert member.validate_hello(caller.hello("a")) is None
+    caller.validate_accepted(member.accepted(), "a")
     assert caller.hello("a").members_fingerprint, "whoever has the address next is checked again"
 
 
@@ -48,8 +48,8 @@ def test_a_node_of_another_cluster_is_refused_both_ways_and_never_recorded(recor
     stranger = identity("a", EDITED, 99)
 
     for _ in range(2):
-        refused = stranger.judge(ours.hello("a"))
-        assert refused.field == ours.judge(stranger.hello("b")).field == "initial_members.c"
+        refused = stranger.validate_hello(ours.hello("a"))
+        assert refused.field == ours.validate_hello(stranger.hello("b")).field == "initial_members.c"
         ours.refused_by("a", refused)
     assert seen == []
 
@@ -57,11 +57,11 @@ def test_a_node_of_another_cluster_is_refused_both_ways_and_never_recorded(recor
 def test_a_node_without_a_log_is_held_to_its_list_even_if_an_earlier_release_has_recorded_it():
     ours, empty = identity("b", OLD, 2, {"a": 1}), identity("a", EDITED, 1, joining=lambda: True)
 
-    assert ours.judge(empty.hello("b")) is not None
-    ours.refused_by("a", empty.judge(ours.hello("a")))
+    assert ours.validate_hello(empty.hello("b")) is not None
+    ours.refused_by("a", empty.validate_hello(ours.hello("a")))
     ours.hello("a")
     with pytest.raises(PeerRefused, match="start it without initial_members"):
-        ours.judge_accepted(empty.accepted(), "a")
+        ours.validate_accepted(empty.accepted(), "a")
 
 
 async def restarted_with(cluster: NodeCluster, name, members):

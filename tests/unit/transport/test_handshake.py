@@ -19,7 +19,7 @@ def identity(node_id: str, **fields: Any) -> Identity:
 
 
 def test_a_peer_of_the_same_cluster_is_welcome() -> None:
-    assert identity("b").judge(identity("a").hello("b")) is None
+    assert identity("b").validate_hello(identity("a").hello("b")) is None
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_a_difference_is_refused_with_both_values(
     if not field.endswith("epoch") and theirs.epoch == 0:
         theirs.epoch = 5
 
-    refused = ours.judge(theirs.hello(target))
+    refused = ours.validate_hello(theirs.hello(target))
 
     assert refused is not None
     assert (refused.field, refused.found, refused.expected) == (field, found, expected)
@@ -54,32 +54,32 @@ def test_a_difference_is_refused_with_both_values(
 
 
 def test_a_certificate_is_good_for_its_own_node_alone() -> None:
-    refused = identity("b").judge(identity("a").hello("b"), "eve")
+    refused = identity("b").validate_hello(identity("a").hello("b"), "eve")
 
     assert refused is not None
     assert describe(refused) == "source: found 'a', expected 'eve, as in the certificate'"
-    assert identity("b").judge(identity("a").hello("b"), "a") is None
+    assert identity("b").validate_hello(identity("a").hello("b"), "a") is None
 
 
 def test_a_node_that_still_speaks_our_version_is_welcome() -> None:
     hello = identity("a").hello("b")
     hello.version = PROTOCOL_VERSION + 3
 
-    assert identity("b").judge(hello) is None
+    assert identity("b").validate_hello(hello) is None
 
 
 def test_a_node_that_does_not_speak_our_version_any_more_is_refused() -> None:
     hello = identity("a").hello("b")
     hello.version = hello.oldest_version = 99
 
-    refused = identity("b").judge(hello)
+    refused = identity("b").validate_hello(hello)
 
     assert refused is not None
     assert (refused.field, refused.found, refused.expected) == ("version", "99", describe_versions())
 
 
 def test_a_node_without_a_first_membership_may_join_those_that_have_one() -> None:
-    assert identity("b", members_fingerprint="2").judge(identity("a").hello("b")) is None
+    assert identity("b", members_fingerprint="2").validate_hello(identity("a").hello("b")) is None
 
 
 @pytest.mark.parametrize(("joining", "other"), [(True, False), (False, True)])
@@ -88,15 +88,15 @@ def test_a_joining_node_belongs_to_no_epoch(joining: bool, other: bool) -> None:
     low = identity("a", epoch=0 if joining else 3, joining=lambda: joining)
     high = identity("b", epoch=3 if joining else 0, joining=lambda: other)
 
-    assert high.judge(low.hello("b")) is None
-    low.judge_accepted(high.accepted(), "b")
+    assert high.validate_hello(low.hello("b")) is None
+    low.validate_accepted(high.accepted(), "b")
 
 
 def test_an_unrecorded_incarnation_is_accepted_and_told() -> None:
     seen: list[tuple[str, int]] = []
     ours = identity("b", on_incarnation_seen=lambda node, incarnation: seen.append((node, incarnation)))
 
-    assert ours.judge(identity("a", incarnation=42).hello("b")) is None
+    assert ours.validate_hello(identity("a", incarnation=42).hello("b")) is None
     assert seen == [("a", 42)]
 
 
@@ -108,7 +108,7 @@ def test_a_refused_incarnation_is_told_too() -> None:
         on_incarnation_seen=lambda node, incarnation: seen.append((node, incarnation)),
     )
 
-    assert ours.judge(identity("a", incarnation=42).hello("b")) is not None
+    assert ours.validate_hello(identity("a", incarnation=42).hello("b")) is not None
     assert seen == [("a", 42)]
 
 
@@ -118,8 +118,8 @@ def test_a_log_is_told_of_whoever_calls_and_whoever_answers(joining: bool) -> No
     ours = identity("b", on_log_seen=seen.append)
     theirs = identity("a", joining=lambda: joining)
 
-    assert ours.judge(theirs.hello("b")) is None
-    ours.judge_accepted(theirs.accepted(), "a")
+    assert ours.validate_hello(theirs.hello("b")) is None
+    ours.validate_accepted(theirs.accepted(), "a")
 
     assert seen == ([] if joining else ["a", "a"])
 
@@ -127,7 +127,7 @@ def test_a_log_is_told_of_whoever_calls_and_whoever_answers(joining: bool) -> No
 def test_a_refusal_for_the_incarnation_tells_that_the_other_has_a_log() -> None:
     seen: list[str] = []
     ours = identity("b", incarnation=12, on_log_seen=seen.append, joining=lambda: True)
-    refused = identity("a", incarnation=1, expected_incarnation=lambda _: 11).judge(ours.hello("a"))
+    refused = identity("a", incarnation=1, expected_incarnation=lambda _: 11).validate_hello(ours.hello("a"))
     assert refused is not None
 
     ours.refused_by("a", refused)
@@ -154,12 +154,12 @@ def test_a_higher_epoch_is_told_where_the_directory_is_the_recorded_one(
         )
 
     recovered = identity("a", incarnation=incarnation, epoch=3)
-    refused = recovered.judge(identity("b").hello("a"))
+    refused = recovered.validate_hello(identity("b").hello("a"))
     assert refused is not None
 
-    ours().judge(recovered.hello("b"))
+    ours().validate_hello(recovered.hello("b"))
     with suppress(PeerRefused):
-        ours().judge_accepted(recovered.accepted(), "a")
+        ours().validate_accepted(recovered.accepted(), "a")
     ours().refused_by("a", refused)
 
     assert seen == ([("a", 3)] * 3 if told else [])
@@ -179,7 +179,7 @@ def test_a_foreign_cluster_tells_nothing_of_incarnations() -> None:
     seen: list[tuple[str, int]] = []
     ours = identity("b", on_incarnation_seen=lambda node, incarnation: seen.append((node, incarnation)))
 
-    ours.judge(identity("a", cluster_id="other").hello("b"))
+    ours.validate_hello(identity("a", cluster_id="other").hello("b"))
 
     assert seen == []
 
@@ -187,27 +187,29 @@ def test_a_foreign_cluster_tells_nothing_of_incarnations() -> None:
 @pytest.mark.parametrize("source", ["", "../a", "a b", "x" * 65])
 def test_a_name_that_is_none_is_malformed(source: str) -> None:
     with pytest.raises(MalformedMessage, match=r"hello\.source"):
-        identity("b").judge(pb.Hello(source=source))
+        identity("b").validate_hello(pb.Hello(source=source))
 
 
 @pytest.mark.parametrize("address", ["host", "host:", ":1", "host:99999", "host:x", "host\nERROR:1", "host:1\n"])
 def test_an_address_that_is_none_is_malformed(address: str) -> None:
     with pytest.raises(MalformedMessage, match=r"hello\.address"):
-        identity("b").judge(pb.Hello(source="a", address=address))
+        identity("b").validate_hello(pb.Hello(source="a", address=address))
 
 
 def test_a_node_that_answers_for_another_is_refused() -> None:
     with pytest.raises(PeerRefused, match=r"node: found 'c', expected 'b'"):
-        identity("a").judge_accepted(identity("c").accepted(), "b")
+        identity("a").validate_accepted(identity("c").accepted(), "b")
 
 
 def test_a_peer_with_a_new_directory_is_refused_by_the_sender_too() -> None:
     with pytest.raises(PeerRefused, match=r"incarnation: found '12', expected '11'.*rejoin"):
-        identity("a", expected_incarnation=lambda _: 11).judge_accepted(identity("b", incarnation=12).accepted(), "b")
+        identity("a", expected_incarnation=lambda _: 11).validate_accepted(
+            identity("b", incarnation=12).accepted(), "b"
+        )
 
 
 def test_very_long_values_are_cut_in_the_refusal() -> None:
-    refused = identity("b").judge(pb.Hello(version=PROTOCOL_VERSION, source="a", cluster_id="x" * 10_000))
+    refused = identity("b").validate_hello(pb.Hello(version=PROTOCOL_VERSION, source="a", cluster_id="x" * 10_000))
 
     assert refused is not None
     assert len(refused.found) == 200
@@ -225,7 +227,7 @@ def test_only_a_member_with_its_recorded_directory_can_tell_a_node_that_it_was_r
     theirs = identity(
         "b", broken_promise=lambda _node, _incarnation, _promises: ("run", "4-0a", "7-0b or one that follows it")
     )
-    refused = theirs.judge(ours.hello("b"))
+    refused = theirs.validate_hello(ours.hello("b"))
     assert refused is not None
 
     ours.refused_by("b", refused)
