@@ -100,6 +100,8 @@ class RepairReply(PeerMessage, frozen=True, kw_only=True):
     last: EntryId
     is_leader: bool
     """The sender has led the term of `last`, and has every entry that was committed until then."""
+    was_leader: bool
+    """The same before its last restart, so it may have lost its last entries unnoticed."""
     is_damaged: bool
     """The sender may have acknowledged and lost entries from `first_index` on."""
     membership: Membership

@@ -369,7 +369,7 @@ class RepairRequest(_message.Message):
     def __init__(self, context: _Optional[int] = ..., first_index: _Optional[int] = ..., last_index: _Optional[int] = ..., lineage: _Optional[_Iterable[_Union[EntryId, _Mapping]]] = ...) -> None: ...
 
 class RepairReply(_message.Message):
-    __slots__ = ("context", "first_index", "frames", "lineage", "snapshot_index", "last", "is_leader", "is_damaged", "membership")
+    __slots__ = ("context", "first_index", "frames", "lineage", "snapshot_index", "last", "is_leader", "is_damaged", "membership", "was_leader")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     FIRST_INDEX_FIELD_NUMBER: _ClassVar[int]
     FRAMES_FIELD_NUMBER: _ClassVar[int]
@@ -379,6 +379,7 @@ class RepairReply(_message.Message):
     IS_LEADER_FIELD_NUMBER: _ClassVar[int]
     IS_DAMAGED_FIELD_NUMBER: _ClassVar[int]
     MEMBERSHIP_FIELD_NUMBER: _ClassVar[int]
+    WAS_LEADER_FIELD_NUMBER: _ClassVar[int]
     context: int
     first_index: int
     frames: bytes
@@ -388,4 +389,5 @@ class RepairReply(_message.Message):
     is_leader: bool
     is_damaged: bool
     membership: bytes
-    def __init__(self, context: _Optional[int] = ..., first_index: _Optional[int] = ..., frames: _Optional[bytes] = ..., lineage: _Optional[_Iterable[_Union[EntryId, _Mapping]]] = ..., snapshot_index: _Optional[int] = ..., last: _Optional[_Union[EntryId, _Mapping]] = ..., is_leader: bool = ..., is_damaged: bool = ..., membership: _Optional[bytes] = ...) -> None: ...
+    was_leader: bool
+    def __init__(self, context: _Optional[int] = ..., first_index: _Optional[int] = ..., frames: _Optional[bytes] = ..., lineage: _Optional[_Iterable[_Union[EntryId, _Mapping]]] = ..., snapshot_index: _Optional[int] = ..., last: _Optional[_Union[EntryId, _Mapping]] = ..., is_leader: bool = ..., is_damaged: bool = ..., membership: _Optional[bytes] = ..., was_leader: bool = ...) -> None: ...

@@ -304,6 +304,7 @@ class Gateway(CompactGateway):
             snapshot_index=self._reach.check_index(kind, "snapshot_index", reply.snapshot_index),
             last=self._entry_id(kind, "last", reply.last, term),
             is_leader=reply.is_leader,
+            was_leader=reply.was_leader,
             is_damaged=reply.is_damaged,
             membership=checked_membership(kind, reply.membership),
         )

@@ -176,6 +176,7 @@ def encode_message(message: Message, into: pb.Message) -> None:
             offer.snapshot_index = message.snapshot_index
             offer.last.term, offer.last.index = message.last
             offer.is_leader = message.is_leader
+            offer.was_leader = message.was_leader
             offer.is_damaged = message.is_damaged
             offer.membership = encode_membership(message.membership)
         case _:

@@ -28,7 +28,7 @@ from replog.storage.interface import FrameCodec, Storage, Write
 from replog.storage.repair_steps import RewriteHardState, SetAside
 from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
-from replog.types import Index, NodeId, SnapshotMeta
+from replog.types import Index, NodeId, SnapshotMeta, Term
 
 logger = named_logger("replog")
 
@@ -212,18 +212,18 @@ class CorruptionRepair:
             lineage=lineage,
             snapshot_index=self._snapshots.index,
             last=core.last_entry,
-            is_leader=self._has_led_last_term(),
+            is_leader=self._has_led_last_term(self._led_term),
+            was_leader=self._has_led_last_term(self._storage.recovered.led_term),
             is_damaged=core.lost_index >= request.first_index,
             membership=core.membership,
         )
 
-    def _has_led_last_term(self) -> bool:
+    def _has_led_last_term(self, led_term: Term) -> bool:
         """Whether the log has every entry that was committed up to the term of its last one.
 
         A leader syncs its entries before it reads their acknowledgements, so that survives a crash.
         """
         core = self._core
-        led_term = max(self._led_term, self._storage.recovered.led_term)
         return 0 < led_term == core.last_entry.term and not core.may_have_lost_entries
 
     def _repair_files(self, fetch: SnapshotFetch) -> Iterator[Effect]:

@@ -63,6 +63,9 @@ class Rebuild:
         self._report = report
         self._leader_ends: dict[int, EntryId] = {}
         """By term: the end of its leader's log, at some time since this process started."""
+        self._peer_ends: dict[NodeId, EntryId] = {}
+        self._restarted_leaders: set[int] = set()
+        """The terms whose leader has answered after a restart."""
         self._sources: Counter[NodeId] = Counter()
         """The number of restored entries, by where they came from."""
         self._is_tail_given_up = False
@@ -74,9 +77,7 @@ class Rebuild:
         """Append what is available, and ask for more. The core must have no `Ready`."""
         core, inquiry = self._core, self.inquiry
         self.has_progressed = False
-        for reply in replies:
-            if reply.is_leader and not self._had_more_than(reply.last):
-                self._leader_ends.setdefault(reply.last.term, reply.last)
+        self._note_ends(replies)
         yield from self._remove_superseded()
         if self._salvages:
             # Only the newest: a leader may still count on what that one had acknowledged.
@@ -109,6 +110,23 @@ class Rebuild:
     def _is_exhausted(self, now_ticks: int) -> bool:
         inquiry = self.inquiry
         return inquiry.is_overdue(now_ticks) or inquiry.is_refused_by(inquiry.peers, self._core.last_index + 1)
+
+    def _note_ends(self, replies: Sequence[RepairReply]) -> None:
+        """Learn how far a term's committed entries can reach.
+
+        A leader that has restarted may have taken lost entries for a torn write. Its word counts
+        only together with the log of every other member.
+        """
+        ends = [reply.last for reply in replies if reply.is_leader]
+        self._peer_ends.update((reply.source, reply.last) for reply in replies)
+        self._restarted_leaders.update(reply.last.term for reply in replies if reply.was_leader)
+        if self._restarted_leaders and self._peer_ends.keys() >= set(self.inquiry.peers):
+            furthest = max(self._peer_ends.values())
+            if furthest.term in self._restarted_leaders:
+                ends.append(furthest)
+        for end in ends:
+            if not self._had_more_than(end):
+                self._leader_ends.setdefault(end.term, end)
 
     def _had_more_than(self, leader_end: EntryId) -> bool:
         """Whether the former log is known to go on in that term.

@@ -13,9 +13,9 @@ from replog.testing.simulator.world.clock import SECOND
 from replog.testing.simulator.world.faults import Weather
 
 
-def idle_cluster() -> tuple[Simulator, SimulatedNode]:
+def idle_cluster(*, without: tuple[str, ...] = ()) -> tuple[Simulator, SimulatedNode]:
     """Three nodes that sync in a thread and have no clients, and their leader."""
-    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3, clients=1), wire_share=0.0))
+    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3, clients=1), wire_share=0.0, without=without))
     for name in ("n1", "n2", "n3"):
         node = simulator.add_node(name)
         node.config = replace(node.config, node=replace(node.config.node, sync_mode="thread"))

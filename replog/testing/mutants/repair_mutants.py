@@ -132,6 +132,18 @@ def last_leader_has_lost_its_end_too() -> None:
     simulator.seconds(_LAST_RESORT_SECONDS)
 
 
+def crash_hides_what_the_leader_has_lost() -> None:
+    """The leader takes its loss for a torn write. A follower has lost more; the other is down."""
+    simulator, leader = idle_cluster(without=("S14",))  # it would report the hidden loss itself
+    follower, _ = _others(simulator, leader)
+    _put(simulator, leader, 1, seconds=_NOTE_SECONDS)
+    _put(simulator, leader, 2)
+    _cut(leader, 2)
+    _cut(follower, 1)
+    _restart(simulator, (leader, follower))
+    simulator.seconds(_LAST_RESORT_SECONDS)
+
+
 def snapshot_is_corrupt_on_arrival() -> None:
     """The node's log now ends at a snapshot that it cannot restore, and it is asked to lead."""
     simulator, lagging = idle_cluster()
@@ -220,6 +232,12 @@ REPAIR: tuple[Mutant, ...] = (
         breaks="a follower's intact log counts as the end of its term",
         edits=(Edit(coordinator.__name__, _HAS_LED, "0 < led_term == core.last_entry.term and ", ""),),
         kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
+    ),
+    Mutant(
+        name="restarted leader bounds lost entries alone",
+        breaks="a crashed leader's log counts as the end of its term before every member has answered",
+        edits=(Edit(rebuild.__name__, "Rebuild._note_ends", ">= set(self.inquiry.peers)", ">= set()"),),
+        kills=(Scenario(crash_hides_what_the_leader_has_lost, ("S4",)),),
     ),
     Mutant(
         name="node leads without its snapshot",

@@ -425,3 +425,26 @@ def test_a_leader_that_has_lost_its_end_unnoticed_does_not_bound_a_log_that_reac
             await scene.check_everything_is_served()
 
     run(main())
+
+
+def test_a_crashed_leader_bounds_nothing_until_every_member_has_answered():
+    async def main():
+        async with scene_with(segment_bytes_max=65_536) as scene:
+            leader, corrupt, intact = await scene.roles()
+            await asyncio.sleep(10)  # until the leader has recorded its term
+            await scene.write(40)
+            for name in scene.cluster.names:
+                scene.cluster.kill(name)
+            scene.truncate(leader, *scene.find(leader, 125))  # it looks like a torn write
+            scene.truncate(corrupt, *scene.find(corrupt, 100))  # before the recorded end, so it is noticed
+            for name in (leader, corrupt):
+                scene.remove(name, "data/applied")
+
+            await scene.cluster.start(leader, corrupt)
+            await asyncio.sleep(20)
+            assert not scene.cluster.leaders()
+
+            await scene.cluster.start(intact)
+            await scene.check_everything_is_served()
+
+    run(main())
