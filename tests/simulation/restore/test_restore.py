@@ -305,7 +305,7 @@ GUARDS = {
         TimeoutError,
     ),
     "the origin is not compared": (
-        Edit("replog.transport.handshake", "Identity.judge", "origin != self.origin() and", "False and"),
+        Edit("replog.transport.handshake", "Identity.validate_hello", "origin != self.origin() and", "False and"),
         test_a_node_that_is_restored_to_another_point_is_refused,
         TimeoutError,
     ),
