@@ -21,7 +21,6 @@ from cluster.bench.plain_etcd import PlainConnection, field
 from cluster.bench.run import BenchOptions, bench_cluster, embedded, run_in_node
 from replog.net.http2 import wire
 from replog.node.node import Node
-from replog.raft.core import RaftCore
 from replog.raft.rules import thrifty
 from replog.replica.messages import Message
 from replog.replica.read_rounds import ReadRounds
@@ -42,10 +41,9 @@ class FastPath:
 
 
 PATHS: Final = {
-    "Second append handler": FastPath(RaftCore, ("append_next",), ("write",)),
     "Thrifty replication": FastPath(thrifty, ("on_commit", "on_round"), ("write", "read")),
     "Read rounds without a turn": FastPath(ReadRounds, ("begin", "receive"), ("read",)),
-    "Busy polling (`poll_us = 1000`)": FastPath(BusyPoller, ("on_call",), ("etcd range",)),
+    "Busy polling (`poll_us = 1000`)": FastPath(BusyPoller, ("_start",), ("etcd range",)),
 }
 
 _patches: Final = ExitStack()

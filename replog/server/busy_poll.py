@@ -32,9 +32,12 @@ class BusyPoller:
         """Record the arrival of an unbatched request."""
         now = self._clock()
         if now < self._until and not self.is_polling:
-            self.is_polling = True
-            asyncio.get_running_loop().call_soon(self._poll)
+            self._start()
         self._until = now + self._seconds
+
+    def _start(self) -> None:
+        self.is_polling = True
+        asyncio.get_running_loop().call_soon(self._poll)
 
     def _poll(self) -> None:
         self.is_polling = self._clock() < self._until
