@@ -111,6 +111,8 @@ def of_raft_core(cls: _Class) -> _Class:
     cls.__init__ = accept_keywords(cls.__init__, "RaftCore", {"is_founder": "is_initial_member"})
     add_renamed(cls, "found", "bootstrap")
     add_renamed(cls, "waits_for_founders", "waits_for_initial_members")
+    # None has always meant that the caller must pass the message to `receive`.
+    add_method(cls, "append_next", "use receive()", lambda self, message: None)  # noqa: ARG005
     add_property(cls, "awaits_round", "use Ready.reads, which reports each read", lambda c: bool(c._s.reads.rounds))
     return cls
 

@@ -582,14 +582,6 @@ class RaftCore:
     # Each returns its output directly, without a `Ready`. It returns None, and changes nothing, if
     # the case is not the common one; the caller then uses the general method.
 
-    def append_next(self, message: AppendEntries) -> AppendEntriesReply | None:
-        """Fast path of `receive` for an append that directly extends the log.
-
-        Make its entries durable, call `persisted`, and then send the returned acknowledgement. Feed
-        the core no other input before that.
-        """
-        return follower.append_next(self._s, message)
-
     def read_next(self, context: int) -> list[CoreMessage] | None:
         """Fast path of `read_index` on a leader in thrifty mode. Returns heartbeats to send."""
         s = self._s

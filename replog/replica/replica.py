@@ -21,7 +21,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
@@ -34,7 +33,6 @@ from replog.errors import (
     StateCorrupt,
     Unavailable,
 )
-from replog.raft.messages import AppendEntries
 from replog.raft.ready import Ready
 from replog.replica.announcer import Announcer
 from replog.replica.application import Application
@@ -79,9 +77,6 @@ from replog.statemachine import StateMachine
 from replog.storage.interface import AppliedMark, FrameCodec, Reclaimed, Storage, Write
 from replog.storage.repairs import RepairKind
 from replog.types import Index, NodeId, SnapshotMeta, Time
-
-_APPLIED_LATER_MAX: Final = 4_096
-"""The committed entries that may be deferred to the next tick: about one turn's worth."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -209,8 +204,6 @@ class Replica:
             self.core, self._pending_reads, self._applier, self.epoch_guard, self.process_runs, self.quarantine
         )
         self._wants_commits = False
-        self._applies_later = False
-        """The last turn only handled a single append, and deferred applying to the next tick."""
         self.corruption = CorruptionRepair(
             config.node.node_id,
             config.cluster,
@@ -275,7 +268,7 @@ class Replica:
     @property
     def has_work(self) -> bool:
         """Whether another turn is due immediately, even without new inputs."""
-        if self._applies_later or self.epoch_guard.epoch:
+        if self.epoch_guard.epoch:
             return False
         can_apply = bool(self._applier) and self.quarantine.restore_error is None and not self._applier.is_stalled
         return can_apply or self.corruption.is_due or self.core.has_ready()
@@ -360,7 +353,6 @@ class Replica:
     def turn(self, inputs: Inputs) -> Iterator[Effect]:
         """Process `inputs`, and yield the effects in the order in which they must be executed."""
         core, applier = self.core, self._applier
-        self._applies_later = False
         if self.members.announced is None:
             yield from self.members.announce()
         if self.process_runs.restored:
@@ -379,12 +371,6 @@ class Replica:
             inputs.messages = self.space.fitting(inputs.messages)
         if self.corruption.is_rebuilding:
             self.corruption.screen(inputs)
-        if len(inputs.messages) == 1 and type(inputs.messages[0]) is AppendEntries:
-            yield from self._append_next(inputs)
-            is_awaited = self._wants_commits or self._pending_reads
-            if not inputs and not is_awaited and core.unapplied_entries <= _APPLIED_LATER_MAX:
-                self._applies_later = True
-                return
         yield from self._take_in(inputs)
         while core.has_ready():
             yield from self._carry_out(core.ready())
@@ -477,25 +463,6 @@ class Replica:
             yield from self._proposals.propose_groups(inputs.groups)
         if inputs.asks:
             yield from take_requests(inputs, self.core, self._pending_reads, self.snapshots, self.refusal)
-
-    def _append_next(self, inputs: Inputs) -> Iterator[Effect]:
-        """Fast path: write and acknowledge a single append first, since the leader waits for it.
-
-        If the fast path does not apply, the message stays in `inputs`.
-        """
-        (message,) = inputs.messages
-        assert type(message) is AppendEntries
-        if self.process_runs.has_notes or message.frames is None:
-            return
-        answer = self.core.append_next(message)
-        if answer is None:
-            return
-        inputs.messages = []
-        yield Persist(Write(frames=(message.frames,)))
-        self.core.persisted(answer.match_index)
-        yield Send((answer,))
-        self._entries.appended(message.frames)
-        self._entries.evict()
 
     def _on_tick(self, now_ticks: int) -> Iterator[Effect]:
         yield from self.snapshots.tick()

@@ -141,6 +141,8 @@ def test_a_founder_waits_until_it_is_told_to_found_the_cluster():
     assert not core.waits_for_initial_members
     with deprecated("Ready.reads"):
         assert core.awaits_round is False
+    with deprecated("receive"):
+        assert core.append_next(object()) is None
 
 
 def batch_of(*commands):

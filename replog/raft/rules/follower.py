@@ -26,7 +26,7 @@ from replog.raft.messages import (
 from replog.raft.ready import EntriesToWrite
 from replog.raft.rules import election, lease, read_index
 from replog.raft.rules.roles import LEADER_KNOWN, TRANSFER, follow_membership, step_down
-from replog.raft.state import NOTHING, State
+from replog.raft.state import State
 from replog.types import Index, NodeId, Role, SnapshotMeta, clip_terms
 
 CLOCK_BITS: Final = 24
@@ -87,54 +87,6 @@ def on_append_entries(state: State, message: AppendEntries) -> None:
     if state.commit_to(min(message.committed_index, last), more_to_come=message.committed_index > log.last_index):
         follow_membership(state)
     state.acknowledge(message.source, max(last, log.committed_index))
-
-
-def append_next(state: State, message: AppendEntries) -> AppendEntriesReply | None:
-    """Fast path of `on_append_entries` for entries that directly extend the log.
-
-    It requires the same leader and term, no membership change, and no pending output. Returns the
-    acknowledgement to send once the entries are durable, or None, with nothing changed, if it does
-    not apply.
-    """
-    log, entries, term = state.log, message.entries, state.term
-    last = log.last_index
-    if (
-        entries is None
-        or state.leader != message.source
-        or message.term != term
-        or message.prev_index != last
-        or message.prev_term != term
-        or log.last_term != term
-        or entries.first_index != last + 1
-        or entries.last_index <= last
-        or entries.terms != ((last + 1, term),)
-        or entries.memberships
-        or state.history.index > log.committed_index
-        or log.persisted_index != last
-        or state.entries
-        or state.after_sync
-        or state.before_sync
-        or state.hard_state_given.term != term
-        or state.promised != NOTHING
-        or state.transfer_target is not None
-        or message.target != state.node_id
-    ):
-        return None
-    state.election_elapsed = 0
-    state.leaderless_ticks = 0
-    state.quiet_ticks_left = state.config.election_timeout_ticks_min
-    log.append(entries.last_index - last, term, entries.size_bytes)
-    last = log.handed_index = log.last_index
-    if message.committed_index > log.committed_index:
-        log.committed_index = min(message.committed_index, last)
-    return AppendEntriesReply(
-        source=state.node_id,
-        target=message.source,
-        term=term,
-        match_index=last,
-        last_index=last,
-        wants_commit=state.wants_commit,
-    )
 
 
 def want_commits(state: State, *, wanted: bool) -> None:

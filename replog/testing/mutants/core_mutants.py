@@ -92,19 +92,6 @@ CORE: tuple[Mutant, ...] = (
         kills=(Seed(profile="crash-loop", seed=1, breaks=("S8",)),),
     ),
     Mutant(
-        name="lone append acknowledged before sync",
-        breaks="the follower's fast path acknowledges before its write",
-        edits=(
-            Edit(
-                "replog.replica.replica",
-                "Replica._append_next",
-                "yield Persist(Write(frames=(message.frames,)))",
-                "yield Send((answer,)); yield Persist(Write(frames=(message.frames,)))",
-            ),
-        ),
-        kills=(Seed(profile="calm", seed=1, breaks=("S8",)),),
-    ),
-    Mutant(
         name="leader counts its own unsynced entry",
         breaks="the leader counts itself in the quorum before its write is durable",
         edits=(
