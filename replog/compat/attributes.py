@@ -117,6 +117,12 @@ def of_raft_core(cls: _Class) -> _Class:
     return cls
 
 
+def of_identity(cls: _Class) -> _Class:
+    add_renamed(cls, "judge", "validate_hello")
+    add_renamed(cls, "judge_accepted", "validate_accepted")
+    return cls
+
+
 def of_key_value_store(cls: _Class) -> _Class:
     add_renamed(cls, "look", "evaluate")
     add_renamed(cls, "look_in_steps", "evaluate_in_steps")

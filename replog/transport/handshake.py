@@ -31,6 +31,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
+from replog.compat import attributes
 from replog.config import ClusterConfig, check_address, first_difference
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.rpc import raft_pb2 as pb
@@ -92,6 +93,7 @@ _OF_TIMING: Final = (
 _OF_PROMISES: Final = frozenset({"run", "acknowledged"})
 
 
+@attributes.of_identity
 @dataclass(slots=True, kw_only=True)
 class Identity:
     """This node's side of the handshake, with callbacks into the node's state."""
