@@ -120,14 +120,17 @@ def test_a_commit_needs_a_quorum_of_the_membership_that_counted() -> None:
     three, four = membership("n1", "n2", "n3"), membership("n1", "n2", "n3", "n4")
 
     commits(5, at_index=three, later=None, synced=("n1", "n3"))
-    commits(
-        5, at_index=three, later=four, synced=("n2", "n3")
-    )  # the fourth voter came in the same turn, behind the commit
+    commits(5, at_index=three, later=four, synced=("n1", "n3"))  # the fourth voter came after the commit
     commits(5, at_index=four, later=three, synced=("n1", "n2"))  # and here the fourth one went before it
 
     for at_index, later, synced in ((three, None, ("n1",)), (four, None, ("n1", "n2")), (three, four, ("n4", "n1"))):
         with pytest.raises(PropertyBroken, match="S7"):
             commits(5, at_index=at_index, later=later, synced=synced)
+
+
+def test_a_commit_needs_the_leaders_own_sync() -> None:
+    with pytest.raises(PropertyBroken, match="n1 commits 5 before it has synced that itself"):
+        commits(5, at_index=membership("n1", "n2", "n3"), later=None, synced=("n2", "n3"))
 
 
 def test_synced_entries_may_await_repair_only_on_a_corrupt_disk() -> None:
