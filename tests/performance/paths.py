@@ -14,6 +14,7 @@ from unittest.mock import patch
 
 from replog import wal
 from replog.client.client import ReplogClient
+from replog.cluster_version import NEWEST_VERSION
 from replog.config import ClusterConfig, NodeConfig
 from replog.kv import commands
 from replog.kv.store import KeyValueStore
@@ -30,6 +31,7 @@ from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.transport.decode import Gateway
 from replog.transport.encode import encode_envelope
 from replog.transport.limits import WireLimits
+from tests.integration.cluster_of_nodes import until
 from tests.integration.served_node import ServedNode, served
 from tests.performance.calls import CallCounter, Run
 
@@ -161,7 +163,11 @@ async def _single_node() -> AsyncIterator[Node]:
     # On a busy machine, turns would end early and make more calls.
     with patch.multiple(hooks, _TURN_SECONDS=3600.0, _CALL_SECONDS=3600.0):
         async with node:
-            await node.propose(puts(1)[0], timeout=10)
+            # The start rewrites the hard state in its first ticks, which must not be counted.
+            await until(lambda: node.status().cluster_version == NEWEST_VERSION)
+            for put in puts(3):
+                await asyncio.sleep(2 * cluster.tick_ms / 1000)
+                await node.propose(put, timeout=10)
             yield node
 
 
