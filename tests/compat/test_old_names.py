@@ -27,6 +27,7 @@ from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from tests.compat.support import deprecated
 from tests.unit.raft.support import CONFIG, members
+from tests.unit.transport.test_handshake import identity
 
 
 @pytest.mark.parametrize(("old", "new"), MODULES.items())
@@ -211,3 +212,13 @@ def test_the_store_workloads_of_62e0f62_are_part_of_the_installed_package():
     )
     for name in names:
         assert pkgutil.resolve_name(f"replog.testing.stores:{name}").__module__.startswith("replog.")
+
+
+def test_the_handshake_is_still_validated_under_its_former_method_names():
+    caller, member = identity("a"), identity("b")
+    with deprecated("validate_hello"):
+        assert member.judge(caller.hello("b")) is None
+    with deprecated("validate_hello"):
+        assert member.judge(identity("a", cluster_id="other").hello("b")) is not None
+    with deprecated("validate_accepted"), pytest.raises(replog.errors.PeerRefused):
+        caller.judge_accepted(member.accepted(), "c")
