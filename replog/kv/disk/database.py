@@ -79,8 +79,10 @@ class Database:
         self._reclaiming: Thread | None = None
         self._views: WeakSet[View] = WeakSet()
         self._check_suspect()
+        options = _options(self._rocksdb, cache_bytes, create=create)
         try:
-            self._db = self._rocksdb.Rdict(path, _options(self._rocksdb, cache_bytes, create=create))
+            # Unless the column family is named, it gets its stored options and a cache of 8 MiB.
+            self._db = self._rocksdb.Rdict(path, options, {"default": options})
         except Exception as error:  # noqa: BLE001 - rocksdict raises nothing more specific
             raise self._failed(error) from None
         try:

@@ -220,3 +220,11 @@ def test_a_late_flush_does_not_disturb_a_newer_database(tmp_path):
 
     assert Generations(str(tmp_path)).current == second
     assert sorted(map(str, tmp_path.glob("kv-*"))) == [second, third]
+
+
+@pytest.mark.parametrize("cache_bytes", [2**20, 2**27])
+def test_the_cache_has_its_configured_size_after_a_restart(tmp_path, cache_bytes):
+    Database(str(tmp_path), 2**25, create=True).close()
+
+    with closing(Database(str(tmp_path), cache_bytes, create=False)) as database:
+        assert database._db.property_int_value("rocksdb.block-cache-capacity") == cache_bytes
