@@ -130,7 +130,7 @@ class Applier:
                 self.bytes_since_snapshot += applied_bytes
                 first = self.applied_index + 1
                 self._begun = frames if count < frames.count else None
-                if room_bytes <= 0 or self._begun is not None:
+                if room_bytes <= 0 or self._begun is not None or (first <= end and application.is_turn_over):
                     break
             if self.applied_index < last:
                 self._backlog.appendleft((self.applied_index + 1, last))
@@ -159,6 +159,8 @@ class Applier:
         else:
             spans = _spans(frames, begin)
         for span in spans:
+            if span.first > begin and self._application.is_turn_over:
+                return
             if span.time > self.sessions.time:
                 if not self._application.prepare_advance(span.time):
                     return
