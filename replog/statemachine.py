@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import BinaryIO, Protocol
+from typing import TYPE_CHECKING, BinaryIO, Protocol, TypeVar
 
 from replog.compat import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
@@ -12,6 +12,11 @@ from replog.system.directories import move_contents
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+_T = TypeVar("_T")
 
 __all__ = [
     "BytesSnapshot",
@@ -194,17 +199,7 @@ class StateMachine(ABC):
         Returns, for each request, the response or the exception that `query` would raise. Override
         this if batching is cheaper.
         """
-        answers: list[bytes | Exception] = []
-        query = self.query
-        for request in requests:
-            try:
-                answers.append(query(request))
-            except BaseException as error:  # noqa: BLE001 - any exception is the query's result
-                pass_on_ctrl_c(error)
-                answers.append(
-                    error if isinstance(error, Exception) else QueryFailed(type(error).__name__, readable(error))
-                )
-        return answers
+        return _answer_each(self.query, requests)
 
     def queries_at_once(self, requests: Sequence[bytes]) -> int:
         """How many of the leading `requests` to pass to one call of `query_batch`.
@@ -265,6 +260,19 @@ class Checkpoint(Protocol):
         ...
 
 
+def _answer_each(query: Callable[[bytes], _T], requests: Sequence[bytes]) -> list[_T | Exception]:
+    answers: list[_T | Exception] = []
+    for request in requests:
+        try:
+            answers.append(query(request))
+        except BaseException as error:  # noqa: BLE001 - any exception is the query's result
+            pass_on_ctrl_c(error)
+            answers.append(
+                error if isinstance(error, Exception) else QueryFailed(type(error).__name__, readable(error))
+            )
+    return answers
+
+
 class DiskStateMachine(StateMachine):
     """Base class of a state machine that keeps its state in its own files.
 
@@ -304,6 +312,21 @@ class DiskStateMachine(StateMachine):
         `LocalFailure` from either stops the node. After another exception, or if the function is
         never called, the next checkpoint must include these changes.
         """
+
+    def start_query(self, request: bytes) -> bytes | Future[bytes]:
+        """Begin a query that may be slow. The default answers it with `query`, on the event loop.
+
+        To keep it from delaying heartbeats, take a consistent view of the state, submit the read to
+        an executor, and return its `concurrent.futures.Future`. Commands, checkpoints, `restore`
+        and `close` may run before it is done. It must give the same response as `query`, which
+        `Node.query_with_index` and the test tools call.
+        """
+        return self.query(request)
+
+    def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
+        if type(self).start_query is DiskStateMachine.start_query or not self._may_use_threads:
+            return self.query_batch(requests)
+        return _answer_each(self.start_query, requests)
 
     def needs_checkpoint(self) -> bool:
         """Whether to take a checkpoint now, as when the write buffer is large. `False` by default.

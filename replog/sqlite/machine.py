@@ -6,7 +6,7 @@ import hashlib
 import math
 import time as clock
 from abc import abstractmethod
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
@@ -158,7 +158,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         futures = [self._submit(partial(self._read, request)) for request in requests]
         if is_idle:
             wait(futures[-1:], _WAIT_SECONDS)
-        return [(each.exception() or each.result()) if each.done() else _awaiting(each) for each in futures]
+        return futures
 
     def _read(self, request: bytes) -> bytes:
         self._deadline = clock.monotonic() + self.query_seconds_max
@@ -236,11 +236,6 @@ class _Pinned:
 
     def write(self, sink: BinaryIO) -> None:
         self._copy.result().write(sink)
-
-
-def _awaiting(future: Future[bytes]) -> Generator[object, None, bytes]:
-    yield future
-    return future.result()
 
 
 def _as_bytes(method: str, result: object) -> bytes:

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
 from contextlib import suppress
 from functools import partial
 from types import GeneratorType
 from typing import Final
 
 from replog.config import KIB, MIB
-from replog.errors import CallerError, DeadlineExceeded
+from replog.errors import DeadlineExceeded, Unavailable
 from replog.net.scheduling import TaskBudget
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.replies import REPLIES_BYTES_TARGET
@@ -82,10 +82,9 @@ class Queries:
         size = 0
         while True:
             some = first_answers_of(self._node.state_machine, requests[len(answers) :])
-            if some and isinstance(some[0], GeneratorType):  # a long query is always first and alone
-                done: list[bytes | Exception] = [await self._finished(some[0])]
-            else:
-                done = some  # type: ignore[assignment]
+            done: list[bytes | Exception] = some  # type: ignore[assignment]
+            if GeneratorType in map(type, some):
+                done = [await self._finished(each) if isinstance(each, Generator) else each for each in some]
             answers += done
             size += _bytes_of(done)
             if (
@@ -97,10 +96,12 @@ class Queries:
                 return answers, size
 
     async def _finished(self, steps: Steps) -> bytes | Exception:
-        """A refusal in a later step is this query's result. It must not fail the whole request."""
+        """An error in a later step is this query's result, unless another node can answer it."""
         try:
             return await self._time.finish(steps)
-        except CallerError as error:
+        except Unavailable:
+            raise
+        except Exception as error:  # noqa: BLE001 - as for a query without steps
             return error
 
 

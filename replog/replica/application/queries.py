@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
+from concurrent.futures import Future
 from types import GeneratorType
 from typing import Any, Final
 
@@ -29,7 +30,10 @@ def answers_of(state_machine: Any, requests: Sequence[bytes]) -> Sequence[Answer
 
 
 def start_answers(state_machine: Any, requests: Sequence[bytes]) -> Sequence[Answer | Steps]:
-    """Like `answers_of`, but `_start_queries`, if defined, may return `Steps` for long queries."""
+    """Like `answers_of`, but `_start_queries`, if defined, may return `Steps` for long queries.
+
+    A `Future` that it returns becomes an answer if it is done, and otherwise `Steps`.
+    """
     return _checked(state_machine, _START if hasattr(state_machine, _START) else "query_batch", requests)
 
 
@@ -45,8 +49,8 @@ def _checked(state_machine: Any, method: str, requests: Sequence[bytes]) -> Sequ
         found = f"{len(answers)} answers" if type(answers) in (list, tuple) else type(answers).__name__
         return [QueryFailed("TypeError", f"query_batch returned {found} for {count} requests")] * count
     if set(map(type, answers)) != _BYTES_ALONE:
-        allowed = (bytes, GeneratorType) if method == _START else (bytes,)
-        return [answer if type(answer) in allowed else _answer(answer) for answer in answers]
+        check = _started if method == _START else _answer
+        return [answer if type(answer) is bytes else check(answer) for answer in answers]
     checked: Sequence[bytes] = answers
     return checked
 
@@ -59,6 +63,34 @@ def first_answers_of(state_machine: Any, requests: Sequence[bytes]) -> Sequence[
         pass_on_ctrl_c(error)
         count = 1
     return start_answers(state_machine, requests[: max(1, count)])
+
+
+def _started(answer: Any) -> Answer | Steps:
+    if issubclass(type(answer), Future):
+        return _outcome(answer) if answer.done() else _awaiting(answer)
+    return answer if type(answer) is GeneratorType else _answer(answer)
+
+
+def _outcome(future: Future[Any]) -> Answer:
+    if future.cancelled():
+        return QueryFailed("CancelledError", "the state machine has cancelled the query")
+    error = future.exception()
+    return _answer(future.result() if error is None else error)
+
+
+def _awaiting(future: Future[Any]) -> Steps:
+    """Waiting for `future` itself would cancel the waiting task if the application cancels it."""
+    done = Future[None]()
+    done.set_running_or_notify_cancel()
+    future.add_done_callback(lambda _: done.set_result(None))
+    try:
+        yield done
+    finally:
+        future.cancel()  # if the caller has given up before it began
+    answer = _outcome(future)
+    if isinstance(answer, Exception):
+        raise answer
+    return answer
 
 
 def _answer(answer: Any) -> Answer:
