@@ -290,6 +290,8 @@ class DiskStateMachine(StateMachine):
 
     _may_use_threads = True
     """False in virtual time, where a query must not wait for a thread of the state machine."""
+    _queries_on_loop = True
+    """`_start_queries` may read the disk, so a large batch is passed in portions."""
 
     @abstractmethod
     def open(self, directory: str) -> bytes | None:
@@ -347,6 +349,9 @@ class DiskStateMachine(StateMachine):
 
 class BuiltInStateMachine(StateMachine):
     """A state machine of replog whose rules and formats follow the cluster version. Internal."""
+
+    _step_clock: Callable[[], float] = float
+    """The node's clock, for timing steps. Without a node it stands still."""
 
     @property
     def _can_pause(self) -> bool:

@@ -136,6 +136,15 @@ class Leases:
         while (expires := self.next_end()) is not None and expires <= now:
             yield self._heap[0][1]
 
+    def ending(self, now: Time, limit: int) -> list[Lease]:
+        """At most `limit` of the leases that `ended` would yield. They need not be ended."""
+        first: list[tuple[Time, int]] = []
+        while len(first) < limit and (expires := self.next_end()) is not None and expires <= now:
+            first.append(heappop(self._heap))
+        for each in first:
+            heappush(self._heap, each)
+        return [self.by_id[number] for _, number in dict.fromkeys(first)]
+
     def freeze(self) -> list[Lease]:
         no_keys: set[bytes] = set()  # a snapshot has the keys' leases in its items
         return uncollected([Lease(each.lease, each.ttl, each.expires, no_keys) for each in self.by_id.values()])

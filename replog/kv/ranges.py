@@ -15,7 +15,7 @@ from typing import Final
 from replog.kv.commands import Field, Found, Item, Order, Range
 from replog.kv.sorting import STEP_ITEMS, merge_sort
 from replog.kv.steps import finished
-from replog.kv.versions import KeySpace, Version, count_at, scan
+from replog.kv.versions import KeySpace, Version, count_at, scan, with_values
 
 ITEM_BYTES: Final = 32
 """The size charged per item of a result, in addition to its key and value."""
@@ -82,21 +82,27 @@ def _is_filtered(wanted: Range) -> bool:
     return bool(wanted.revision_min or wanted.revision_max or wanted.created_min or wanted.created_max)
 
 
-def select_from(found: Iterable[Version], wanted: Range, needed: int | None) -> _Steps:
+def select_from(versions: KeySpace, found: Iterable[Version], wanted: Range, needed: int | None) -> _Steps:
     """As `select`, from `found`: the versions of the range in key order."""
     is_sorted = wanted.field != Field.KEY or wanted.order == Order.DESCENDING
-    size = STEP_ITEMS if is_sorted or _is_filtered(wanted) else min(needed or STEP_ITEMS, STEP_ITEMS)
-    versions = iter(found)
-    steps = _filtered(iter(lambda: [*islice(versions, size)], []), wanted)
-    return _sorted(steps, wanted, needed) if is_sorted else steps
+    size_max = STEP_ITEMS // versions.read_cost or 1
+    size = size_max if is_sorted or _is_filtered(wanted) else min(needed or size_max, size_max)
+    rest = iter(found)
+    steps = _filtered(iter(lambda: [*islice(rest, size)], []), wanted)
+    if is_sorted:
+        steps = _sorted(versions, steps, wanted, needed)
+    return steps if wanted.keys_only else with_values(versions, steps)
 
 
 def select(versions: KeySpace, wanted: Range, revision: int, needed: int | None) -> _Steps:
     """What passes the filters of `wanted`, in its order. At least the first `needed`; None: all."""
+    key, end = wanted.key, wanted.end
     if wanted.field != Field.KEY:
-        return _sorted(_filtered(scan(versions, wanted.key, wanted.end, revision), wanted), wanted, needed)
-    reverse = wanted.order == Order.DESCENDING
-    return _filtered(scan(versions, wanted.key, wanted.end, revision, reverse=reverse, expected=needed or 0), wanted)
+        steps = _sorted(versions, _filtered(scan(versions, key, end, revision), wanted), wanted, needed)
+    else:
+        reverse = wanted.order == Order.DESCENDING
+        steps = _filtered(scan(versions, key, end, revision, reverse=reverse, expected=needed or 0), wanted)
+    return steps if wanted.keys_only else with_values(versions, steps)
 
 
 def _filtered(steps: _Steps, wanted: Range) -> _Steps:
@@ -114,7 +120,7 @@ def _filtered(steps: _Steps, wanted: Range) -> _Steps:
     )
 
 
-def _sorted(steps: _Steps, wanted: Range, needed: int | None) -> _Steps:
+def _sorted(versions: KeySpace, steps: _Steps, wanted: Range, needed: int | None) -> _Steps:
     """At least the first `needed` versions. None: all.
 
     As in etcd, equal ones stay in key order, in both directions.
@@ -123,7 +129,7 @@ def _sorted(steps: _Steps, wanted: Range, needed: int | None) -> _Steps:
     if wanted.order == Order.NONE and limit_of(wanted) and not _is_filtered(wanted):
         steps = _first(steps, wanted.limit + 1)  # as in etcd, a sort without an order is within the page
     if wanted.field == Field.VALUE:
-        steps = _cut_by_bytes(steps)
+        steps = _cut_by_bytes(with_values(versions, steps))
     step_items = _STEP_VALUES if wanted.field == Field.VALUE else 0
     return merge_sort(steps, key, reverse=reverse, needed=needed, step_items=step_items)
 

@@ -65,7 +65,16 @@ from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, leases_of, read_state
 from replog.kv.steps import finished
 from replog.kv.transactions import Transactions, check_operation, check_rules
-from replog.kv.versions import MARK_MASK, VERSION_BYTES, Cursor, History, KeySpace, Version, Versions, written_to
+from replog.kv.versions import (
+    MARK_MASK,
+    VERSION_BYTES,
+    Cursor,
+    History,
+    KeySpace,
+    Version,
+    Versions,
+    written_to_in_steps,
+)
 from replog.kv.watch import WatchHub
 from replog.statemachine import BuiltInStateMachine, CommandError, beyond_loss
 from replog.types import Declined, Entry, Index, Term, Time
@@ -299,7 +308,7 @@ class KeyValueStore(BuiltInStateMachine):
             lease = next(self.leases.ended(time), None) if self.leases.by_id else None
             if lease is None or self.adoption.source:
                 return True
-            self._expiring = self._transactions.prepare_revoke(lease, self.revision)
+            self._expiring = self._transactions.prepare_expiry(self._ending_leases(lease, time), self.revision)
         if any(is_over() for _ in self._expiring):
             return False
         self._expiring = None
@@ -330,13 +339,26 @@ class KeyValueStore(BuiltInStateMachine):
             self.on_written()
 
     def _expire_leases(self) -> None:
-        """From version 3 on, leases that expire together are spread over consecutive entries."""
         versions, before = self.versions, self.versions.appended
         for count, lease in enumerate(self.leases.ended(self.time)):
-            is_enough = count == _EXPIRED_MAX or versions.appended - before > _EXPIRED_KEYS_MAX
-            if is_enough and self.cluster_version >= VERSION_3:
+            if self._has_expired_enough(count, versions.appended - before):
                 return
             self.revision = finished(self._transactions.revoke(lease, self.revision))
+
+    def _has_expired_enough(self, leases: int, keys: int) -> bool:
+        """From version 3 on, leases that expire together are spread over consecutive entries."""
+        return (leases == _EXPIRED_MAX or keys > _EXPIRED_KEYS_MAX) and self.cluster_version >= VERSION_3
+
+    def _ending_leases(self, first: int, time: Time) -> Iterator[int]:
+        """Leases that `_expire_leases` will end at `time`, in its order, from the `first` on."""
+        yield first
+        keys = 0
+        for count, lease in enumerate(self.leases.ending(time, _EXPIRED_MAX)):
+            if self._has_expired_enough(count, keys):
+                return
+            if count:
+                yield lease.lease
+            keys += len(lease.keys)
 
     def begin_term(self, term: Term) -> None:  # noqa: ARG002 - the term's number is irrelevant
         """Reset all leases to their full TTL: they could not be renewed without a leader."""
@@ -401,7 +423,7 @@ class KeyValueStore(BuiltInStateMachine):
             return self.evaluate(wanted)
         check_key(wanted.key)
         if isinstance(wanted, Changes):
-            return Answer(self.revision, self._changes(wanted))
+            return finished(self._changes(wanted))
         self._transactions.check_revision(wanted.revision, self.revision)
         return Answer(self.revision, find_range(self.versions, _one_page(wanted)))
 
@@ -446,27 +468,42 @@ class KeyValueStore(BuiltInStateMachine):
         `encodes`: as for `Transactions.run`.
         """
         check_operation(transaction)
-        newest, answers = self.revision, []
+        newest = self.revision
 
-        def steps() -> Iterator[None]:
+        def steps() -> Generator[None, None, Answer]:
             result, revision = yield from self._transactions.run(transaction, newest, encodes=encodes)
             assert revision == newest
-            answers.append(Answer(revision, result))
+            return Answer(revision, result)
 
-        def answer(steps: Generator[None, None, None]) -> Generator[None, None, Answer]:
-            yield from steps
-            return answers[0]
+        return self._finishing(steps(), self.versions.compacted)
 
-        return answer(self._in_steps(steps(), self.versions.compacted, None))
+    def _finishing(self, steps: Generator[None, None, _T], revision: int) -> Generator[None, None, _T]:
+        """`_in_steps` for steps that return a result."""
+        results: list[_T] = []
 
-    def _changes(self, wanted: Changes) -> Changed:
+        def collecting() -> Iterator[None]:
+            results.append((yield from steps))
+
+        def returning(guarded: Generator[None, None, None]) -> Generator[None, None, _T]:
+            yield from guarded
+            return results[0]
+
+        return returning(self._in_steps(collecting(), revision, None))
+
+    def _changes(self, wanted: Changes) -> Generator[None, None, Answer]:
         """One page of changes. It is empty if this node has not reached the revision yet."""
-        since, versions = max(1, wanted.since), self.versions
+        since, versions, newest = max(1, wanted.since), self.versions, self.revision
         if since < (versions.kept if wanted.goes_on else versions.compacted):
             raise RevisionCompacted(since, versions.compacted)
-        cursor = Cursor(since, max(0, wanted.skipped))
-        found, cursor = written_to(versions, wanted.key, wanted.end, cursor, self.revision, PAGE_BYTES_MAX)
-        return Changed([version.item for version in found], *cursor)
+
+        def steps() -> Generator[None, None, Answer]:
+            first = Cursor(since, max(0, wanted.skipped))
+            found, cursor = yield from written_to_in_steps(
+                versions, wanted.key, wanted.end, first, newest, PAGE_BYTES_MAX
+            )
+            return Answer(newest, Changed([version.item for version in found], *cursor))
+
+        return steps()
 
     def pages(self, wanted: Range, page_bytes_max: int) -> Iterator[Found]:
         """Yield a range of any size in pages, all at one revision. Raises like `find`.
@@ -506,6 +543,9 @@ class KeyValueStore(BuiltInStateMachine):
             return _answer_in_steps(self.revision, self.read(_one_page(wanted)))
         if isinstance(wanted, Transaction):
             return _encoded(self.evaluate_in_steps(wanted, encodes=True))
+        if isinstance(wanted, Changes) and self.versions.read_cost > 1:
+            check_key(wanted.key)
+            return _encoded(self._finishing(self._changes(wanted), wanted.since))
         return encode_answer(self.find(wanted))
 
     def _query_batch(self, requests: Sequence[bytes], query: Callable[[bytes], _T]) -> list[bytes | Exception | _T]:

@@ -56,7 +56,7 @@ from replog.kv.errors import (
 from replog.kv.leases import Leases
 from replog.kv.ranges import ITEM_BYTES, fitting, limit_of, select, select_from
 from replog.kv.sorting import draining
-from replog.kv.versions import LARGE_MIN, MARK_MASK, KeySpace, Version, count_at, count_past, scan
+from replog.kv.versions import LARGE_MIN, MARK_MASK, KeySpace, Version, count_at, count_past, scan, with_values
 from replog.wal.format.checksum import crc32
 
 _T = TypeVar("_T")
@@ -204,6 +204,11 @@ def has_single_mark(delete: Delete, count: int) -> bool:
     return count >= LARGE_MIN and bool(delete.end) and not delete.previous
 
 
+def is_large(leased: set[bytes]) -> bool:
+    """The same rule for the keys of a lease."""
+    return len(leased) >= LARGE_MIN
+
+
 _Steps = Generator[None, None, _T]
 
 
@@ -294,8 +299,17 @@ class Plan:
                         break
                 self.branches.append(holds)
                 for each in operation.success if holds else operation.failure:
+                    if self._versions.read_cost > 1:
+                        self._prefetch(each)
                     yield from self.add(each)
                     yield
+
+    def _prefetch(self, operation: Operation) -> None:
+        """Bring the key of a write into the cache, since all writes are carried out in one step."""
+        if isinstance(operation, Put | Delete):
+            found = self._versions.newest.get(operation.key)
+            if found is not None and type(operation) is Put and operation.value is None:
+                _ = found.put
 
     def _add_range(self, wanted: Range) -> _Steps[None]:
         versions, key, end, limit = self._versions, wanted.key, wanted.end, limit_of(wanted)
@@ -305,7 +319,7 @@ class Plan:
         if not wanted.count_only:
             needed = limit and limit + 1
             if is_affected:
-                steps = select_from(self._draft.between(key, end), wanted, needed)
+                steps = select_from(versions, self._draft.between(key, end), wanted, needed)
             else:
                 steps = select(versions, wanted, revision, needed)
             chosen, missing = [], limit or sys.maxsize
@@ -326,9 +340,9 @@ class Plan:
         return self._looked_at > LARGE_MIN and _DEFERRED_MIN <= self._versions.count(delete.key, delete.end) < LARGE_MIN
 
     def _add_deleted(self, delete: Delete) -> _Steps[None]:
-        wanted = Range(key=delete.key, end=delete.end, bytes_max=sys.maxsize)
+        wanted = Range(key=delete.key, end=delete.end, keys_only=not delete.previous, bytes_max=sys.maxsize)
         steps, items, marks_sum, seed = [], _Items(encodes=self._encodes), 0, (self._newest + 1) & MARK_MASK
-        for step in select_from(self._draft.between(delete.key, delete.end), wanted, None):
+        for step in select_from(self._versions, self._draft.between(delete.key, delete.end), wanted, None):
             marks_sum += sum([crc32(version.key, seed) for version in step])
             if delete.previous:
                 self._measure(step)
@@ -373,11 +387,13 @@ class Plan:
         if compare.end:
             yield from self._look_at(compare.key, compare.end)
         holds, expected, is_empty = _HOLDS[compare.relation], compare.expected, True
+        steps = scan(self._versions, compare.key, compare.end, self._newest)
         if isinstance(expected, bytes):  # compare only a prefix: the value may be megabytes long
             field: Callable[[Version], Any] = operator.methodcaller("value_begins", len(expected) + 1)
+            steps = with_values(self._versions, steps)
         else:
             field = _NUMBERS[compare.field]
-        for found in scan(self._versions, compare.key, compare.end, self._newest):
+        for found in steps:
             if not all(map(holds, map(field, found), repeat(expected))):
                 return False
             is_empty = is_empty and not found
@@ -470,6 +486,10 @@ class Transactions:
         versions.remove(revision, found)
         return Deleted(len(found), previous)
 
+    def prepare_expiry(self, leases: Iterable[int], newest: int) -> _Steps[None]:
+        """Prepare to `revoke` `leases` in this order. Here only the first one is prepared."""
+        return self.prepare_revoke(next(iter(leases)), newest)
+
     def prepare_revoke(self, lease: int, newest: int) -> _Steps[None]:
         """The long, read-only part of `revoke`. Nothing may write between its steps."""
         versions, keys = self._versions, self._leases.find(lease).keys
@@ -478,7 +498,7 @@ class Transactions:
         for some in draining([*keys]) if versions.is_removing_range else ():
             keys.difference_update([key for key in some if versions.live(key) is None])
             yield
-        prepared = yield from versions.prepare_leased(newest + 1, keys, is_large=len(keys) >= LARGE_MIN)
+        prepared = yield from versions.prepare_leased(newest + 1, keys, is_large=is_large(keys))
         self._prepared = lease, newest, prepared
 
     def revoke(self, lease: int, newest: int) -> _Steps[int]:
@@ -487,7 +507,7 @@ class Transactions:
         assert self._prepared is not None
         (_, _, prepared), self._prepared = self._prepared, None
         versions, keys = self._versions, self._leases.end(lease)
-        if prepared is not None or len(keys) >= LARGE_MIN:
+        if is_large(keys):
             versions.remove_leased(newest + 1, lease, keys, prepared)
         else:
             versions.remove(newest + 1, [versions.newest[key] for key in sorted(keys)])

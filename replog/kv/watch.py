@@ -16,7 +16,7 @@ iterations. A watch receives all its events of a round in one step.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from threading import Lock
 from typing import Final, Protocol
@@ -26,7 +26,8 @@ from msgspec.structs import replace
 from replog.config import CALLER_BYTES_DEFAULT
 from replog.errors import LocalFailure, Unavailable
 from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
-from replog.kv.versions import Cursor, KeySpace, Removal, Version, written_between, written_to
+from replog.kv.steps import finished
+from replog.kv.versions import Cursor, KeySpace, Removal, Version, written_between, written_to_in_steps
 from replog.kv.watchers import ByKey, Watchers
 from replog.net.quotas import RequestQuota, bytes_for
 
@@ -422,12 +423,18 @@ class WatchQueue:
 
         A watch that has caught up rejoins the hub. Check `WatchHub.has_history_of` first.
         """
+        return finished(self.catch_up_in_steps(watch, bytes_max))
+
+    def catch_up_in_steps(self, watch: Watch, bytes_max: int) -> Generator[None, None, list[Version]]:
+        """As `catch_up`. The caller pins the watch's revision, and may `forget` it meanwhile."""
         watch.goes_on = True
         hub, cursor = self.hub, Cursor(watch.next, watch.skipped)
-        found, (watch.next, watch.skipped) = written_to(
+        found, (watch.next, watch.skipped) = yield from written_to_in_steps(
             hub.store.versions, watch.key, watch.end, cursor, hub.delivered, bytes_max
         )
-        self.behind.pop(watch, None)
+        if watch not in self.behind:
+            return []
+        del self.behind[watch]
         if watch.next > hub.delivered:
             hub.join(watch)
         else:

@@ -164,7 +164,6 @@ class Group:
         self.inbox = inbox = Inbox(
             proposals_max=self.config.inbox_proposals_max, turn_bytes_max=self.config.turn_bytes_max
         )
-        self.queries = Queries(self.state_machine, inbox)
         self.persister = persister = Persister(replica.storage, self.config.sync_mode, self.clock)
         persister.on_duration = host.collector.observe_persist
         own = (self.observations.observe, log_events(self.config.node_id), host.observe)
@@ -178,6 +177,7 @@ class Group:
             self._threads,
         )
         self.owner.propose_again = self.reproposer.begin
+        self.queries = Queries(self.state_machine, inbox, self.owner.gate.wait)
         return self.owner
 
     def start(self) -> None:

@@ -44,6 +44,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     query_seconds_max: ClassVar[float] = 10.0
     """A query that runs longer fails, because commands wait for it."""
 
+    _queries_on_loop = False
     _file: DatabaseFile
     _thread: ThreadPoolExecutor | None = None
     _batch: _Batch | None = None

@@ -63,7 +63,9 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
     def open(self, directory: str) -> bytes | None:
         self._generations = generations = Generations(directory)
         path = generations.current
-        versions = DiskVersions(Database(path or generations.add(), self._cache_bytes, create=path is None))
+        versions = DiskVersions(
+            Database(path or generations.add(), self._cache_bytes, create=path is None), self._step_clock
+        )
         try:
             saved = _load(versions) if path is not None else None
             self._install(saved.head if saved is not None else KeyValueStore()._head(0), versions, DiskTransactions)
@@ -105,7 +107,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         """The snapshot is loaded into a new database, which the next checkpoint makes current."""
         _, generations = self._opened()
         path = generations.add()
-        versions = DiskVersions(Database(path, self._cache_bytes, create=True))
+        versions = DiskVersions(Database(path, self._cache_bytes, create=True), self._step_clock)
         try:
             self._install(read_state(source, versions), versions, DiskTransactions)
         except BaseException:

@@ -1,15 +1,21 @@
-"""Transactions with many writes, which the disk engine carries out in steps."""
+"""The disk engine carries out large transactions, and the end of large leases, in steps."""
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from functools import partial
+from typing import Final
 
 from replog.kv.commands import Decided, Delete, Deleted, Operation, Result, Transaction
 from replog.kv.disk import versions
+from replog.kv.leases import Leases
 from replog.kv.ranges import NEWEST
-from replog.kv.transactions import Plan, Transactions, has_single_mark
+from replog.kv.steps import finished
+from replog.kv.transactions import Plan, Transactions, has_single_mark, is_large
 from replog.kv.versions import scan
+
+_LEASED_AT_ONCE: Final = 8
+"""Leases with more keys are ended on a branch, since each key may be anywhere on the disk."""
 
 
 class DiskTransactions(Transactions):
@@ -20,6 +26,38 @@ class DiskTransactions(Transactions):
     """
 
     _versions: versions.DiskVersions
+
+    def __init__(self, key_space: versions.DiskVersions, leases: Leases) -> None:
+        super().__init__(key_space, leases)
+        self._unmerged: versions.Branch | None = None
+        self._removed: dict[int, int] = {}
+        """The leases whose keys that branch has deleted, each with the revision before it ends."""
+
+    def prepare_expiry(self, leases: Iterable[int], newest: int) -> Generator[None, None, None]:
+        """Delete their keys on one branch. Once the first is revoked, the others must follow."""
+        found = [*map(self._leases.find, leases)]
+        self._unmerged, self._removed = None, {}
+        if sum([len(lease.keys) for lease in found]) <= _LEASED_AT_ONCE:
+            return
+        branch, removed = versions.Branch(self._versions), {}
+        for lease in found:
+            removed[lease.lease] = newest
+            if lease.keys:
+                newest += 1
+                yield from branch.remove_keys(newest, lease.keys, has_single_mark=is_large(lease.keys))
+        self._unmerged, self._removed = branch, removed
+
+    def revoke(self, lease: int, newest: int) -> Generator[None, None, int]:
+        if self._removed.get(lease) != newest:
+            yield from self.prepare_expiry([lease], newest)
+        keys = self._leases.end(lease)
+        if self._removed.pop(lease, None) is None:
+            finished(self._versions.remove_keys(newest + 1, keys, has_single_mark=is_large(keys)))
+        elif not self._removed:  # not earlier: the caller stops once many keys are gone
+            assert self._unmerged is not None
+            self._unmerged.merge()
+            self._unmerged = None
+        return newest + bool(keys)
 
     def run(
         self, operation: Operation, newest: int, *, encodes: bool = False

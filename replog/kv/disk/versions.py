@@ -41,6 +41,8 @@ from replog.wal.format.checksum import crc32
 
 STEP: Final = 128
 """The keys that one step writes or frees, in about 2 ms."""
+_STEP_SECONDS: Final = 0.002
+"""A step ends earlier if its reads wait for the disk."""
 BUFFER_BYTES: Final = 24 * MIB
 """The size of the write buffers at which a checkpoint is due."""
 _FROZEN_AT_ONCE: Final = 256
@@ -74,9 +76,11 @@ class DiskVersions(KeySpace):
 
     read_cost = 8
 
-    def __init__(self, database: Database, tables: Tables | None = None) -> None:
+    def __init__(self, database: Database, clock: Callable[[], float], tables: Tables | None = None) -> None:
+        """`clock` times the steps, in seconds."""
         super().__init__()
         self.database = database
+        self._clock = clock
         self._tables = tables or Tables.of(database)
         self.newest = _Newest(self._tables)
         self._counts = Counts(self._tables.live, [b""], [0])
@@ -167,32 +171,23 @@ class DiskVersions(KeySpace):
     def remove_range(self, revision: int, key: bytes, end: bytes, marks_sum: int | None = None) -> None:
         finished(self.remove_in_steps(revision, scan(self, key, end, NEWEST), lambda _: marks_sum is None))
 
-    def prepare_leased(
-        self, revision: int, keys: set[bytes], *, is_large: bool
-    ) -> Generator[None, None, Branch | None]:
-        if not is_large and len(keys) <= STEP:
-            return None
-        branch = Branch(self)
+    def remove_keys(self, revision: int, keys: set[bytes], *, has_single_mark: bool) -> Generator[None, None, int]:
+        """`remove_in_steps` for live keys in any order."""
         ordered = merge_sort(draining([*keys]), None, step_items=STEP)
-        steps = ([*map(branch.newest.__getitem__, some)] for some in ordered)
-        yield from branch.remove_in_steps(revision, steps, lambda _: is_large)
-        return branch
-
-    def remove_leased(
-        self,
-        revision: int,  # noqa: ARG002 - the branch has done the work
-        lease: int,  # noqa: ARG002
-        keys: set[bytes],  # noqa: ARG002
-        prepared: Branch | None = None,
-    ) -> None:
-        assert prepared is not None
-        prepared.merge()
+        parts = (part for some in ordered for part in self.paced(some, self._tables.live.get))
+        steps = ([*map(self.newest.__getitem__, part)] for part in parts)
+        return self.remove_in_steps(revision, steps, lambda _: has_single_mark)
 
     # -- reading ----------------------------------------------------------------------------------
 
     def live(self, key: bytes) -> Version | None:
         row = self._tables.live.get(key)
         return self._tables.current(key, row) if row else None
+
+    def step_timer(self) -> Callable[[], bool]:
+        clock = self._clock
+        ends = clock() + _STEP_SECONDS
+        return lambda: clock() > ends
 
     def __len__(self) -> int:
         return sum(self._counts.sizes)
@@ -245,7 +240,7 @@ class DiskVersions(KeySpace):
                 found = [each for each in found if each.revision < found[-1].revision]
                 if not found:
                     continue
-            yield _with_values(found), None
+            yield _with_values(found, self.step_timer()), None
             return
 
     def leased(self) -> Iterable[tuple[bytes, int]]:
@@ -264,17 +259,18 @@ class DiskVersions(KeySpace):
             if self._cleaned >= self._freeable():
                 return
             self._cleaning = self._clean()
+        is_over = self.step_timer()
         for _ in islice(self._cleaning, 1 + writes // STEP):
-            pass
+            if is_over():
+                break
 
     def _clean(self) -> Iterator[None]:
         upto, history = self._freeable(), self._tables.history
         boundary = POSITION.pack(upto, 0)
         for rows in history.rows(self._uncleaned, POSITION.pack(upto + 1, 0), STEP):
-            for position, row in rows:
-                self._free_before(position, decode_written(row), boundary)
-            self._uncleaned = min(rows[-1][0] + b"\0", boundary)
-            yield
+            for done in self.paced(rows, lambda row: self._free_before(row[0], decode_written(row[1]), boundary)):
+                self._uncleaned = min(done[-1][0] + b"\0", boundary)
+                yield
         self._cleaned, self._cleaning = upto, None
 
     def _free_before(self, position: bytes, written: Written, boundary: bytes) -> None:
@@ -358,11 +354,11 @@ class DiskVersions(KeySpace):
         self.database.close()
 
 
-def _with_values(versions: list[Version]) -> list[Version]:
+def _with_values(versions: list[Version], is_over: Callable[[], bool]) -> list[Version]:
     """Load the values of the first revisions, which a compaction may free before they are sent."""
     size_bytes = 0
     for at, version in enumerate(versions):
-        if size_bytes > _LOADED_BYTES_MAX and version.revision != versions[at - 1].revision:
+        if at and version.revision != versions[at - 1].revision and (size_bytes > _LOADED_BYTES_MAX or is_over()):
             return versions[:at]
         size_bytes += len(version.put)
     return versions
@@ -375,7 +371,7 @@ class Branch(DiskVersions):
     """
 
     def __init__(self, trunk: DiskVersions) -> None:
-        super().__init__(trunk.database, Tables(*(table.branch() for table in trunk._tables.all)))
+        super().__init__(trunk.database, trunk._clock, Tables(*(table.branch() for table in trunk._tables.all)))
         self._trunk = trunk
         self._counts = Counts(self._tables.live, trunk._counts.starts.copy(), trunk._counts.sizes.copy())
         self._last_revision, self._last_number = trunk._last_revision, trunk._last_number

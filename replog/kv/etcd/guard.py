@@ -157,8 +157,8 @@ class Guard:
             if found is None or not found.keys or store.auth.is_root(user):
                 return
             for key in self._unchecked(user, found):
-                if store.versions.live(key) is not None:
-                    self._need(user, key, b"", writes=True)
+                if not store.auth.allows(user, key, b"", writes=True) and store.versions.live(key) is not None:
+                    raise Refused(*errors.PERMISSION_DENIED)
             if len(self._checked) >= _CHECKED_MAX:
                 self._checked.clear()
             self._checked[user, lease] = store.auth.revision, store.revision

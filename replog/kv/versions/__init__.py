@@ -26,9 +26,9 @@ Large deletions (`removal`), history reads (`past`) and range scans (`scans`) ar
 from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.history import History
 from replog.kv.versions.keyspace import KEPT_MS, FrozenVersions, KeySpace
-from replog.kv.versions.past import Cursor, all_at, written_to
+from replog.kv.versions.past import Cursor, all_at, written_to, written_to_in_steps
 from replog.kv.versions.removal import LARGE_MIN, Removal
-from replog.kv.versions.scans import count_at, count_past, scan, written_between
+from replog.kv.versions.scans import count_at, count_past, scan, with_values, written_between
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
 from replog.kv.versions.versions import Versions
 
@@ -50,6 +50,8 @@ __all__ = [
     "count_past",
     "mark_of",
     "scan",
+    "with_values",
     "written_between",
     "written_to",
+    "written_to_in_steps",
 ]

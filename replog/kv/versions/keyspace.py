@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, ClassVar, Final, NamedTuple, Protocol
+from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 
 from replog.kv.commands import Item
 from replog.kv.versions.removal import Removal
@@ -18,6 +18,7 @@ from replog.kv.versions.version import MARK_MASK, Version
 from replog.types import Time
 from replog.wal.format.checksum import crc32
 
+_T = TypeVar("_T")
 KEPT_MS: Final = 30_000
 """The grace period after a compaction, for watches that lag or are inside a large deletion."""
 _KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -125,18 +126,6 @@ class KeySpace(ABC):
         """
 
     @abstractmethod
-    def prepare_leased(self, revision: int, keys: set[bytes], *, is_large: bool) -> Generator[None, None, Any]:
-        """Do the slow part of deleting a lease's `keys`, in steps that change nothing.
-
-        Returns the argument for `remove_leased`, or None if there is nothing to prepare. A deletion
-        that `is_large` has one `removal_mark`.
-        """
-
-    @abstractmethod
-    def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Any = None) -> None:
-        """Delete `keys`, the non-empty key set of `lease`. Takes ownership of the set."""
-
-    @abstractmethod
     def adopt(self, item: Item) -> None:
         """Append a write of another store with its own revision, which is newer than all here."""
 
@@ -207,6 +196,28 @@ class KeySpace(ABC):
         """Whether its key is live, or was deleted after the last compaction."""
         return bool(newest.version) or newest.revision > self.compacted
 
+    # -- slow reads -------------------------------------------------------------------------------
+
+    def step_timer(self) -> Callable[[], bool] | None:
+        """A function that says whether the step that begins now has had its time.
+
+        None if no read can wait for a disk, so that counting them bounds a step.
+        """
+        return None
+
+    def paced(self, items: list[_T], read: Callable[[_T], object]) -> Generator[list[_T], None, None]:
+        """`items` in one or more steps, after `read` has loaded from disk what each of them needs.
+
+        In memory this is one step, and `read` is not called.
+        """
+        start, is_over = 0, self.step_timer()
+        for at, item in enumerate(items) if is_over else ():
+            if at > start and is_over and is_over():
+                yield items[start:at]
+                start, is_over = at, self.step_timer()
+            read(item)
+        yield items[start:] if start else items
+
     # -- pending removals -------------------------------------------------------------------------
 
     def is_removed(self, version: Version, revision: int) -> bool:
@@ -217,6 +228,17 @@ class KeySpace(ABC):
     def is_removing_range(self) -> bool:
         """Whether a pending range removal has keys that are still attached to their leases."""
         return any(isinstance(removal.whose, tuple) for removal in self.removals)
+
+    def prepare_leased(self, revision: int, keys: set[bytes], *, is_large: bool) -> Generator[None, None, Any]:
+        """Do the slow part of deleting a lease's `keys`, in steps that change nothing.
+
+        Returns the argument for `remove_leased`, or None unless the deletion `is_large`.
+        """
+        raise NotImplementedError
+
+    def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Any = None) -> None:
+        """Delete `keys`, the large key set of `lease`. Takes ownership of the set."""
+        raise NotImplementedError
 
     def deletion(self, removal: Removal, key: bytes) -> Version:
         """The tombstone that `removal`, one of `removals`, leaves for `key`."""

@@ -7,10 +7,11 @@ stable until the revision is compacted.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Final, NamedTuple
 
 from replog.kv.commands import TO_THE_END, is_within
+from replog.kv.steps import finished
 from replog.kv.versions.keyspace import KeySpace
 from replog.kv.versions.scans import scan
 from replog.kv.versions.version import Version
@@ -41,7 +42,14 @@ def written_to(
     `newest` is the last revision to include. `bytes_max` limits keys and values, including previous
     values; the version that exceeds it is the last of its part.
     """
-    looked_at = versions.since(cursor.revision, _AT_ONCE + 1, cursor.skipped)
+    return finished(written_to_in_steps(versions, key, end, cursor, newest, bytes_max))
+
+
+def written_to_in_steps(
+    versions: KeySpace, key: bytes, end: bytes, cursor: Cursor, newest: int, bytes_max: int
+) -> Generator[None, None, tuple[list[Version], Cursor]]:
+    """As `written_to`. It pauses while it reads from disk, so pin the revision of `cursor`."""
+    looked_at, is_over = versions.since(cursor.revision, _AT_ONCE + 1, cursor.skipped), versions.step_timer()
     found: list[Version] = []
     size_bytes = whole = found_whole = 0
     """`whole` counts the scanned versions that belong to completed revisions."""
@@ -61,4 +69,7 @@ def written_to(
             found.append(version)
             before = version.previous
             size_bytes += _VERSION_BYTES + version.size_bytes + (before.size_bytes if before is not None else 0)
+            if is_over and is_over():
+                yield
+                is_over = versions.step_timer()
     return found, Cursor(looked_at[-1].revision + 1) if looked_at else max(cursor, Cursor(newest + 1))

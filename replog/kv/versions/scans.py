@@ -6,7 +6,8 @@ has pinned its revision (`KeySpace.pinned`).
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
+from operator import attrgetter
 from typing import Final
 
 from replog.kv.commands import TO_THE_END, is_within
@@ -49,21 +50,29 @@ def scan(
         size = min(2 * size, size_max)
 
 
+def with_values(versions: KeySpace, steps: Iterable[list[Version]]) -> Iterator[list[Version]]:
+    """`steps` for a reader of their values, which may be on disk."""
+    return (part for step in steps for part in versions.paced(step, attrgetter("put")))
+
+
 def _resolve(versions: KeySpace, keys: list[bytes], revision: int) -> Iterator[list[Version]]:
     """Those of `keys` that were live at `revision`. One key may have a million newer versions."""
     found: list[Version] = []
     hops_max = _HOPS_PER_KEY * _STEP // versions.read_cost**2 or 1
-    newest, removals, hops_left = versions.newest, versions.removals, hops_max
+    newest, removals, hops_left, is_over = versions.newest, versions.removals, hops_max, versions.step_timer()
     for key in keys:
         version = newest.get(key)
         while version is not None and version.revision > revision:
             version = version.previous
             hops_left -= 1
-            if not hops_left:
+            if not hops_left or (is_over and is_over()):
                 yield found
-                found, hops_left = [], hops_max
+                found, hops_left, is_over = [], hops_max, versions.step_timer()
         if version is not None and version.version and not (removals and versions.is_removed(version, revision)):
             found.append(version)
+        if is_over and is_over():
+            yield found
+            found, is_over = [], versions.step_timer()
     yield found
 
 
@@ -106,15 +115,19 @@ def count_past(versions: KeySpace, key: bytes, end: bytes, revision: int) -> Gen
     size, hops_max = _STEP // versions.read_cost or 1, _HOPS_PER_KEY * _STEP // versions.read_cost**2 or 1
     count, revision, hops_left = 0, max(revision, versions.compacted), hops_max
     while keys := versions.known_keys(key, end, size, reverse=False) if end else [key]:
+        is_over = versions.step_timer()
         for each in keys:
             found, puts = versions.newest.get(each), 0
             is_known = bool(end) and found is not None and versions.outlives_compaction(found)
             while found is not None and found.revision > revision:
                 puts, found, hops_left = puts + bool(found.version), found.previous, hops_left - 1
-                if not hops_left:
-                    hops_left = hops_max
+                if not hops_left or (is_over and is_over()):
                     yield
+                    hops_left, is_over = hops_max, versions.step_timer()
             count += puts or is_known
+            if is_over and is_over():
+                yield
+                is_over = versions.step_timer()
         if not end:
             break
         key = keys[-1] + b"\0"
@@ -147,11 +160,12 @@ def _count_scanned(versions: KeySpace, key: bytes, end: bytes, revision: int) ->
 def _count_undone(versions: KeySpace, key: bytes, end: bytes, revision: int) -> Generator[None, None, int]:
     total = versions.count(key, end)
     for written in written_between(versions, revision + 1, versions.last_written):
-        for version in written:
-            if is_within(version.key, key, end):
+        within = [version for version in written if is_within(version.key, key, end)]
+        for step in versions.paced(within, attrgetter("previous")):
+            for version in step:
                 was_live = version.previous is not None and version.previous.version > 0
                 total += was_live - (version.version > 0)
-        yield
+            yield
     return total
 
 

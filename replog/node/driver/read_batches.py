@@ -1,7 +1,7 @@
 """Batches embedded linearizable queries: all that arrive for one turn share one ReadIndex round.
 
 The inbox holds a batch as a single waiter. Once the round is confirmed, the state machine is called
-once for the whole batch.
+once for the whole batch, or for portions of it if its queries read from disk.
 
 In a large batch, half of the callers are resolved now and half in the next loop iteration. The
 first half's next round is then in flight while the second half runs.
@@ -10,19 +10,21 @@ first half's next round is then in flight while the second half runs.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from threading import get_ident
 from typing import Final
 
 from replog.client.futures import set_results
+from replog.errors import ReplogError
 from replog.net.scheduling import TaskBudget
 from replog.node.driver.inbox import Inbox
 from replog.node.services.interfaces import Queryable
-from replog.replica.application import Answer, Steps, start_answers
+from replog.replica.application import Answer, Steps, first_answers_of, start_answers
 from replog.types import Index
 
 ANSWERED_AT_ONCE_MIN: Final = 512
 """Batches up to this size are resolved together: a second round would cost more than it saves."""
+_PORTION_MAX: Final = 128
 
 
 class Queries:
@@ -31,8 +33,10 @@ class Queries:
     Invariant: the open batch, if any, is in the inbox's current list of reads.
     """
 
-    def __init__(self, state_machine: Queryable, inbox: Inbox) -> None:
+    def __init__(self, state_machine: Queryable, inbox: Inbox, pass_gate: Callable[[], Awaitable[None]]) -> None:
+        """`pass_gate` returns when the state may be read, or raises."""
         self._state_machine = state_machine
+        self._pass_gate = pass_gate
         self._inbox = inbox
         self._loop, self._thread = asyncio.get_running_loop(), get_ident()
         self._create_future = self._loop.create_future
@@ -59,10 +63,31 @@ class Queries:
                 answer = error
             _resolve(self, [future], [answer])
 
-        task = self._loop.create_task(resolve())
+        task = self._spawn(resolve())
+        future.add_done_callback(lambda _: task.cancel())
+
+    def answer_in_portions(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
+        """Answer a confirmed batch within the time budget. The state only advances meanwhile."""
+
+        async def resolve() -> None:
+            done = 0
+            try:
+                while done < len(requests):
+                    await self._time.wait()
+                    await self._pass_gate()
+                    answers = first_answers_of(self._state_machine, requests[done : done + _PORTION_MAX])
+                    _resolve(self, futures[done : done + len(answers)], answers)
+                    done += len(answers)
+            except ReplogError as error:
+                _resolve(self, futures[done:], [error] * (len(futures) - done))
+
+        self._spawn(resolve())
+
+    def _spawn(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
+        task = self._loop.create_task(work)
         self._finishing.add(task)
         task.add_done_callback(self._finishing.discard)
-        future.add_done_callback(lambda _: task.cancel())
+        return task
 
     def ask(self, request: bytes) -> asyncio.Future[bytes]:
         """A future for the result, which is computed once the leader has confirmed the read.
@@ -115,6 +140,9 @@ class QueryBatch:
 
     def set_result(self, _: Index) -> None:
         """The read is confirmed and its index applied: run the queries."""
+        if len(self._requests) > 1 and getattr(self._state_machine, "_queries_on_loop", False):
+            self._queries.answer_in_portions(self._requests, self._futures)
+            return
         answers = start_answers(self._state_machine, self._requests)
         half = max(ANSWERED_AT_ONCE_MIN, (len(answers) + 1) // 2)
         _resolve(self._queries, self._futures[:half], answers[:half])

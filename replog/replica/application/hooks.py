@@ -83,6 +83,8 @@ class Application:
         """How far `restore`, in its thread, has read the snapshot."""
         self._resumed_index: Index = 0
         self._is_open = self.disk_machine is None
+        if self.disk_machine is not None and isinstance(state_machine, BuiltInStateMachine):
+            state_machine._step_clock = seconds
 
     @classmethod
     def quiet(cls, state_machine: StateMachine) -> Application:

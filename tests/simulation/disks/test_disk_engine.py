@@ -12,19 +12,13 @@ import pytest
 from replog import LocalFailure, ReplogError, StateCorrupt
 from replog.client.cluster_report import report_of
 from replog.kv import DiskKeyValueStore, KeyValueStore
-from replog.kv.client import KeyValueClient
 from replog.kv.commands import TO_THE_END, Compact, Delete, Range, encode_command, encode_get, encode_put, encode_query
 from replog.kv.disk.database import Database
 from replog.kv.disk.versions import DiskVersions
-from replog.kv.etcd.api import EtcdApi
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.snapshots.transfer import SnapshotStreams
-from replog.rpc.etcd import api_pb2 as pb
-from replog.testing.shell import VirtualCluster
-from replog.testing.shell.cluster import PORT
 from replog.testing.shell.hosts import HOST
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole, wipe
-from tests.simulation.shell_storm.grpc_client import GrpcClient
 
 SMALL = {"snapshot_entries": 20, "trailing_entries": 0, "trailing_bytes": 0, "segment_bytes_max": 4096}
 ALL = encode_query(Range(key=b"\0", end=TO_THE_END))
@@ -215,41 +209,3 @@ async def test_the_status_shows_each_phase_of_a_catch_up():
     assert f"{leader}: sending snapshot {index} to {victim}: 34% of 1.4 MiB" in notes
     assert notes[-1] == f"{victim}: restoring snapshot {index}: 100% of 1.4 MiB"
     assert len({note for note in notes if "restoring" in note}) > 2
-
-
-@pytest.mark.parametrize("kind", ["etcd get", "get", "put"])
-@virtual
-async def test_slow_reads_of_many_keys_leave_time_for_heartbeats(kind):
-    loop, get, reads_per_iteration = asyncio.get_running_loop(), Database.get, [0]
-    keys = [b"%d" % number for number in range(128)]
-
-    def get_slowly(self, key):
-        if not reads_per_iteration[-1]:
-            loop.call_soon(reads_per_iteration.append, 0)
-        reads_per_iteration[-1] += 1
-        loop._now += 0.005
-        return get(self, key)
-
-    async def get_by_etcd(key):
-        answer = await etcd.call("/etcdserverpb.KV/Range", pb.RangeRequest(key=key).SerializeToString(), 30.0)
-        return pb.RangeResponse.FromString(answer).kvs[0].value
-
-    async with VirtualCluster(DiskKeyValueStore, count=1, services=EtcdApi) as cluster:
-        node = cluster.nodes[await cluster.leader()]
-        await node.propose_many([encode_put(key, key) for key in keys])
-        await node.take_snapshot()
-        with cluster.machine("client"):
-            etcd = GrpcClient(["n1"], PORT)
-            await get_by_etcd(keys[0])
-            async with KeyValueClient(cluster.client()) as store:
-                await asyncio.gather(*map(store.get_value, keys))
-                with patch.object(Database, "get", get_slowly):
-                    if kind == "put":
-                        await store.put_many([(key, b"") for key in keys])
-                    else:
-                        reads = map(get_by_etcd if kind == "etcd get" else store.get_value, keys)
-                        assert await asyncio.gather(*reads) == keys
-            await etcd.close()
-
-    assert sum(reads_per_iteration) >= len(keys)
-    assert max(reads_per_iteration) <= 24

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from replog.kv.disk import counts, database, table, versions
+from replog.kv.disk import counts, database, table, transactions, versions
 from replog.kv.disk.store import DiskKeyValueStore
 
 
@@ -43,7 +43,9 @@ def tiny_disk_steps():
         (database, "_ROWS_AT_ONCE", 50),
         (table, "_MERGED_MAX", 4),
         (table, "_UNSORTED_MAX", 3),
+        (transactions, "_LEASED_AT_ONCE", 2),
         (versions, "STEP", 2),
+        (versions, "_STEP_SECONDS", -1),
         (versions, "BUFFER_BYTES", 20_000),
         (versions, "_GARBAGE_BYTES_MIN", 20_000),
     )

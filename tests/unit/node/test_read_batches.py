@@ -42,7 +42,7 @@ class Broken(Register):
 
 def make_queries(machine: StateMachine) -> tuple[Queries, Inbox]:
     inbox = Inbox(proposals_max=100, turn_bytes_max=1000)
-    return Queries(machine, inbox), inbox
+    return Queries(machine, inbox, lambda: asyncio.sleep(0)), inbox
 
 
 def take(inbox: Inbox) -> QueryBatch:

@@ -24,7 +24,7 @@ from replog.kv.etcd.options import STORAGE_VERSION, VERSION
 from replog.kv.etcd.services.members import Members
 from replog.kv.snapshot import StoreSnapshot
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import Cursor, Version, all_at, mark_of, written_to
+from replog.kv.versions import Cursor, Version, all_at, mark_of, with_values, written_to_in_steps
 from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.node.node import Node
@@ -172,9 +172,9 @@ class Maintenance:
         api.guard.check_admin(call)
         revision, compacted, found = request.revision or store.revision, store.versions.compacted, 0
         store.check_revision(revision)
-        with closing(store._in_steps(_written(store, compacted, revision), compacted, [])) as steps:
+        with closing(store._in_steps(_written(store, compacted, revision), compacted, None)) as steps:
             for versions in steps:
-                found = crc32(b"".join([mark_of(each).to_bytes(4, "little") for each in versions]), found)
+                found = crc32(b"".join([mark_of(each).to_bytes(4, "little") for each in versions or ()]), found)
                 await api.query_time.wait()
         return pb.HashKVResponse(
             header=api.header(), hash=found, compact_revision=compacted or -1, hash_revision=revision
@@ -245,15 +245,16 @@ class Maintenance:
                 self._copies[deadline] = math.inf
 
 
-def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[list[Version]]:
-    """Yield the keys at `compacted`, then all writes from there up to `revision`.
+def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[list[Version] | None]:
+    """Yield the keys at `compacted`, then all writes from there up to `revision`. None is a pause.
 
     The store may be written meanwhile, and compacted if `compacted` is pinned.
     """
-    yield from all_at(store.versions, compacted)
+    yield from with_values(store.versions, all_at(store.versions, compacted))
     cursor = Cursor(compacted + 1)
     while cursor.revision <= revision:
-        versions, cursor = written_to(store.versions, b"\0", TO_THE_END, cursor, revision, PAGE_BYTES_MAX)
+        steps = written_to_in_steps(store.versions, b"\0", TO_THE_END, cursor, revision, PAGE_BYTES_MAX)
+        versions, cursor = yield from steps
         yield versions
 
 

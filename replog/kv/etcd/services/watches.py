@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -284,6 +285,8 @@ class _Watching:
         messages = []
         for watch, versions in taken.items():
             watched, events = self._by_watch[watch], b""
+            if self._reads_disk(watched):
+                return False
             for version in versions:
                 if not watched.filters or watched.passes(version):
                     events += event(version, with_previous=watched.with_previous)
@@ -296,12 +299,19 @@ class _Watching:
                 messages.append(header + watched.name + events)
         return not messages or self._stream.write_if_free(messages)
 
+    def _reads_disk(self, watched: _Watched) -> bool:
+        """Whether its events need previous values that may not be in memory."""
+        return watched.with_previous and self._api.store.versions.read_cost > 1
+
     async def _catch_up(self, watch: Watch) -> None:
         """Send some history to a watch that started in the past or fell behind."""
         watched = self._by_watch[watch]
         with self._response as response, self._api.hub.room_for_history() as bytes_max:
             while self._api.hub.has_history_of(watch):
-                versions = self._queue.catch_up(watch, bytes_max)
+                steps = self._api.store._finishing(self._queue.catch_up_in_steps(watch, bytes_max), watch.next)
+                versions = await self._api.query_time.finish(steps)
+                if watch not in self._by_watch:
+                    return  # cancelled meanwhile
                 is_whole = not watch.skipped
                 is_cut = _GO_CLIENT not in self._call.metadata
                 await self._tell(watched, versions, watch.next - is_whole, is_cut_by_size=is_cut)
@@ -311,7 +321,7 @@ class _Watching:
                     return
                 await self._api.query_time.wait()
                 if watch not in self._by_watch:
-                    return  # cancelled meanwhile
+                    return
         compacted = self._api.store.versions.compacted
         self._forget(watched)
         header = self._api.header(0)
@@ -335,6 +345,10 @@ class _Watching:
         if not versions:
             return
         watched.has_news = True
+        if self._reads_disk(watched):
+            time = self._api.query_time
+            await time.wait()
+            await time.finish(self._api.store.versions.paced(versions, partial(_event_bytes, watched=watched)))
         *earlier, last = _batches(versions, watched, is_cut_by_size=is_cut_by_size and not watched.in_fragments)
         for batch in earlier:
             await self._add_events(watched, batch, batch[-1].revision)

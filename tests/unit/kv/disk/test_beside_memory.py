@@ -6,7 +6,7 @@ It is checkpointed, crashed and restored at random points, also in the middle of
 from __future__ import annotations
 
 import io
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from random import Random
 from unittest.mock import patch
 
@@ -14,6 +14,7 @@ import pytest
 
 from replog.cluster_version import VERSION_2, VERSION_3
 from replog.errors import Unavailable
+from replog.kv import store as store_module
 from replog.kv import transactions
 from replog.kv.commands import (
     TO_THE_END,
@@ -125,10 +126,12 @@ def settled(store):
 
 
 def apply(store, index, time, payloads, between_steps=None):
+    is_over = lambda: between_steps is not None  # noqa: E731
+    while not store._prepare_advance(time, is_over):
+        between_steps()
     store.advance(time)
     results = []
     while len(results) < len(payloads):
-        is_over = lambda: between_steps is not None  # noqa: E731
         results += store._apply_some(index + len(results), 1, time, payloads[len(results) :], is_over)
         if between_steps is not None:
             between_steps()
@@ -206,6 +209,43 @@ def test_both_engines_agree(seed, tmp_path):
         patch.object(transactions, "KEYS_LOOKED_AT_MAX", 30),
     ):
         compare(seed, tmp_path)
+
+
+def expire_leases(seed, directory):
+    """Many leases end together, and exceed the limits of one entry."""
+    random, memory, disk = Random(seed), KeyValueStore(), opened(directory, None)
+    memory.cluster_version = disk.cluster_version = VERSION_3 if seed % 4 else VERSION_2
+    with closing(disk), patch.multiple(store_module, _EXPIRED_MAX=4, _EXPIRED_KEYS_MAX=7):
+        for time in range(0, 30_000, 500):
+            commands = []
+            for lease in random.sample(range(1, 30), 12) if time in (0, 4_000, 8_000) else ():
+                puts = [Put(random.randbytes(1), b"", lease) for _ in range(random.choice((0, 1, 1, 3, 9)))]
+                commands += [Grant(lease, 1), Revoke(lease)] * (lease % 2) + [Grant(lease, 1), *puts]
+            batch = memory.applied_index + 1, time, [*map(encode_command, commands)]
+            assert apply(disk, *batch, lambda: checkpoint(disk) if random.random() < 0.05 else None) == apply(
+                memory, *batch
+            )
+            assert (disk.revision, disk.state_digest()) == (memory.revision, memory.state_digest())
+        assert not len(disk)
+        assert body_of(settled(disk).snapshot()) == body_of(settled(memory).snapshot())
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_both_engines_expire_the_same_leases_at_each_entry(seed, tmp_path):
+    with tiny_disk_steps(), patch.object(transactions, "LARGE_MIN", 6):
+        expire_leases(seed, tmp_path)
+
+
+def test_the_comparison_finds_leases_that_end_too_early(tmp_path):
+    def all_that_are_due(self, _, time):
+        return [each.lease for each in self.leases.ending(time, 100)]
+
+    with (
+        tiny_disk_steps(),
+        patch.object(KeyValueStore, "_ending_leases", all_that_are_due),
+        pytest.raises(AssertionError),
+    ):
+        expire_leases(1, tmp_path)
 
 
 changes = Table.changes
