@@ -39,6 +39,10 @@ logger = named_logger("replog.etcd")
 _pack_revision: Final = struct.Struct("<Q").pack
 _DISK_SECONDS_MAX: Final = 0.01
 """How long the keys of one batch are read from disk before the event loop gets its turn."""
+_HALVED_MIN: Final = 32
+"""A batch of this many disk reads is answered in halves. Clients then send their next requests, and
+those get their quorum round, while the second half is read.
+"""
 
 
 class RequestBatcher:
@@ -61,7 +65,7 @@ class RequestBatcher:
         self._keys: list[bytes] = []
         """Parallel to `_reading`."""
         self._stepping = asyncio.Lock()
-        """Held by the batch that is being answered in steps, because the disk is slow."""
+        """Held by the batch that is being answered in steps from disk."""
         self._waiting_bytes = 0
         self._under_way: dict[_Batch, float] = {}
         """The batches in flight and their deadlines, in deadline order."""
@@ -292,16 +296,19 @@ class RequestBatcher:
             if time() > until:
                 return
 
-    def _answers_to(self, keys: Iterable[bytes], *, is_step: bool = False) -> dict[bytes, bytes]:
+    def _answers_to(self, keys: Sequence[bytes], *, is_step: bool = False) -> dict[bytes, bytes]:
         """Encode one response per distinct key. On disk, only as many as time allows."""
         api = self._api
         versions = api.store.versions
+        due: Iterable[bytes] = keys
         if versions.read_cost > 1:
-            keys = self._in_time(keys) if is_step or not self._stepping.locked() else ()
+            if not is_step and len(keys) >= _HALVED_MIN:
+                due = keys[: len(keys) // 2]
+            due = self._in_time(due) if is_step or not self._stepping.locked() else ()
         find = versions.quick_find
         header = self._headers.answer(api.store.revision, api.node.term)
         answers: dict[bytes, bytes] = {}
-        for key in keys:
+        for key in due:
             if key not in answers:
                 found = find(key)
                 answers[key] = found_one(header, found) if found is not None and found.version else header
