@@ -48,6 +48,8 @@ from replog.server.local import LocalCluster
 WIDTHS: Final = (64, 1024)
 _QUOTA_BYTES: Final = 64 * 1024 * MIB
 _WAIT_SECONDS_MAX: Final = 3600.0
+_IDLE_CORES: Final = 0.15
+_RUNS: Final = 3
 _FILLED_AT_ONCE: Final = 128
 _SENT_ONE_IN: Final = 10
 PARTS: Final = ("throughput", "restart", "catch-up")
@@ -117,17 +119,35 @@ def _private_mib(pids: Iterable[int]) -> float:
 
 def _under_load(system: System, work: Workload, directory: Path, found: Figures) -> None:
     found["private memory per node after the fill, MiB"] = f"{_private_mib(system.pids):,.0f}"
+    _until_idle(system)
     found["disk space per node, MiB"] = f"{bytes_on_disk(str(directory)) / 3 / MIB:,.0f}"
     if "throughput" not in work.parts:
         return
+    work.send(system.leader(), "Range", max(WIDTHS))  # it warms the caches
+    peak_mib = 0.0
     for method in ("Range", "Put"):
-        for width in WIDTHS:
-            leader, began, used = system.leader(), time.monotonic(), sum(map(cpu_seconds, system.pids))
-            calls = work.send(leader, method, width)
-            cpu_us = (sum(map(cpu_seconds, system.pids)) - used) / calls * 1e6
-            rate = calls / (time.monotonic() - began)
-            found[f"{method.lower()}s/s at {width:,} in flight (us of CPU each)"] = f"{rate:,.0f} ({cpu_us:.0f})"
-    found["private memory per node after that, MiB"] = f"{_private_mib(system.pids):,.0f}"
+        rates: dict[int, list[float]] = {width: [] for width in WIDTHS}
+        for width in WIDTHS * _RUNS:
+            leader, began = system.leader(), time.monotonic()
+            rates[width].append(work.send(leader, method, width) / (time.monotonic() - began))
+            peak_mib = max(peak_mib, _private_mib(system.pids))
+        for width, each in rates.items():
+            found[f"{method.lower()}s/s at {width:,} in flight: median (range)"] = _spread(each, ",.0f")
+    found["most private memory of any node after those runs, MiB"] = f"{peak_mib:,.0f}"
+
+
+def _until_idle(system: System) -> None:
+    """Wait for the background work that follows a fill, such as compaction."""
+    began, used = time.monotonic(), 0.0
+    while (now := sum(map(cpu_seconds, system.pids))) - used > _IDLE_CORES:
+        if time.monotonic() - began > _WAIT_SECONDS_MAX:
+            raise OperatorError("the nodes are still busy long after the fill")
+        used = now
+        time.sleep(1)
+
+
+def _spread(figures: list[float], style: str) -> str:
+    return f"{statistics.median(figures):{style}} ({min(figures):{style}} to {max(figures):{style}})"
 
 
 def _restart(
@@ -150,8 +170,7 @@ def _restart(
         for address in system.addresses:  # the others may still be replaying their logs
             _until_one_serves([address], work)
         used.append(statistics.mean(map(cpu_seconds, system.pids)))
-    spread = f"{statistics.median(times):.1f} ({min(times):.1f} to {max(times):.1f})"
-    found["time to serve after SIGKILL of all nodes, s: median (range)"] = spread
+    found["time to serve after SIGKILL of all nodes, s: median (range)"] = _spread(times, ".1f")
     found["CPU time per node until all serve, s"] = f"{statistics.median(used):.1f}"
 
 
