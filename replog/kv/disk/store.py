@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from threading import Event
 from typing import BinaryIO, Final
 
@@ -25,8 +25,8 @@ from replog.types import Index, Term, Time
 
 _FLUSH_WAIT_SECONDS: Final = 0.005
 """Backpressure: the wait per batch while commands fill the buffers faster than they are flushed."""
-_READS_AT_ONCE: Final = 8
-"""Keys that are looked up between two checks of the time, since each may wait for the disk."""
+_GETS_MAX: Final = 8
+"""Keys that are looked up between two checks of the time, while reads are fast."""
 
 
 class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
@@ -38,7 +38,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
 
     _counts_as = KeyValueStore
     """See `replog.node.status.machine_name`."""
-    _gets_max = _READS_AT_ONCE
+    _gets_max = 1
 
     def __init__(self, *, cache_bytes: int = CACHE_BYTES_DEFAULT) -> None:
         """`cache_bytes` is the size of the read cache. The page cache adds to it."""
@@ -139,9 +139,15 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
                 self.leases.by_id[lease].keys.discard(key)
             self.revision += 1
             results.append(self.revision.to_bytes(8, "little"))
-            if len(results) % _READS_AT_ONCE == 0 and self._is_over():
+            if self._is_over():
                 break
         return results
+
+    def _start_queries(self, requests: Sequence[bytes]) -> Sequence[bytes | Exception | Generator[None, None, bytes]]:
+        is_over = self.versions.step_timer()
+        answers = super()._start_queries(requests)
+        self._gets_max = 1 if is_over and is_over() else min(2 * self._gets_max, _GETS_MAX)
+        return answers
 
 
 def _load(versions: DiskVersions) -> Saved:

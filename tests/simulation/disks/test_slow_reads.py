@@ -260,3 +260,13 @@ async def test_the_loop_runs_while_deleted_keys_are_freed(is_physical):
             await on.etcd.call("/etcdserverpb.KV/Compact", compact.SerializeToString(), 30.0)
             await asyncio.sleep(0 if is_physical else 40)
             assert on.node.state_machine.versions.stored == 1
+
+
+@virtual
+async def test_gets_are_batched_only_while_they_are_fast():
+    async with served() as on:
+        store, requests = on.node.state_machine, [*map(encode_get, KEYS)]
+        assert store.queries_at_once(requests) > 1
+        async with slow_disk(on.node):
+            await gets(on)
+        assert store.queries_at_once(requests) == 1
