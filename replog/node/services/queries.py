@@ -15,7 +15,7 @@ from types import GeneratorType
 from typing import Final
 
 from replog.config import KIB, MIB
-from replog.errors import DeadlineExceeded, Unavailable
+from replog.errors import CallerError, DeadlineExceeded, ReplogError
 from replog.net.scheduling import TaskBudget
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.replies import REPLIES_BYTES_TARGET
@@ -96,12 +96,14 @@ class Queries:
                 return answers, size
 
     async def _finished(self, steps: Steps) -> bytes | Exception:
-        """An error in a later step is this query's result, unless another node can answer it."""
+        """An error in a later step is this query's result. A failure of the node fails the whole
+        request instead, so that the client tries another node.
+        """
         try:
             return await self._time.finish(steps)
-        except Unavailable:
-            raise
-        except Exception as error:  # noqa: BLE001 - as for a query without steps
+        except Exception as error:
+            if isinstance(error, ReplogError) and not isinstance(error, CallerError):
+                raise
             return error
 
 

@@ -86,7 +86,7 @@ def _awaiting(future: Future[Any]) -> Steps:
     try:
         yield done
     finally:
-        future.cancel()  # if the caller has given up before it began
+        future.cancel()  # the caller may have given up
     answer = _outcome(future)
     if isinstance(answer, Exception):
         raise answer
