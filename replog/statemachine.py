@@ -320,8 +320,10 @@ class DiskStateMachine(StateMachine):
 
         To keep it from delaying heartbeats, take a consistent view of the state, submit the read to
         an executor, and return its `concurrent.futures.Future`. Commands, checkpoints, `restore`
-        and `close` may run before it is done. It must give the same response as `query`, which
-        `Node.query_with_index` and the test tools call.
+        and `close` may run before it is done, and the node may cancel it. It must give the same
+        response as `query`, which `Node.query_with_index` and the test tools call.
+
+        The key-value store and `SQLiteStateMachine` schedule their own reads, and do not call this.
         """
         return self.query(request)
 
@@ -383,6 +385,9 @@ class BuiltInStateMachine(StateMachine):
     def _end_replay(self) -> Iterator[None]:
         """The steps of the deferred work. Commands and queries may run between them."""
         return iter(())
+
+    def _run_background_step(self) -> None:
+        """Do a short step of local work that changes no result. Called on every tick."""
 
     def _shed(self) -> bool:
         """The disk is nearly full: drop some of what a snapshot need not have. True: call again."""

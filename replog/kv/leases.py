@@ -137,7 +137,7 @@ class Leases:
             yield self._heap[0][1]
 
     def ending(self, now: Time, limit: int) -> list[Lease]:
-        """At most `limit` of the leases that `ended` would yield. They need not be ended."""
+        """The first leases that `ended` would yield, at most `limit`. The caller may keep them."""
         first: list[tuple[Time, int]] = []
         while len(first) < limit and (expires := self.next_end()) is not None and expires <= now:
             first.append(heappop(self._heap))

@@ -83,7 +83,7 @@ from replog.wal.format.checksum import crc32
 _T = TypeVar("_T")
 _DIGEST_MODULUS: Final = 2**64
 _ABSENT: Final = bytes(8)
-_IDLE_WRITES: Final = 2048
+IDLE_WRITES: Final = 2048
 """While the store is idle, `advance` frees as much memory as a batch of this many writes."""
 _AHEAD_MAX: Final = 256
 """Lookahead of the put fast path after another command. Copying the rest would be quadratic."""
@@ -127,6 +127,8 @@ class KeyValueStore(BuiltInStateMachine):
         self._damage = Damage()
         self._copied_bytes = 0
         """For the current batch; see `Transactions.copied_bytes`."""
+        self._grown_bytes = 0
+        """What commands have stored since the last batch that cleaned."""
         self._paused: tuple[Index, Generator[None, None, bytes]] | None = None
         """A long command that has started but has not changed anything yet."""
         self._expiring: Iterator[None] | None = None
@@ -185,7 +187,12 @@ class KeyValueStore(BuiltInStateMachine):
         steps = self._paused[1] if self._paused is not None and self._paused[0] == first_index else None
         self._paused = None
         if steps is None:
-            versions.clean(len(payloads))
+            # One command may write many keys, so the share also follows what the last batch stored.
+            stored = self._grown_bytes // VERSION_BYTES
+            versions.clean(max(len(payloads), min(stored, IDLE_WRITES)))
+            self._grown_bytes = 0
+        elif is_over is not _never:
+            payloads = payloads[:1]  # if every batch began inside a command, none would clean
         before = versions.appended if self.cluster_version < VERSION_3 else 0
         size_bytes, first_revision = versions.size_bytes, self.revision
         self._copied_bytes = 0
@@ -211,6 +218,7 @@ class KeyValueStore(BuiltInStateMachine):
                     break
                 steps, rest = None, () if versions.removals else payloads[len(results) : len(results) + _AHEAD_MAX]
         self.applied_index = first_index + len(results) - 1
+        self._grown_bytes += versions.size_bytes - size_bytes
         if self.cluster_version >= VERSION_3:  # commands that store nothing do not count as history
             self.history.written_bytes += versions.size_bytes - size_bytes
         else:
@@ -276,7 +284,8 @@ class KeyValueStore(BuiltInStateMachine):
             case Renew(lease):
                 result = Leased(lease, self.leases.renew(lease, self.time))
             case Revoke(lease):
-                self.revision = yield from self._transactions.revoke(lease, self.revision)
+                yield from self._transactions.prepare_expiry([lease], self.revision)
+                self.revision = self._transactions.revoke(lease, self.revision)
             case Compact(revision):
                 self._transactions.check_compaction(revision, self.revision)
                 self.versions.compacted = revision
@@ -333,7 +342,7 @@ class KeyValueStore(BuiltInStateMachine):
         if versions.kept < versions.compacted:
             versions.forget(time, at_once=bool(self.alarms))
         if self._is_idle:  # otherwise each batch frees its share, which bounds latency
-            versions.clean(_IDLE_WRITES)
+            versions.clean(IDLE_WRITES)
         self._is_idle = True
         if self.revision != revision:
             self.on_written()
@@ -343,7 +352,9 @@ class KeyValueStore(BuiltInStateMachine):
         for count, lease in enumerate(self.leases.ended(self.time)):
             if self._has_expired_enough(count, versions.appended - before):
                 return
-            self.revision = finished(self._transactions.revoke(lease, self.revision))
+            if not count:  # a no-op if `_prepare_advance` has prepared the same leases
+                finished(self._transactions.prepare_expiry(self._ending_leases(lease, self.time), self.revision))
+            self.revision = self._transactions.revoke(lease, self.revision)
 
     def _has_expired_enough(self, leases: int, keys: int) -> bool:
         """From version 3 on, leases that expire together are spread over consecutive entries."""
@@ -379,7 +390,7 @@ class KeyValueStore(BuiltInStateMachine):
     def _shed(self) -> bool:
         with self.changing:
             is_pending = self.versions.hurry()
-            self.versions.clean(_IDLE_WRITES)
+            self.versions.clean(IDLE_WRITES)
         return is_pending
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
@@ -492,12 +503,12 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _changes(self, wanted: Changes) -> Generator[None, None, Answer]:
         """One page of changes. It is empty if this node has not reached the revision yet."""
-        since, versions, newest = max(1, wanted.since), self.versions, self.revision
+        since, versions = max(1, wanted.since), self.versions
         if since < (versions.kept if wanted.goes_on else versions.compacted):
             raise RevisionCompacted(since, versions.compacted)
 
         def steps() -> Generator[None, None, Answer]:
-            first = Cursor(since, max(0, wanted.skipped))
+            first, newest = Cursor(since, max(0, wanted.skipped)), self.revision
             found, cursor = yield from written_to_in_steps(
                 versions, wanted.key, wanted.end, first, newest, PAGE_BYTES_MAX
             )

@@ -56,6 +56,7 @@ from replog.kv.errors import (
 from replog.kv.leases import Leases
 from replog.kv.ranges import ITEM_BYTES, fitting, limit_of, select, select_from
 from replog.kv.sorting import draining
+from replog.kv.steps import finished
 from replog.kv.versions import LARGE_MIN, MARK_MASK, KeySpace, Version, count_at, count_past, scan, with_values
 from replog.wal.format.checksum import crc32
 
@@ -417,7 +418,7 @@ class Transactions:
         self.copied_bytes = 0
         """The size of the values that the last command rewrote without carrying them."""
         self._prepared: tuple[int, int, Any] | None = None
-        """The cached result of `prepare_revoke`: lease, revision and what the engine prepared."""
+        """The cached result of `_prepare_revoke`: lease, revision and what the engine prepared."""
         versions.on_deleted = leases.detach
 
     def check_revision(self, revision: int, newest: int) -> None:
@@ -488,9 +489,9 @@ class Transactions:
 
     def prepare_expiry(self, leases: Iterable[int], newest: int) -> _Steps[None]:
         """Prepare to `revoke` `leases` in this order. Here only the first one is prepared."""
-        return self.prepare_revoke(next(iter(leases)), newest)
+        return self._prepare_revoke(next(iter(leases)), newest)
 
-    def prepare_revoke(self, lease: int, newest: int) -> _Steps[None]:
+    def _prepare_revoke(self, lease: int, newest: int) -> _Steps[None]:
         """The long, read-only part of `revoke`. Nothing may write between its steps."""
         versions, keys = self._versions, self._leases.find(lease).keys
         if self._prepared is not None and self._prepared[:2] == (lease, newest):
@@ -501,9 +502,9 @@ class Transactions:
         prepared = yield from versions.prepare_leased(newest + 1, keys, is_large=is_large(keys))
         self._prepared = lease, newest, prepared
 
-    def revoke(self, lease: int, newest: int) -> _Steps[int]:
+    def revoke(self, lease: int, newest: int) -> int:
         """End a lease and its keys. Returns the store's new revision. Raises `LeaseUnknown`."""
-        yield from self.prepare_revoke(lease, newest)
+        finished(self._prepare_revoke(lease, newest))
         assert self._prepared is not None
         (_, _, prepared), self._prepared = self._prepared, None
         versions, keys = self._versions, self._leases.end(lease)

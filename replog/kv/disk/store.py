@@ -19,7 +19,7 @@ from replog.kv.disk.rows import SAVED_KEY, Saved, encode
 from replog.kv.disk.transactions import DiskTransactions
 from replog.kv.disk.versions import DiskVersions
 from replog.kv.snapshot import read_state
-from replog.kv.store import KeyValueStore
+from replog.kv.store import IDLE_WRITES, KeyValueStore
 from replog.statemachine import Checkpoint, CommandError, DiskStateMachine
 from replog.types import Index, Term, Time
 
@@ -102,6 +102,10 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         if versions.database.failure is not None:
             raise versions.database.failure
         return versions.buffered_bytes >= engine.BUFFER_BYTES or versions.has_garbage
+
+    def _run_background_step(self) -> None:
+        """Freeing is slower here than on a leader in memory, whose entries may end too soon."""
+        self.versions.clean(IDLE_WRITES)
 
     def restore(self, source: BinaryIO) -> None:
         """The snapshot is loaded into a new database, which the next checkpoint makes current."""

@@ -15,7 +15,7 @@ from replog.kv.transactions import Plan, Transactions, has_single_mark, is_large
 from replog.kv.versions import scan
 
 _LEASED_AT_ONCE: Final = 8
-"""Leases with more keys are ended on a branch, since each key may be anywhere on the disk."""
+"""If leases that end together have more keys in total, those are deleted in steps, on a branch."""
 
 
 class DiskTransactions(Transactions):
@@ -35,25 +35,29 @@ class DiskTransactions(Transactions):
 
     def prepare_expiry(self, leases: Iterable[int], newest: int) -> Generator[None, None, None]:
         """Delete their keys on one branch. Once the first is revoked, the others must follow."""
-        found = [*map(self._leases.find, leases)]
+        found, removed, revision = [*map(self._leases.find, leases)], {}, newest
+        for lease in found:
+            removed[lease.lease] = revision
+            revision += bool(lease.keys)
+        if [*removed.items()] == [*self._removed.items()]:
+            return
         self._unmerged, self._removed = None, {}
         if sum([len(lease.keys) for lease in found]) <= _LEASED_AT_ONCE:
             return
-        branch, removed = versions.Branch(self._versions), {}
+        branch = versions.Branch(self._versions)
         for lease in found:
-            removed[lease.lease] = newest
-            if lease.keys:
-                newest += 1
-                yield from branch.remove_keys(newest, lease.keys, has_single_mark=is_large(lease.keys))
+            if keys := lease.keys:
+                yield from branch.remove_keys(removed[lease.lease] + 1, keys, has_single_mark=is_large(keys))
         self._unmerged, self._removed = branch, removed
 
-    def revoke(self, lease: int, newest: int) -> Generator[None, None, int]:
-        if self._removed.get(lease) != newest:
-            yield from self.prepare_expiry([lease], newest)
+    def revoke(self, lease: int, newest: int) -> int:
+        """`prepare_expiry` must directly precede the first of consecutive calls."""
         keys = self._leases.end(lease)
         if self._removed.pop(lease, None) is None:
+            assert not self._removed
             finished(self._versions.remove_keys(newest + 1, keys, has_single_mark=is_large(keys)))
-        elif not self._removed:  # not earlier: the caller stops once many keys are gone
+        elif not self._removed:
+            # Only with the last lease: the expiry loop counts `appended`, and would stop too early.
             assert self._unmerged is not None
             self._unmerged.merge()
             self._unmerged = None

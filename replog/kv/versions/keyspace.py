@@ -199,7 +199,7 @@ class KeySpace(ABC):
     # -- slow reads -------------------------------------------------------------------------------
 
     def step_timer(self) -> Callable[[], bool] | None:
-        """A function that says whether the step that begins now has had its time.
+        """A function that says whether the step that begins now has used its time budget.
 
         None if no read can wait for a disk, so that counting them bounds a step.
         """

@@ -345,6 +345,11 @@ class Application:
             raise self._failed("durable_index", None, f"it returned {type(found).__name__} {found!r:.40}, not an index")
         return found
 
+    def run_background_step(self) -> None:
+        """See `BuiltInStateMachine._run_background_step`. Raises `LocalFailure`."""
+        if self.disk_machine is not None and isinstance(self.state_machine, BuiltInStateMachine):
+            self.state_machine._run_background_step()
+
     def shed(self) -> bool:
         """See `BuiltInStateMachine._shed`."""
         return isinstance(self.state_machine, BuiltInStateMachine) and self.state_machine._shed()

@@ -340,8 +340,10 @@ class Snapshots:
                 raise self._flush_error
             if self._finished is not None:
                 yield from self.on_done(*self._finished)
-            if self._quarantine.reason() is None and self.is_due:
-                yield from self.take_due()
+            if self._quarantine.reason() is None:
+                self._application.run_background_step()
+                if self.is_due:
+                    yield from self.take_due()
         outcome = self.streams.tick(leads=core.is_leader, term=core.term)
         for target in outcome.failed:
             core.snapshot_failed(target)

@@ -12,7 +12,9 @@ import pytest
 from replog import LocalFailure, ReplogError, StateCorrupt
 from replog.client.cluster_report import report_of
 from replog.kv import DiskKeyValueStore, KeyValueStore
+from replog.kv.client import KeyValueClient
 from replog.kv.commands import TO_THE_END, Compact, Delete, Range, encode_command, encode_get, encode_put, encode_query
+from replog.kv.disk import versions
 from replog.kv.disk.database import Database
 from replog.kv.disk.versions import DiskVersions
 from replog.node.driver.snapshot_threads import SnapshotThreads
@@ -209,3 +211,41 @@ async def test_the_status_shows_each_phase_of_a_catch_up():
     assert f"{leader}: sending snapshot {index} to {victim}: 34% of 1.4 MiB" in notes
     assert notes[-1] == f"{victim}: restoring snapshot {index}: 100% of 1.4 MiB"
     assert len({note for note in notes if "restoring" in note}) > 2
+
+
+@virtual
+async def test_a_client_reads_from_another_node_if_a_later_step_meets_corruption():
+    scan, failed = Database.scan, []
+
+    def scan_unless_first(self, *arguments, **options):
+        if not failed or failed[0] is self:
+            failed.append(self)
+            raise self.corrupt("checksum mismatch")
+        return scan(self, *arguments, **options)
+
+    async with cluster_of(DiskKeyValueStore) as cluster:
+        await whole(cluster)
+        async with KeyValueClient(cluster.client()) as store:
+            await store.put(b"k", b"v")
+            with patch.object(Database, "scan", scan_unless_first):
+                assert (await store.range(Range(key=b"a", end=b"z"))).result.count == 1
+        assert failed
+        await until(lambda: any(node.failure for node in cluster.nodes.values()), "the node stops")
+        await cluster.restart(next(name for name, node in cluster.nodes.items() if node.failure))
+
+
+@virtual
+async def test_a_follower_frees_compacted_history_without_entries_from_its_leader():
+    def make():
+        return DiskKeyValueStore() if HOST.get().name == "n3" else KeyValueStore()
+
+    with patch.object(versions, "_STEP_SECONDS", -1):  # one version per step
+        async with cluster_of(make) as cluster:
+            await whole(cluster)
+            if await cluster.leader() == "n3":
+                await cluster.nodes["n3"].transfer_leadership("n1")
+            leader, follower = cluster.nodes[await cluster.leader()], cluster.nodes["n3"]
+            await leader.propose_many([encode_put(b"k", b"")] * 100)
+            await leader.propose(encode_command(Compact(leader.state_machine.revision)))
+            await asyncio.sleep(40)
+            assert follower.state_machine.versions.size_bytes == leader.state_machine.versions.size_bytes

@@ -1,7 +1,9 @@
 """No request keeps the event loop for long while the disk engine reads from a slow disk."""
 
 import asyncio
+import io
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import count
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -29,6 +31,7 @@ from replog.testing.shell import VirtualCluster
 from replog.testing.shell.cluster import PORT
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.shell_storm.grpc_client import GrpcClient
+from tests.unit.kv.disk.test_beside_memory import body_of
 
 READ_SECONDS = 0.005
 KEYS = [b"k%03d" % number for number in range(120)]
@@ -38,7 +41,7 @@ ALL = {"key": b"k", "end": b"l"}
 
 
 @asynccontextmanager
-async def slow_disk(node):
+async def slow_disk(node, reads_min=120):
     """Each scan, and the first read of each row, takes virtual time. The loop must keep running."""
     await node.take_snapshot()  # it empties the write buffers
     loop, get, scan = asyncio.get_running_loop(), Database.get, Database.scan
@@ -64,7 +67,7 @@ async def slow_disk(node):
 
     with patch.multiple(Database, get=get_slowly, scan=scan_slowly):
         yield
-    assert sum(reads_per_iteration) >= len(KEYS)
+    assert sum(reads_per_iteration) >= reads_min
     assert max(reads_per_iteration) <= 24
 
 
@@ -237,8 +240,8 @@ async def test_the_loop_runs_during(request_):
 async def test_the_loop_runs_while_leases_end(keys_per_lease, is_revoked):
     async with served() as on:
         commands = []
-        for lease, count in enumerate(keys_per_lease, 1):
-            commands += [Grant(lease, 30), *(Put(b"l%d/%d" % (lease, at), b"", lease) for at in range(count))]
+        for lease, keys in enumerate(keys_per_lease, 1):
+            commands += [Grant(lease, 30), *(Put(b"l%d/%d" % (lease, at), b"", lease) for at in range(keys))]
         await on.node.propose_many([*map(encode_command, commands)])
         store, revision = on.node.state_machine, on.node.state_machine.revision
         async with slow_disk(on.node):
@@ -270,3 +273,19 @@ async def test_gets_are_batched_only_while_they_are_fast():
         async with slow_disk(on.node):
             await gets(on)
         assert store.queries_at_once(requests) == 1
+
+
+@virtual
+async def test_an_etcd_watch_continues_if_a_snapshot_replaces_the_state_between_its_steps():
+    async with served() as on, slow_disk(on.node, reads_min=10):
+        store, get, reads = on.node.state_machine, Database.get, count()
+        body, versions = io.BytesIO(body_of(store.snapshot())), store.versions
+
+        def get_and_restore(self, key):
+            if next(reads) == 10:
+                asyncio.get_running_loop().call_soon(store.restore, body)
+            return get(self, key)
+
+        with patch.object(Database, "get", get_and_restore):
+            await an_etcd_watch_of_the_past(on)
+        assert store.versions is not versions

@@ -16,7 +16,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from replog.errors import Busy
+from replog.errors import Busy, Unavailable
 from replog.kv.commands import TO_THE_END
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend
@@ -309,9 +309,15 @@ class _Watching:
         with self._response as response, self._api.hub.room_for_history() as bytes_max:
             while self._api.hub.has_history_of(watch):
                 steps = self._api.store._finishing(self._queue.catch_up_in_steps(watch, bytes_max), watch.next)
-                versions = await self._api.query_time.finish(steps)
+                try:
+                    versions = await self._api.query_time.finish(steps)
+                except Unavailable:  # a snapshot has replaced the state; read this part from the new one
+                    versions = None
+                    await asyncio.sleep(0)
                 if watch not in self._by_watch:
                     return  # cancelled meanwhile
+                if versions is None:
+                    continue
                 is_whole = not watch.skipped
                 is_cut = _GO_CLIENT not in self._call.metadata
                 await self._tell(watched, versions, watch.next - is_whole, is_cut_by_size=is_cut)

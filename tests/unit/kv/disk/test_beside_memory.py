@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 from contextlib import closing, nullcontext
+from itertools import count
 from random import Random
 from unittest.mock import patch
 
@@ -32,6 +33,7 @@ from replog.kv.commands import (
     Renew,
     Revoke,
     Transaction,
+    decode_answer,
     encode_command,
     encode_get,
     encode_put,
@@ -40,6 +42,7 @@ from replog.kv.commands import (
 from replog.kv.disk.counts import Counts
 from replog.kv.disk.rows import INLINE_BYTES_MAX
 from replog.kv.disk.table import Table
+from replog.kv.steps import finished
 from replog.kv.store import KeyValueStore
 from tests.unit.kv.engines import Record, checkpoint, opened, tiny_disk_steps
 from tests.unit.kv.steps import tiny_steps
@@ -261,3 +264,42 @@ PLANTED = {
 def test_the_comparison_finds_a_planted_fault(fault, tmp_path):
     with patch.object(*PLANTED[fault]), tiny_disk_steps(), pytest.raises((AssertionError, IndexError, Unavailable)):
         compare(1, tmp_path)
+
+
+@pytest.mark.parametrize("then", [Revoke(1), Revoke(2), Renew(2)])
+@pytest.mark.parametrize("time", [1_100, 1_600])
+def test_an_expiry_that_was_prepared_need_not_happen(then, time, tmp_path):
+    """A subclass may pass another time to `advance`, or renew leases first."""
+    memory = KeyValueStore()
+    with closing(opened(tmp_path)) as disk:
+        for store in (memory, disk):
+            for lease in (1, 2):
+                commands = Grant(lease, 1), *(Put(b"%d/%d" % (lease, at), b"", lease) for at in range(5))
+                apply(store, store.applied_index + 1, 400 * lease - 400, [*map(encode_command, commands)])
+            assert store._prepare_advance(1_600, bool)
+            store.apply_batch(store.applied_index + 1, 1, 900, [encode_command(then)])
+            store.advance(time)
+        assert (len(disk), disk.state_digest()) == (len(memory), memory.state_digest())
+
+
+def test_a_cursor_stays_inside_a_revision_that_arrives_before_the_first_step(tmp_path):
+    with closing(opened(tmp_path)) as disk:
+        (steps,) = disk._start_queries([encode_query(Changes(b"a", b"z", 2, skipped=2))])
+        apply(disk, 1, 0, [encode_command(Transaction([], [Put(b"k%d" % at, b"") for at in range(4)], []))])
+        assert [item.key for item in decode_answer(finished(steps)).result.items] == [b"k2", b"k3"]
+
+
+@pytest.mark.parametrize("engine", ["memory", "disk"])
+def test_compaction_keeps_up_while_every_turn_ends_inside_a_transaction(engine, tmp_path):
+    payload = encode_command(Transaction([], [Put(b"k%d" % at, b"") for at in range(100)], []))
+    with closing(opened(tmp_path) if engine == "disk" else KeyValueStore()) as store:
+        apply(store, 1, 0, [payload] * 40 + [encode_command(Compact(41))])
+        size_bytes = store.versions.size_bytes
+        store.versions.hurry()
+
+        steps, last_index = count(1), store.applied_index + 40
+        while store.applied_index < last_index:
+            payloads = [payload] * (last_index - store.applied_index)
+            store._apply_some(store.applied_index + 1, 1, 0, payloads, lambda: next(steps) % 1_009 == 0)
+
+        assert store.versions.size_bytes < 1.2 * size_bytes
