@@ -99,7 +99,7 @@ async def test_watches_of_history_that_come_together_are_served_few_at_a_time(
     etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch, work: SlowWork
 ) -> None:
     await etcd.put(b"a", b"")
-    monkeypatch.setattr(WatchQueue, "catch_up", work.slowed(WatchQueue.catch_up))
+    monkeypatch.setattr(WatchQueue, "catch_up_in_steps", work.slowed(WatchQueue.catch_up_in_steps))
 
     watches = [etcd.watch() for _ in range(100)]
     await asyncio.gather(*(watch.create(b"a", start_revision=1) for watch in watches))
