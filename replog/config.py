@@ -284,7 +284,8 @@ class NodeConfig:
     sync_mode: str = "adaptive"
     """Where fsync runs: `inline` on the event loop, in a `thread`, or `adaptive`.
 
-    `adaptive` switches between the two according to fsync latency and load.
+    `adaptive` switches between the two according to fsync latency and load. It also uses the
+    thread while a `DiskStateMachine` competes for the disk.
     """
     quickest_majority_after: int = 6
     """Number of consecutive small requests in a tick after which thrifty replication starts.

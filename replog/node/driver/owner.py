@@ -90,6 +90,8 @@ class Owner:
         self.ticker = ticker
         self._transport = transport
         self.persister = persister
+        if replica.application.disk_machine is not None:
+            persister.is_flushing = lambda: replica.snapshots.is_writing
         cluster = replica.config.cluster
         node = replica.config.node
         target_seconds = cluster.heartbeat_ticks * cluster.tick_ms / 1000 / 2

@@ -6,11 +6,15 @@ writes.
 
 The `adaptive` mode decides by the size of the write and the typical sync latency. That is an
 estimate of the 25th percentile, so that outliers do not affect it.
+
+A state machine with its own files causes outliers, because a sync waits behind its writes. The
+thread is then also used while it flushes, and for a while after any very slow sync.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -33,6 +37,9 @@ _QUICK_STEP = _TYPICAL_STEP**3
 _TYPICAL_SECONDS_MIN = 1e-5
 _STALL_SECONDS = 0.01
 """Two consecutive syncs this slow move the following ones to the thread immediately."""
+_CONTENDED_SECONDS = 0.05
+_CONTENTION_LASTS_SECONDS = 10.0
+"""After a sync as slow as the former, a disk that is shared counts as busy for this long."""
 _INLINE_BYTES_MAX = 768 * KIB
 """A larger write would block the loop for longer than a turn may spend applying."""
 _SYNC_BYTES = 128 * KIB
@@ -54,6 +61,9 @@ class Persister:
         self.persists = 0
         self.inline_persists = 0
         self.on_duration: Callable[[float], None] | None = None
+        self.is_flushing: Callable[[], bool] | None = None
+        """Whether the state machine is writing its files. None if it has none."""
+        self._contended_until = -math.inf
 
     async def persist(self, write: Write) -> None:
         """Returns when `write` is durable; raises what the storage raised."""
@@ -102,13 +112,18 @@ class Persister:
     def _is_inline(self, size_bytes: int) -> bool:
         if self._mode != "adaptive":
             return self._mode == "inline"
+        if self.is_flushing is not None and (self.is_flushing() or self._clock() < self._contended_until):
+            return False
         return self.typical_seconds < _INLINE_SECONDS_MAX and size_bytes <= _INLINE_BYTES_MAX
 
     def measured(self, seconds: float, size_bytes: int = 0) -> None:
         """Update the estimate with a write of `size_bytes` that took `seconds`."""
         before, self.last_seconds = self.last_seconds, seconds
-        if seconds >= _STALL_SECONDS and before >= _STALL_SECONDS:
-            self.typical_seconds = max(self.typical_seconds, _STALL_SECONDS)
+        if seconds >= _STALL_SECONDS:
+            if before >= _STALL_SECONDS:
+                self.typical_seconds = max(self.typical_seconds, _STALL_SECONDS)
+            if seconds >= _CONTENDED_SECONDS:
+                self._contended_until = self._clock() + _CONTENTION_LASTS_SECONDS
         if seconds > self.typical_seconds * (1 + size_bytes / _SYNC_BYTES):
             self.typical_seconds *= _TYPICAL_STEP
         else:

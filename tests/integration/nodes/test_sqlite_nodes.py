@@ -119,6 +119,10 @@ async def test_the_node_takes_turns_during_slow_work(tmp_path, slow):
         owner = node._group.owner
         turns = owner.turns
         await until(lambda: owner.turns > turns + 3)
+        if slow == "flush":  # a sync on the loop could wait behind it
+            inline_persists = owner.persister.inline_persists
+            await node.propose(DEPOSIT)
+            assert owner.persister.inline_persists == inline_persists
         if slow == "write":  # the write buffer is flushed meanwhile
             await node.propose(DEPOSIT)
             await until(lambda: bank.flushed[-1] == node.applied_index)

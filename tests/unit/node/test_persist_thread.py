@@ -96,3 +96,15 @@ async def test_a_disk_that_has_become_quick_again_is_synced_on_the_loop(persiste
         persister.measured(0.0002)
 
     assert await persisted_inline(persister)
+
+
+@pytest.mark.parametrize("shares_disk", [False, True])
+async def test_one_very_slow_sync_moves_syncs_off_the_loop_for_a_while_if_the_disk_is_shared(persister, shares_disk):
+    now = 0.0
+    persister._clock = lambda: now
+    persister.is_flushing = bool if shares_disk else None
+
+    persister.measured(0.3)
+    assert await persisted_inline(persister) is not shares_disk
+    now = 11.0
+    assert await persisted_inline(persister)
