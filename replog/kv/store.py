@@ -127,8 +127,8 @@ class KeyValueStore(BuiltInStateMachine):
         self._damage = Damage()
         self._copied_bytes = 0
         """For the current batch; see `Transactions.copied_bytes`."""
-        self._grown_bytes = 0
-        """What commands have stored since the last batch that cleaned."""
+        self._appended = 0
+        """The versions written since a batch last cleaned, which size the next batch's share."""
         self._paused: tuple[Index, Generator[None, None, bytes]] | None = None
         """A long command that has started but has not changed anything yet."""
         self._expiring: Iterator[None] | None = None
@@ -187,13 +187,11 @@ class KeyValueStore(BuiltInStateMachine):
         steps = self._paused[1] if self._paused is not None and self._paused[0] == first_index else None
         self._paused = None
         if steps is None:
-            # One command may write many keys, so the share also follows what the last batch stored.
-            stored = self._grown_bytes // VERSION_BYTES
-            versions.clean(max(len(payloads), min(stored, IDLE_WRITES)))
-            self._grown_bytes = 0
+            versions.clean(min(self._appended, IDLE_WRITES))
+            self._appended = 0
         elif is_over is not _never:
             payloads = payloads[:1]  # if every batch began inside a command, none would clean
-        before = versions.appended if self.cluster_version < VERSION_3 else 0
+        before = versions.appended
         size_bytes, first_revision = versions.size_bytes, self.revision
         self._copied_bytes = 0
         results: list[bytes | Exception] = []
@@ -218,11 +216,12 @@ class KeyValueStore(BuiltInStateMachine):
                     break
                 steps, rest = None, () if versions.removals else payloads[len(results) : len(results) + _AHEAD_MAX]
         self.applied_index = first_index + len(results) - 1
-        self._grown_bytes += versions.size_bytes - size_bytes
+        appended = versions.appended - before
+        self._appended += appended
         if self.cluster_version >= VERSION_3:  # commands that store nothing do not count as history
             self.history.written_bytes += versions.size_bytes - size_bytes
         else:
-            grown_bytes = sum(map(len, islice(payloads, len(results)))) + VERSION_BYTES * (versions.appended - before)
+            grown_bytes = sum(map(len, islice(payloads, len(results)))) + VERSION_BYTES * appended
             self.history.written_bytes += grown_bytes + self._copied_bytes
         if self.revision != first_revision:
             self.on_written()
@@ -342,10 +341,13 @@ class KeyValueStore(BuiltInStateMachine):
         if versions.kept < versions.compacted:
             versions.forget(time, at_once=bool(self.alarms))
         if self._is_idle:  # otherwise each batch frees its share, which bounds latency
-            versions.clean(IDLE_WRITES)
+            self._clean_while_idle()
         self._is_idle = True
         if self.revision != revision:
             self.on_written()
+
+    def _clean_while_idle(self) -> None:
+        self.versions.clean(IDLE_WRITES)
 
     def _expire_leases(self) -> None:
         versions, before = self.versions, self.versions.appended

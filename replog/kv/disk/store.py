@@ -52,6 +52,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         self._flushed = Event()
         """Clear while a flush runs."""
         self._flushed.set()
+        self._index_at_tick: Index | None = None
         self._is_over: Callable[[], bool] = bool
         """Whether the time for the batch that is being applied has run out."""
 
@@ -105,7 +106,13 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
 
     def _run_background_step(self) -> None:
         """Freeing is slower here than on a leader in memory, whose entries may end too soon."""
-        self.versions.clean(IDLE_WRITES)
+        is_idle, self._index_at_tick = self._index_at_tick == self.applied_index, self.applied_index
+        self.versions.clean(IDLE_WRITES if is_idle else engine.STEP)
+
+    def _clean_while_idle(self) -> None:
+        """Under a node, ticks do this. A busy store also has entries without commands."""
+        if self._index_at_tick is None:
+            super()._clean_while_idle()
 
     def restore(self, source: BinaryIO) -> None:
         """The snapshot is loaded into a new database, which the next checkpoint makes current."""

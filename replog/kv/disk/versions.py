@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain
 from typing import Final
 
 from replog.config import MIB
@@ -49,6 +49,7 @@ _FROZEN_AT_ONCE: Final = 256
 """As in `replog.kv.versions.frozen`, so that both engines write the same snapshot blocks."""
 _GARBAGE_BYTES_MIN: Final = 4 * MIB
 """The files are rewritten once this much was freed, and half as much as remains."""
+_CREDIT_MAX: Final = 4096
 _LOADED_BYTES_MAX: Final = 4 * MIB
 _NUMBER_MAX: Final = 2**32 - 1
 _START: Final = POSITION.pack(0, 0)
@@ -91,6 +92,8 @@ class DiskVersions(KeySpace):
         """The position of the last write."""
         self._uncleaned = _START
         """Invariant: no version before this position has anything left to free."""
+        self._credit = 0
+        """The versions that compaction may visit now. At one per write, it slows writes evenly."""
         self._garbage_bytes = 0
         """The size of what was freed since the files were last rewritten."""
 
@@ -260,7 +263,9 @@ class DiskVersions(KeySpace):
                 return
             self._cleaning = self._clean()
         is_over = self.step_timer()
-        for _ in islice(self._cleaning, 1 + writes // STEP):
+        self._credit = min(self._credit + writes, _CREDIT_MAX)
+        while self._credit > 0 and self._cleaning is not None:
+            next(self._cleaning, None)
             if is_over():
                 break
 
@@ -270,6 +275,7 @@ class DiskVersions(KeySpace):
         for rows in history.rows(self._uncleaned, POSITION.pack(upto + 1, 0), STEP):
             for done in self.paced(rows, lambda row: self._free_before(row[0], decode_written(row[1]), boundary)):
                 self._uncleaned = min(done[-1][0] + b"\0", boundary)
+                self._credit -= len(done)
                 yield
         self._cleaned, self._cleaning = upto, None
 

@@ -297,7 +297,7 @@ class KeySpace(ABC):
 
     @abstractmethod
     def clean(self, writes: int) -> None:
-        """Do a share of the deferred work. Call this before a batch of `writes` commands."""
+        """Do a share of the deferred work. Call this after every batch of `writes` versions."""
 
     def sort_replayed(self) -> Iterator[None]:
         """The steps of the work that was deferred while `is_replaying`."""

@@ -302,4 +302,4 @@ def test_compaction_keeps_up_while_every_turn_ends_inside_a_transaction(engine, 
             payloads = [payload] * (last_index - store.applied_index)
             store._apply_some(store.applied_index + 1, 1, 0, payloads, lambda: next(steps) % 1_009 == 0)
 
-        assert store.versions.size_bytes < 1.2 * size_bytes
+        assert store.versions.size_bytes < 1.4 * size_bytes

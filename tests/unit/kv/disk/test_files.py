@@ -228,3 +228,34 @@ def test_the_cache_has_its_configured_size_after_a_restart(tmp_path, cache_bytes
 
     with closing(Database(str(tmp_path), cache_bytes, create=False)) as database:
         assert database._db.property_int_value("rocksdb.block-cache-capacity") == cache_bytes
+
+
+def test_a_compaction_takes_a_share_of_a_busy_store_and_all_of_an_idle_one(tmp_path):
+    with closing(opened(tmp_path)) as store:
+        write(store, *[encode_put(b"k", b"")] * 10_000, encode_command(Compact(10_001)))
+        store.versions.hurry()
+        store._run_background_step()
+        before = store.versions.stored
+
+        for tick in range(10):
+            for _ in range(10):
+                store.advance(tick)
+                write(store, encode_put(b"k", b""))
+            store.advance(tick)  # an entry without commands
+            store._run_background_step()
+        assert 100 < before + 100 - store.versions.stored < 4_000
+
+        for _ in range(5):
+            store._run_background_step()
+        assert store.versions.stored == 101
+
+
+def test_commands_that_wait_earn_compaction_no_share(tmp_path):
+    with closing(opened(tmp_path)) as store:
+        write(store, *[encode_put(b"k", b"")] * 10_000, encode_command(Compact(10_001)))
+        write(store, encode_put(b"k", b""))
+        store.versions.hurry()
+
+        for _ in range(20):
+            store._apply_some(store.applied_index + 1, 1, 0, [encode_put(b"k", b"")] * 512, lambda: True)
+        assert 9_500 < store.versions.stored < 10_000
