@@ -8,9 +8,9 @@ import pytest
 from cluster.chaos.nodes import ChaosNodes
 
 SLOW_TO_STOP = """
-import signal, time
-signal.signal(signal.SIGTERM, lambda *_: print(flush=True))
-print(flush=True)
+import os, signal, time
+signal.signal(signal.SIGTERM, lambda *_: os.write(1, b"\\n"))
+os.write(1, b"\\n")
 time.sleep(600)
 """
 
