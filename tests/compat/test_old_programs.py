@@ -9,7 +9,7 @@ import pytest
 
 from replog.server.local import LocalCluster
 from replog.server.local_files import plan_nodes
-from tests import ROOT, test_example_servers
+from tests import ROOT, test_example_gunicorn, test_example_servers
 from tests.compat.releases import RELEASES, extract, python_blocks
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.xdist_group("old_programs")]
@@ -19,6 +19,7 @@ PRINTS = {
     "counter.py": "after a restart: 1003",
     "grpc_only.py": "b'hello'",
     "hello_log.py": "after a restart: one, two, three",
+    "sqlite_bank.py": "after a restart, ann has 70",
     "three_nodes.py": "read: 'second'",
     "wal_only.py": "of them still needed",
 }
@@ -26,6 +27,11 @@ SERVERS = {
     "flags_fastapi.py": test_example_servers.test_a_page_shows_each_flag_at_once_whichever_server_it_was_set_on,
     "jobs_flask.py": test_example_servers.test_each_job_is_done_and_one_server_at_a_time_writes_the_report,
     "scheduler.py": test_example_servers.test_one_machine_runs_the_jobs_and_another_one_goes_on_if_it_dies,
+    "shop_gunicorn.py": lambda directory: (
+        test_example_gunicorn.test_workers_share_the_objects_and_no_order_is_lost_in_a_reload(
+            tmp_path=directory, options=""
+        )
+    ),
 }
 
 
@@ -60,6 +66,7 @@ def run(tree, directory, *arguments):
 
 def test_the_examples(tree, tmp_path_factory, monkeypatch):
     monkeypatch.setattr(test_example_servers, "ROOT", tree)
+    monkeypatch.setattr(test_example_gunicorn, "ROOT", tree)
     examples = sorted(tree.glob("examples/*.py"))
     assert examples
     for example in examples:
