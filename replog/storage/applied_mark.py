@@ -9,8 +9,8 @@ The commit index is not part of Raft's durable state, so a node that restarts wi
 not replay its log. With this mark it can (`replog.replica.guards.read_floor`).
 
 The file is overwritten in place and never synced. An older mark is still true, and a node without
-a valid one waits for a leader, so losing the file costs availability of stale reads and nothing
-else. Releases that do not know the file ignore it.
+a valid one waits for a leader. A log that ends before the mark has lost committed entries
+(`replog.storage.corruption.startup`). Releases that do not know the file ignore it.
 """
 
 from __future__ import annotations

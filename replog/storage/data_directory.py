@@ -5,6 +5,7 @@
     lock                                    held while the node runs
     hard_state                              `replog.storage.hard_state`
     applied                                 `replog.storage.applied_mark`
+    extent                                  `replog.storage.extent`
     reserve                                 `replog.storage.space`
     suspects                                `replog.storage.suspects`
     addresses                               `replog.storage.moved_addresses`; only during a move
@@ -112,6 +113,7 @@ class DiskStorage:
         self._lock = lock
         self._snapshots = opened.snapshots
         self._log = opened.log
+        self._extent = opened.extent
         self._codec = codec
         self._failure: StorageError | None = None
         self._is_open = True
@@ -285,6 +287,8 @@ class DiskStorage:
                 applied_mark.store(self._fs, self.directory, self._kept.state, write.applied)
             elif write.is_move_complete:
                 moved_addresses.remove(self._fs, self.directory)
+            if self._extent.is_due:
+                self._extent.record(self._kept.state.run, self._log)
         except StorageError as error:
             self._failure = self._failure or error
             raise
@@ -304,7 +308,12 @@ class DiskStorage:
                 failed.close()
                 options, durable = replace(failed.options, preallocate_bytes=0), failed.durable_sequence
                 self._log = wal.open(
-                    failed.directory, options, sync=wal.NoSync(), durable_sequence=durable, fs=self._fs
+                    failed.directory,
+                    options,
+                    sync=wal.NoSync(),
+                    durable_sequence=durable,
+                    on_shrink=self._extent.withdraw,
+                    fs=self._fs,
                 )
                 first = next((frames.first_index for frames in write.frames if frames.kinds), None)
                 if first is not None and self.first_index <= first <= self.last_index:
@@ -328,7 +337,7 @@ class DiskStorage:
 
     def _persist_rare(self, write: Write) -> None:
         """Write everything but entries."""
-        kept = self._kept
+        kept, self._extent.is_due = self._kept, True
         kept.epoch = max(kept.epoch, write.epoch)
         stored = changed(kept.state, write, self.last_index)
         if write.is_restored:
@@ -379,7 +388,7 @@ class DiskStorage:
         if segment_count != self._segment_count:
             if segment_count > self._segment_count:
                 self._kept.note_durable(self.last_index)
-            self._segment_count = segment_count
+            self._segment_count, self._extent.is_due = segment_count, True
 
     def _record_cluster_version(self, version: int) -> None:
         """Before anything of `version` is written: an older release must refuse the directory."""
@@ -480,6 +489,10 @@ class DiskStorage:
         try:
             if self._failure is None and self._log.failure is None:
                 self._kept.note_durable(self.last_index)
+                if self._kept.state.durable_index == self.last_index:
+                    self._extent.withdraw()
+        except OSError as error:
+            raise storage_error(error, f"{self.directory}: closing") from error
         finally:
             try:
                 self._snapshots.close()

@@ -15,7 +15,8 @@ except that it never helps to found an empty cluster.
 
 A sole voter has no leader to readmit it, and has only ever voted for itself. It keeps its
 incarnation, and skips the terms in which it may have sent entries that it had not synced. It does
-not start if its log lacks an entry that the applied mark shows to have been there.
+not start if its log lacks an entry that the applied mark shows to have been there, or if its last
+segment has shrunk.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from replog.compat import migration
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import HardStateDamaged, StorageError
 from replog.filesystem import FileSystem, join
-from replog.storage import applied_mark
+from replog.storage import applied_mark, extent
 from replog.storage import hard_state as hard_state_file
 from replog.storage.corruption import salvage
 from replog.storage.corruption.salvage import Plan
@@ -89,7 +90,8 @@ def replace_hard_state(
     else:
         former = replace(stored, incarnation=member.incarnation)
         mark = applied_mark.load(fs, directory, former)
-        marked = Survey(fs, log, codec, former, newest, mark)
+        has_shrunk = bool(extent.shortfall(fs, directory, log, None))
+        marked = Survey(fs, log, codec, former, newest, mark, has_shrunk=has_shrunk)
         if is_alone and (plans or marked.missing()):
             raise HardStateDamaged(f"{error}, and the log in {log} is corrupt or incomplete")
         is_end_readable = marked.plan.certain.index == survey.plan.certain.index <= survey.last_entry.index

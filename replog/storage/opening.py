@@ -46,6 +46,7 @@ from replog.storage.corruption.blocks import read_written
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.startup import StartupRepair
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, cluster_version_in, memberships_in
+from replog.storage.extent import ExtentFile
 from replog.storage.hard_state import StoredHardState
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.files import storage_error
@@ -88,6 +89,7 @@ class Opened:
     stored: StoredHardState
     snapshots: SnapshotStore
     log: wal.Log
+    extent: ExtentFile
     terms: tuple[tuple[Index, Term], ...]
     memberships: tuple[tuple[Index, Membership], ...]
     moved_addresses: dict[NodeId, str]
@@ -149,6 +151,7 @@ def open_directory(
             check_snapshot(body)
     evidence = Evidence(fs, directory, snapshots.directory, node.corrupt_bytes_max)
     startup = StartupRepair(fs, directory, path, cluster, options, evidence)
+    extent = ExtentFile(fs, directory)
 
     def open_log(stored: StoredHardState, applied: Index | None) -> Opened:
         """See `replog.storage.corruption.startup.OpenLog`."""
@@ -161,7 +164,9 @@ def open_directory(
         is_in_snapshot = newest is not None and durable_index <= newest.index
         try:
             durable_sequence = None if is_in_snapshot else durable_index + 1
-            log = wal.open(path, options, sync=wal.NoSync(), durable_sequence=durable_sequence, fs=fs)
+            log = wal.open(
+                path, options, sync=wal.NoSync(), durable_sequence=durable_sequence, on_shrink=extent.withdraw, fs=fs
+            )
         except WalEntriesLost as error:
             witness = hard_state_file.FILE_NAME if durable_index == stored.durable_index else applied_mark.FILE_NAME
             raise CommittedEntriesLost(f"{error}, says {join(directory, witness)}") from error
@@ -177,6 +182,7 @@ def open_directory(
             migration.remove_originals(fs, directory)
             membership = memberships[-1][1] if memberships else newest.membership if newest is not None else None
             stored = _begin_run(fs, directory, stored, membership, cluster, draw_incarnation, draw_run_key)
+            extent.record(stored.run, log)
         except BaseException:
             log.close()
             raise
@@ -184,6 +190,7 @@ def open_directory(
             stored=stored,
             snapshots=snapshots,
             log=log,
+            extent=extent,
             terms=terms,
             memberships=memberships,
             moved_addresses=moved,

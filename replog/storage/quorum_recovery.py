@@ -49,8 +49,9 @@ from replog.errors import (
     WalMissing,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
-from replog.storage import moved_addresses
+from replog.storage import applied_mark, extent, moved_addresses
 from replog.storage.corruption import salvage
+from replog.storage.corruption.startup import witnesses
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
@@ -91,6 +92,8 @@ class LostQuorumPlan:
     """If the log has lost its tail: the highest index that may have been acknowledged, or 0."""
     snapshot_alone: bool = False
     """The log is inconsistent with the latest snapshot, and will be discarded."""
+    shortfall: str = ""
+    """If the last segment has shrunk or is missing, a description of that."""
 
     @property
     def uncertain(self) -> tuple[Index, Index] | None:
@@ -132,6 +135,8 @@ class LostQuorumPlan:
                 f"its log is inconsistent with the snapshot at index {self.last_index}, "
                 "which becomes the whole state; the log is emptied"
             )
+        if self.shortfall:
+            lines.append(f"{self.shortfall}; any entry after index {self.last_index} that it held is given up")
         if self.cut_bytes:
             lines.append(f"a torn write of {self.cut_bytes} bytes at the end of the log is truncated")
         return "\n".join(map(escape, lines))
@@ -163,6 +168,8 @@ class _Survey:
     snapshot_alone: bool
     salvaged_upto: Index
     """How far the log had reached before corruption split it, as far as that is known; or 0."""
+    applied_index: Index
+    shortfall: str
 
 
 def plan_lost_quorum_recovery(
@@ -261,11 +268,13 @@ def record_move(
 
 def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: _Survey) -> None:
     """Make hard state, snapshot and log agree, so that a log that lost entries can be opened."""
-    if not plan.snapshot_alone and survey.stored.durable_index <= plan.last_index:
+    if not (plan.snapshot_alone or plan.maybe_promised or plan.shortfall):
         return
     with _locked(fs, plan.directory):
         stored = replace(survey.stored, durable_index=min(survey.stored.durable_index, plan.last_index))
         migration.store_hard_state(fs, plan.directory, stored)
+        applied_mark.remove(fs, plan.directory)
+        extent.remove(fs, plan.directory)
         if plan.snapshot_alone:
             with wal.open(
                 join(plan.directory, WAL_DIRECTORY),
@@ -299,7 +308,7 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
     if address is not None:
         check_address("address", address)
     address = address or survey.moved.get(node_id)
-    promised = max(stored.maybe_promised, stored.durable_index, survey.salvaged_upto)
+    promised = max(stored.maybe_promised, stored.durable_index, survey.salvaged_upto, survey.applied_index)
     return LostQuorumPlan(
         directory=directory,
         cluster_id=stored.cluster_id,
@@ -314,6 +323,7 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
         cut_bytes=survey.cut_bytes,
         maybe_promised=promised if promised > survey.last_index else 0,
         snapshot_alone=survey.snapshot_alone,
+        shortfall=survey.shortfall,
     )
 
 
@@ -363,6 +373,7 @@ def _survey(fs: FileSystem, directory: str, *, with_moves: bool = True) -> _Surv
         length_encoding=codec.length_encoding.label,
         checksum_type=codec.checksum_type.label,
     )
+    mark, shortfall = witnesses(fs, directory, path, stored)
     return _Survey(
         stored=stored,
         newest=newest,
@@ -374,6 +385,8 @@ def _survey(fs: FileSystem, directory: str, *, with_moves: bool = True) -> _Surv
         moved=moved_addresses.load(fs, directory) if with_moves else {},
         snapshot_alone=snapshot_alone,
         salvaged_upto=max([0, *({each.possible.index for each in salvage.plans(fs, path)} - {INDEX_MAX})]),
+        applied_index=mark.entry.index if mark is not None and mark.entry.term >= last_term else 0,
+        shortfall=shortfall,
     )
 
 

@@ -140,11 +140,16 @@ def with_remedy(error: StorageError, directory: str, node_id: str) -> StorageErr
         return error
     here = quote(directory)
     way = (
-        f"nothing was changed. To recover, run `replog reset {here} --yes` and start {node_id} again. "
-        f"If a majority of the nodes is lost: `replog recover {here}`"
+        f"nothing was changed. If the other voters are healthy, run `replog reset {here} --yes` and start {node_id} "
+        f"again. If it is the only voter, or a majority is lost, restore a backup or run `replog recover {here}`"
     )
     if isinstance(error, WalFormatUnknown):
         way = f"if no newer release wrote it, the header is corrupt, and {way}"
+    return extended(error, way)
+
+
+def extended(error: StorageError, text: str) -> StorageError:
+    """A copy of `error` whose message ends with `text`."""
     if isinstance(error, WalDamaged):
-        return type(error)(error.segment, error.offset, error.sequence, f"{error.reason}; {way}")
-    return type(error)(f"{error}; {way}")
+        return type(error)(error.segment, error.offset, error.sequence, f"{error.reason}; {text}")
+    return type(error)(f"{error}; {text}")

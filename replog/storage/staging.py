@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, cast
 
 from replog.filesystem import LOCK_NAME, File, FileSystem, Lock, join
-from replog.storage import applied_mark, hard_state, moved_addresses, suspects
+from replog.storage import applied_mark, extent, hard_state, moved_addresses, suspects
 
 WAL_DIRECTORY: Final = "wal"
 SNAPSHOT_DIRECTORY: Final = "snapshots"
@@ -25,7 +25,13 @@ _SUFFIX: Final = ".restoring"
 _STARTED: Final = "restore.started"
 _STAGED: Final = "restore.staged"
 _CLEARED: Final = "restore.cleared"
-STATE_FILES: Final = (hard_state.FILE_NAME, applied_mark.FILE_NAME, moved_addresses.FILE_NAME, suspects.FILE_NAME)
+STATE_FILES: Final = (
+    hard_state.FILE_NAME,
+    applied_mark.FILE_NAME,
+    extent.FILE_NAME,
+    moved_addresses.FILE_NAME,
+    suspects.FILE_NAME,
+)
 """Name prefixes. Other files in the data directory, such as the audit log, are kept."""
 
 

@@ -113,6 +113,7 @@ class Log:
         "_lock_file",
         "_metrics",
         "_on_rollover",
+        "_on_shrink",
         "_prepare_at",
         "_preparer",
         "_released_upto",
@@ -144,6 +145,7 @@ class Log:
         policy: SyncPolicy,
         on_rollover: RolloverCallback | None = None,
         metrics: WalMetrics | None = None,
+        on_shrink: Callable[[], None] | None = None,
     ) -> None:
         append_lock = FairLock()
         append_position = AppendPosition(
@@ -173,6 +175,7 @@ class Log:
         self._closed = False
         self.policy: Final = policy
         self._on_rollover = on_rollover
+        self._on_shrink = on_shrink or (lambda: None)
         self._interrupted = False
         """An append was interrupted, and may have left bytes after the append position."""
         self._rolled: deque[tuple[int, int]] = deque()
@@ -520,6 +523,7 @@ class Log:
         with self._all_or_fail("clearing an interrupted append"):
             # No frame starts with this many zeros.
             if any(append_position.file.pread(FRAME_OVERHEAD_BYTES_MAX, append_position.end_offset)):
+                self._on_shrink()
                 cut_and_zero(append_position.file, append_position.end_offset, self.options.preallocation)
         self._interrupted = False
 
@@ -554,6 +558,8 @@ class Log:
                 raise self._fail(OSError(errno.EOVERFLOW, "no sequence numbers are left"), "rollover")
             header = Header(self.codec.length_encoding, self.codec.checksum_type, next_sequence)
             with self._all_or_fail("rollover"):
+                if end_offset < self._roll_at:
+                    self._on_shrink()
                 if file.size() != end_offset:
                     file.truncate(end_offset)
                 file.sync()
@@ -668,6 +674,7 @@ class Log:
                 raise self._fail(error, "truncate") from error
             with self._all_or_fail("truncate"):
                 self._begin_cut(cut)
+                self._on_shrink()
                 segments = list(self._set.all())
                 while segments[-1] is not segment:
                     self._remove(segments.pop().path)
@@ -708,6 +715,7 @@ class Log:
             self.check_usable()
             header = Header(self.codec.length_encoding, self.codec.checksum_type, next_sequence)
             with self._all_or_fail("reset"):
+                self._on_shrink()
                 file = make_segment(
                     self._fs, self.directory, header, self.options.preallocation, name=reset_name(next_sequence)
                 )

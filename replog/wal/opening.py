@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from replog.compat import attributes
@@ -62,6 +63,7 @@ def open_log(
     sync: SyncPolicy | None = None,
     durable_sequence: int | None = None,
     on_rollover: RolloverCallback | None = None,
+    on_shrink: Callable[[], None] | None = None,
     metrics: WalMetrics | None = None,
     fs: FileSystem = OS_FILE_SYSTEM,
 ) -> Log:
@@ -70,6 +72,9 @@ def open_log(
     `sync` is the sync policy, by default `GroupedSync`. If the caller knows that all entries before
     `durable_sequence` were durable, a shorter log raises `WalEntriesLost`. `Log.recovery` reports
     what recovery did.
+
+    `on_shrink` is called before the last segment is truncated, replaced, or sealed below
+    `segment_bytes_max`, also by recovery. It must not use the log, and an `OSError` fails the log.
 
     Raises `WalMissing`, `WalLocked`, `WalExposed`, `DiskFull`, `WalFailed` on an I/O error, or
     `WalDamaged` on corruption, in which case nothing was changed.
@@ -81,7 +86,7 @@ def open_log(
             raise WalMissing(directory)
         lock = lock_log(fs, directory)
         try:
-            return _open(directory, options, policy, durable_sequence, on_rollover, metrics, fs, lock)
+            return _open(directory, options, policy, durable_sequence, on_rollover, on_shrink, metrics, fs, lock)
         except BaseException:
             lock.release()
             raise
@@ -95,6 +100,7 @@ def _open(
     policy: SyncPolicy,
     durable_sequence: int | None,
     on_rollover: RolloverCallback | None,
+    on_shrink: Callable[[], None] | None,
     metrics: WalMetrics | None,
     fs: FileSystem,
     lock: Lock,
@@ -102,6 +108,8 @@ def _open(
     _forget_lost_writes(fs, directory)
     inspection = inspect(fs, directory, options)
     check(inspection, durable_sequence)
+    if on_shrink is not None and inspection.cut is not None:
+        on_shrink()
     recovered = apply(fs, inspection, options)
     if recovered.reset_finished:
         inspection = inspect(fs, directory, options)
@@ -122,7 +130,9 @@ def _open(
         # Readahead has cached the preallocated zeros in large folios. Small writes into those are
         # slow, because the kernel walks all their blocks.
         file.drop_cache()
-        return Log(fs, directory, options, codec, segments, file, lock, recovered, policy, on_rollover, metrics)
+        return Log(
+            fs, directory, options, codec, segments, file, lock, recovered, policy, on_rollover, metrics, on_shrink
+        )
     except BaseException:
         file.close()
         raise

@@ -9,18 +9,18 @@ from typing import TypeVar
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
-from replog.errors import CommittedEntriesLost, StorageError, StorageFailed, WalDamaged
+from replog.errors import CommittedEntriesLost, HardStateDamaged, StorageError, StorageFailed, WalDamaged
 from replog.filesystem import FileSystem
-from replog.storage import applied_mark, hard_state
+from replog.storage import applied_mark, extent, hard_state
 from replog.storage.corruption import salvage
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
-from replog.storage.repairs import Repair, RepairKind, name_entries
+from replog.storage.repairs import Repair, RepairKind, extended, name_entries
 from replog.storage.snapshots.files import is_medium_error
-from replog.types import Index, SnapshotMeta
+from replog.types import INDEX_MAX, Index, SnapshotMeta
 from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import finish_reset
 from replog.wal.segment import parse_reset_name
@@ -56,48 +56,51 @@ class StartupRepair:
         self, stored: StoredHardState, snapshot: SnapshotMeta | None, open_log: OpenLog[_T], *, may_split: bool
     ) -> _T:
         """Return what `open_log` returns. Raises what it raises, or `OSError`."""
+        fs, directory = self._fs, self._log_directory
         stored = self._finish_split(stored)
-        # An older release would ignore the salvage and vote, and older peers cannot be asked.
-        if not may_split or stored.cluster_version < VERSION_4:
-            return open_log(stored, None)
-        mark = self._mark(stored)
+        mark, shortfall = witnesses(fs, self._directory, directory, stored)
         try:
+            if shortfall:
+                raise CommittedEntriesLost(shortfall)
             return open_log(stored, mark.entry.index if mark is not None else 0)
         except StorageError as error:
             if not _is_corruption(error):
                 raise
-            reason = str(error)
-        fs, directory = self._fs, self._log_directory
-        fs.make_dirs(directory)
-        if any(parse_reset_name(name) is not None for name in fs.list(directory)):
+            fault = error
+        if fs.exists(directory) and any(parse_reset_name(name) is not None for name in fs.list(directory)):
             finish_reset(fs, directory)
-        stored = hard_state.load(fs, self._directory)
-        survey = Survey(fs, directory, EntryFrameCodec.of(self._cluster), stored, snapshot, mark)
-        if survey.is_newer or not self._can_be_repaired(survey, stored):
+        with suppress(HardStateDamaged):  # the attempt may have completed an installation
+            stored = hard_state.load(fs, self._directory)
+        codec = EntryFrameCodec.of(self._cluster)
+        survey = Survey(fs, directory, codec, stored, snapshot, mark, has_shrunk=bool(shortfall))
+        if survey.is_newer:
+            raise fault
+        if not may_split or not self._can_be_repaired(survey, stored):
+            if survey.is_loss_proven:
+                raise _naming_entries(fault, survey) from fault.__cause__
             return open_log(stored, None)
         if survey.is_only_torn:
             with suppress(WalDamaged, CommittedEntriesLost):
                 return open_log(stored, None)
             stored = hard_state.load(fs, self._directory)
-        survey.keep(self._evidence)
+        fs.make_dirs(directory)
         salvage.begin(fs, directory, survey.plan)
-        self.reports.append(_report(survey, reason))
+        self.reports.append(_report(survey, str(fault)))
+        survey.keep(self._evidence)
         return open_log(self._finish_split(stored), None)
 
-    def _mark(self, stored: StoredHardState) -> AppliedMark | None:
-        """The applied mark, unless the log is already known to be short of it."""
-        if stored.is_copy or salvage.plans(self._fs, self._log_directory):
-            return None
-        mark = applied_mark.load(self._fs, self._directory, hard_state.next_run(stored, 0))
-        return mark if mark is not None and mark.entry.index > stored.maybe_promised else None
-
     def _can_be_repaired(self, survey: Survey, stored: StoredHardState) -> bool:
-        everything, kept = survey.memberships(), survey.memberships(survey.plan.last_kept)
+        if stored.cluster_version < VERSION_4:
+            return False  # an older release would ignore the salvage and vote, and older peers cannot be asked
+        plan, alone = survey.plan, {stored.node_id}
+        everything, kept = survey.memberships(), survey.memberships(plan.last_kept)
         epoch = max([stored.epoch, *(each.epoch for each in everything)])
         if epoch > (kept[-1].epoch if kept else 0):
             return False  # the remaining log is from before a quorum recovery, so peers would fence it
-        is_alone = (set(everything[-1].nodes) if everything else set(self._cluster.initial_members)) == {stored.node_id}
-        return not is_alone or (not survey.missing() and survey.plan.possible == survey.plan.certain)
+        if everything and everything[-1].all_voters == alone and plan.certain.index == INDEX_MAX:
+            return False  # it has committed entries without its learners, so they cannot tell where its log ended
+        is_alone = (set(everything[-1].nodes) if everything else set(self._cluster.initial_members)) == alone
+        return not is_alone or (not survey.missing() and plan.possible == plan.certain)
 
     def _finish_split(self, stored: StoredHardState) -> StoredHardState:
         begun = salvage.unfinished(self._fs, self._log_directory)
@@ -105,11 +108,26 @@ class StartupRepair:
             return stored
         number, plan = begun
         self._fs.sync_dir(self._log_directory)  # the last process may have died before it did
+        extent.remove(self._fs, self._directory)
         if stored.durable_index > plan.last_kept:
             stored = replace(stored, durable_index=plan.last_kept)
             hard_state.store(self._fs, self._directory, stored)
         salvage.move(self._fs, self._log_directory, number, plan, self._options)
         return stored
+
+
+def witnesses(
+    fs: FileSystem, directory: str, log_directory: str, stored: StoredHardState
+) -> tuple[AppliedMark | None, str]:
+    """The applied mark and the log's `extent.shortfall`, where they can prove a loss.
+
+    Raises `StorageFailed` or `OSError`.
+    """
+    shortfall = extent.shortfall(fs, directory, log_directory, stored.run)
+    # A copy takes a new incarnation, and a split log is already known to be short of its mark.
+    if stored.is_copy or salvage.plans(fs, log_directory):
+        return None, shortfall
+    return applied_mark.load(fs, directory, hard_state.next_run(stored, 0)), shortfall
 
 
 def _is_corruption(error: StorageError) -> bool:
@@ -118,10 +136,23 @@ def _is_corruption(error: StorageError) -> bool:
     return is_unreadable or isinstance(error, WalDamaged | CommittedEntriesLost)
 
 
+def _name_missing(survey: Survey) -> str:
+    missing = survey.missing()
+    return ", ".join(name_entries(*each) for each in missing[:5]) + (", and more" if missing[5:] else "")
+
+
+def _naming_entries(fault: StorageError, survey: Survey) -> StorageError:
+    if not (named := _name_missing(survey)):
+        return fault
+    text = f"the log lacks {named}, which may have been acknowledged"
+    if not survey.memberships(survey.plan.last_kept):
+        text += "; it has no membership left, so a recovery needs `--address HOST:PORT`"
+    return extended(fault, text)
+
+
 def _report(survey: Survey, reason: str) -> Repair:
-    plan, missing = survey.plan, survey.missing()
-    if missing:
-        named = ", ".join(name_entries(*each) for each in missing[:5]) + (", and more" if missing[5:] else "")
+    plan = survey.plan
+    if named := _name_missing(survey):
         return Repair(RepairKind.LOG_CORRUPT.value, f"{reason}. Fetching {named} from other members. Check the disk.")
     if plan.possible != plan.certain and not plan.restart and plan.certain.index == plan.last_kept:
         text = f"{reason}. Entries up to {plan.possible.index} are kept aside until the other members have been asked."

@@ -7,6 +7,7 @@ the first row that applies:
 finding                                               the log had reached
 ====================================================  ==========================================
 the last run stopped cleanly                          the index in the hard state
+the last segment has shrunk or is missing             any index
 a tail that looks torn, and nothing shows that it     certainly the entry before it, and possibly
 was ever durable                                      the last intact entry after it
 other corrupt bytes after the last intact entry       as many entries as those bytes can hold
@@ -70,23 +71,37 @@ class Survey:
         stored: StoredHardState,
         snapshot: SnapshotMeta | None,
         mark: AppliedMark | None,
+        *,
+        has_shrunk: bool = False,
     ) -> None:
-        """Read the log in `directory`. Raises `OSError`."""
+        """Read the log in `directory`. `has_shrunk` is from `extent`. Raises `OSError`."""
         self._fs = fs
         self._codec = codec
         self._stored = stored
         self._snapshot = snapshot
         self._files = [
             scan_file(fs, join(directory, name), first, codec)
-            for name in fs.list(directory)
+            for name in (fs.list(directory) if fs.exists(directory) else [])
             if (first := parse_segment_name(name)) is not None
         ]
         self._blocks = [block for file in self._files for block in file.blocks]
         self._known = Lineage(end for block in self._blocks for end in block.ends)
-        # A mark from before a quorum recovery may be of entries that were then given up.
-        self._mark = mark if mark is not None and self._known.allows(mark.entry) else None
         self._origin = EntryId(snapshot.term, snapshot.index) if snapshot is not None else EntryId(0, 0)
+        # A mark from before a quorum recovery may be of entries that were then given up.
+        is_current = mark is not None and Lineage([self._origin, *self._known.entries()]).allows(mark.entry)
+        self._mark = mark if is_current else None
+        self._has_shrunk = has_shrunk and not (self._mark is not None and self._mark.is_final)
         self.plan = self._split(*self._ends())
+
+    @property
+    def durable_index(self) -> Index:
+        """The last entry that the hard state, applied mark or snapshot shows was durable."""
+        return max(self._stored.durable_index, self._origin.index, self._mark.entry.index if self._mark else 0)
+
+    @property
+    def is_loss_proven(self) -> bool:
+        """Whether a file beside the log shows that more than its usable prefix was durable."""
+        return self._has_shrunk or self.durable_index > self.plan.last_kept
 
     @property
     def is_only_torn(self) -> bool:
@@ -143,13 +158,14 @@ class Survey:
 
     def _ends(self) -> tuple[EntryId, EntryId]:
         """`Plan.certain` and `Plan.possible`."""
-        stored, mark = self._stored, self._mark
+        mark, durable = self._mark, self.durable_index
         last_file = self._files[-1] if self._files else None
         seen = max([0, *(block.last for block in self._blocks), *(file.first - 1 for file in self._files)])
-        durable = max(stored.durable_index, self._origin.index, mark.entry.index if mark is not None else 0)
         if mark is not None and mark.is_final:
             end = self._at(max(seen, durable))
             return end, end
+        if self._has_shrunk:
+            return self._at(INDEX_MAX), self._at(INDEX_MAX)
         gaps = list(_gaps(last_file)) if last_file is not None else []
         end_index = seen if self._files and seen >= durable else INDEX_MAX
         for gap in gaps:

@@ -13,6 +13,7 @@ from replog.cluster_version import VERSION_3
 from replog.errors import ReplogError, WalDamaged, WalError
 from replog.filesystem import SECTOR_BYTES, Bytes, File, FileSystem
 from replog.replica.sessions.table import Limits
+from replog.storage import applied_mark
 from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_script import (
@@ -239,6 +240,7 @@ def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
     for node in (leader, holder):
         node.stop(power=False)
     _lose_sector(holder)
+    applied_mark.remove(holder.disk, holder.config.node.directory)  # it would prove the loss
     simulator.network.heal()
     simulator.start_node(holder.node)
     simulator.seconds(10)

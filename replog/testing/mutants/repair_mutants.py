@@ -9,7 +9,7 @@ from typing import Final
 
 from replog.replica.guards import quarantine
 from replog.replica.repair import coordinator, donor, inquiry, rebuild
-from replog.storage import applied_mark, data_directory
+from replog.storage import applied_mark, data_directory, extent
 from replog.storage.corruption import survey
 from replog.testing.mutants.cluster_scenarios import idle_cluster
 from replog.testing.mutants.kills import Scenario
@@ -109,9 +109,9 @@ def log_is_split_at_the_applied_mark() -> None:
 
 
 def _cut(node: SimulatedNode, number: int) -> None:
-    """Truncate the log within the command with this number, and lose the applied mark too."""
+    """Truncate the log within the command with this number, and lose the files that show it."""
     for path in node.disk.paths():
-        if path.endswith(f"/{applied_mark.FILE_NAME}"):
+        if path.endswith((f"/{applied_mark.FILE_NAME}", f"/{extent.FILE_NAME}")):
             node.disk.remove(path)
         elif (at := node.disk.inodes[path].content.find(b"value%d" % number)) >= 0:
             with closing(node.disk.open(path, writable=True)) as file:

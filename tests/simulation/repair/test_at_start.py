@@ -414,7 +414,7 @@ def test_a_leader_that_has_lost_its_end_unnoticed_does_not_bound_a_log_that_reac
             for name in scene.cluster.names:
                 scene.cluster.kill(name)
             scene.truncate(leader, *scene.find(leader, 125))  # it looks like a torn write
-            scene.remove(leader, "data/applied")  # that file is never synced
+            scene.remove(leader, "data/applied", "data/extent")
             scene.flip(corrupt, 130)
 
             await scene.cluster.start(leader, corrupt)
@@ -438,7 +438,7 @@ def test_a_crashed_leader_bounds_nothing_until_every_member_has_answered():
             scene.truncate(leader, *scene.find(leader, 125))  # it looks like a torn write
             scene.truncate(corrupt, *scene.find(corrupt, 100))  # before the recorded end, so it is noticed
             for name in (leader, corrupt):
-                scene.remove(name, "data/applied")
+                scene.remove(name, "data/applied", "data/extent")
 
             await scene.cluster.start(leader, corrupt)
             await asyncio.sleep(20)

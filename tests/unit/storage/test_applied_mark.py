@@ -7,8 +7,9 @@ from dataclasses import replace
 from replog.storage import applied_mark
 from replog.storage.interface import AppliedMark, Write
 from replog.testing.disks.memory_files import MemoryFileSystem
+from replog.testing.disks.storage_samples import frames_of
 from replog.testing.disks.storage_script import open_storage
-from replog.types import EntryId
+from replog.types import EntryId, HardState
 
 FINAL = AppliedMark(EntryId(3, 70), is_final=True)
 PATH = "data/applied"
@@ -17,6 +18,7 @@ PATH = "data/applied"
 def marked():
     files = MemoryFileSystem(directories=["data"])
     storage = open_storage(files)
+    storage.persist(Write(hard_state=HardState(term=3), frames=(frames_of(1, 70, 3),)))
     storage.persist(Write(applied=FINAL))
     storage.close()
     return files, storage.hard_state

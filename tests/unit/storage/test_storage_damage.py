@@ -98,7 +98,7 @@ def test_a_missing_segment_is_refused_wherever_it_was() -> None:
 
 
 def test_the_last_segment_is_missed_after_a_crash_too() -> None:
-    files = used(cleanly=False)
+    files = changed(used(cleanly=False), "data/extent", None)
 
     message = refused_unchanged(CommittedEntriesLost, changed(files, segments(files)[-1], None))
 
@@ -159,7 +159,7 @@ def test_a_term_that_descends_from_one_segment_to_the_next_is_damage() -> None:
 
 
 def test_a_log_that_ends_before_the_snapshot_is_refused() -> None:
-    files = used(snapshots=(290,), cleanly=False)
+    files = changed(used(snapshots=(290,), cleanly=False), "data/extent", None)
     paths = segments(files)
     for path in paths[2:]:
         files = changed(files, path, None)

@@ -1,0 +1,155 @@
+"""The file `extent`: the log's last segment, and a size below which that file cannot be.
+
+::
+
+    | magic "RPEX" | version u16 = 1 | zero u16 |                                little-endian
+    | run u64 | run key u32 | segment u64 | size u64 | CRC-32 of all before it u32 |
+
+A crash never shortens a synced file. So a preallocated segment that has shrunk may have lost
+acknowledged entries, although it looks like a torn write. The settings cannot tell how long the
+file should be: they may have changed, and a full disk limits preallocation.
+
+Invariant: the file is removed durably before the segment is shortened or removed on purpose, and is
+written again before the next acknowledgement. A clean shutdown removes it too, since the hard state
+then records the end of the log.
+
+A release that does not know the file cannot keep that invariant. It begins a new run, however, and
+the file counts only for the run that wrote it.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from contextlib import closing, suppress
+from typing import Final, NamedTuple
+
+from replog import wal
+from replog.errors import DiskFull
+from replog.filesystem import FileSystem, join, write_all
+from replog.storage.entry_frames import DATA_BYTES_MAX
+from replog.storage.process_runs import Run
+from replog.storage.snapshots.files import is_medium_error, storage_error
+from replog.types import Index
+from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
+from replog.wal.format.header import HEADER_BYTES
+from replog.wal.segment import is_zero, parse_segment_name, scan_segment, segment_name
+
+FILE_NAME: Final = "extent"
+MAGIC: Final = b"RPEX"
+VERSION: Final = 1
+
+_FIELDS: Final = struct.Struct("<4sHxxQIQQ")
+_CHECK_BYTES: Final = 4
+
+
+class Extent(NamedTuple):
+    """The contents of the file."""
+
+    run: tuple[int, int]
+    """The number and key of the run that wrote it."""
+    segment: Index
+    size_bytes: int
+
+
+def load(fs: FileSystem, directory: str) -> Extent | None:
+    """None if the file is missing, corrupt or of another version. Raises `OSError`."""
+    try:
+        with closing(fs.open(join(directory, FILE_NAME))) as file:
+            data = file.pread(_FIELDS.size + _CHECK_BYTES, 0)
+    except OSError as error:
+        if isinstance(error, FileNotFoundError) or is_medium_error(error):
+            return None
+        raise
+    if len(data) < _FIELDS.size or data != _with_checksum(data[: _FIELDS.size]):
+        return None
+    magic, version, number, key, segment, size_bytes = _FIELDS.unpack_from(data)
+    return Extent((number, key), segment, size_bytes) if (magic, version) == (MAGIC, VERSION) else None
+
+
+def remove(fs: FileSystem, directory: str) -> None:
+    """Remove the file durably, if there is one. Raises `OSError`."""
+    path = join(directory, FILE_NAME)
+    if fs.exists(path):
+        fs.remove(path)
+        fs.sync_dir(directory)
+
+
+def shortfall(fs: FileSystem, directory: str, log_directory: str, last_run: Run | None) -> str:
+    """How the log falls short of its extent; empty if it does not. Raises `OSError`.
+
+    `last_run` is None if it was lost with the hard state.
+    """
+    extent = load(fs, directory)
+    if extent is None or (last_run is not None and extent.run != _identify(last_run)):
+        return ""
+    names = fs.list(log_directory) if fs.exists(log_directory) else []
+    last = max((first for name in names if (first := parse_segment_name(name)) is not None), default=0)
+    path = join(log_directory, segment_name(extent.segment))
+    if last < extent.segment:
+        return f"{path}: the last segment is missing"
+    if last > extent.segment or fs.size(path) >= extent.size_bytes or _ends_in_zeros(fs, path, last):
+        return ""
+    return f"{path}: the last segment has shrunk from {extent.size_bytes} to {fs.size(path)} bytes"
+
+
+def _ends_in_zeros(fs: FileSystem, path: str, first: Index) -> bool:
+    """Whether unused space follows the last entry, which shows that no entry was cut off."""
+    with closing(fs.open(path)) as file:
+        try:
+            segment, size = scan_segment(file, path, first, DATA_BYTES_MAX).segment, file.size()
+            end = segment.end_offset if segment is not None else size
+            return size - end >= FRAME_OVERHEAD_BYTES_MAX and is_zero(file, end, size)
+        except OSError as error:
+            if not is_medium_error(error):
+                raise
+            return False
+
+
+class ExtentFile:
+    """Keeps the file of an open directory true."""
+
+    def __init__(self, fs: FileSystem, directory: str) -> None:
+        self.is_due = True
+        """Whether `record` may have something to write."""
+        self._fs = fs
+        self._directory = directory
+        self._recorded: tuple[Run, Index] | None = None
+
+    def withdraw(self) -> None:
+        """Call it before the last segment is shortened or removed. Raises `OSError`."""
+        self._recorded, self.is_due = None, True
+        remove(self._fs, self._directory)
+
+    def record(self, run: Run, log: wal.Log) -> None:
+        """Record the extent of `log`, which must be synced. Raises `StorageFailed`.
+
+        A full disk leaves no record, or an earlier one that is still true.
+        """
+        self.is_due, last = False, log.segments()[-1]
+        if self._recorded == (run, last.first_sequence):
+            return  # measuring it again could hide that it has shrunk
+        fs, path, size_bytes = self._fs, join(self._directory, FILE_NAME), HEADER_BYTES
+        try:
+            with suppress(FileNotFoundError):
+                size_bytes = min(fs.size(last.path), log.options.segment_bytes_max)  # a rollover trims the rest
+            fields = _FIELDS.pack(MAGIC, VERSION, *_identify(run), last.first_sequence, size_bytes)
+            is_new = not fs.exists(path)
+            with closing(fs.create(path) if is_new else fs.open(path, writable=True)) as file:
+                write_all(file, _with_checksum(fields), 0)
+                file.sync()
+            if is_new:
+                fs.sync_dir(self._directory)
+        except OSError as error:
+            if not isinstance(failure := storage_error(error, f"{path}: writing"), DiskFull):
+                raise failure from error
+        else:
+            self._recorded = (run, last.first_sequence)
+
+
+def _identify(run: Run) -> tuple[int, int]:
+    return run.number, run.keys[0] if run.keys else 0
+
+
+def _with_checksum(fields: bytes) -> bytes:
+    return fields + zlib.crc32(fields).to_bytes(_CHECK_BYTES, "little")
