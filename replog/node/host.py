@@ -366,7 +366,7 @@ class Host:
         refused_for_room = (
             sum(each.requests_refused for each in slots)
             + self._client_service.refused_for_room
-            + self._admin_service.refused_for_room
+            + self._admin_service.calls.refused_for_room
             + self._status_page.refused_for_room
             + (self._services.refused_for_room if self._services is not None else 0)
         )

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
 from typing import Final, TypeVar
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from replog.config import check_address, check_name
 from replog.errors import ConfigError, MalformedMessage, ReplogError, Unavailable
@@ -21,6 +20,7 @@ from replog.net.grpc import Answer, UnaryCall, seconds_of
 from replog.node.services.backups import BackupDownloads
 from replog.node.services.interfaces import ServedForOperators
 from replog.node.services.membership_plans import MembershipPlan
+from replog.node.services.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
@@ -32,10 +32,6 @@ logger = named_logger("replog.admin_service")
 
 _Request = TypeVar("_Request", bound=Message)
 CHANGES_MAX: Final = 32
-CALLS_MAX: Final = 64
-"""Limit on calls in flight."""
-REQUEST_BYTES_MAX: Final = 64 * 1024
-"""A larger request is rejected unparsed, as millions of fields would block the loop."""
 _ANSWER_SHARE: Final = 0.95
 """The share of the caller's deadline that the work may take. The rest is for the reply."""
 
@@ -47,8 +43,7 @@ class AdminService:
         self._node = node
         self._audit = audit if audit is not None else AuditLog(node.config.node_id)
         self._backups = BackupDownloads(lambda *, fresh: node._export_backup(fresh=fresh))
-        self.refused_for_room = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+        self.calls = UnaryCalls(node.config.node_id)
 
     @property
     def methods(self) -> Mapping[str, Answer]:
@@ -99,39 +94,11 @@ class AdminService:
                 tell(call, reply.failure.message or reply.message)
             call.reply(reply.SerializeToString())
 
-        def serve(call: UnaryCall, data: bytes) -> None:
-            name = request_type.DESCRIPTOR.name
-            if len(data) > REQUEST_BYTES_MAX:
-                call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {name} has more than {REQUEST_BYTES_MAX} bytes")
-                return
-            try:
-                request = request_type.FromString(data)
-            except DecodeError:
-                call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {len(data)} bytes do not parse as {name}")
-                return
-            if len(self._tasks) >= CALLS_MAX:
-                self.refused_for_room += 1
-                call.fail(streams.RESOURCE_EXHAUSTED, f"too many admin calls: {CALLS_MAX} are in flight")
-                return
-            task = asyncio.get_running_loop().create_task(work(call, request), name=f"replog-admin-{name}")
-            self._tasks.add(task)
-            task.add_done_callback(partial(self._worked, call))
-            call.on_cancelled = partial(_cancel, task)
-
-        return serve
-
-    def _worked(self, call: UnaryCall, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("%s: internal error in an admin call", self._node.config.node_id, exc_info=error)
-            call.fail(streams.INTERNAL, "internal error; see the node's log")
+        return self.calls.method(request_type, work)
 
     async def close(self) -> None:
         """Cancel the calls in flight."""
-        for task in [*self._tasks]:
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        await self.calls.close()
         await self._backups.close()
 
     # -- handlers ---------------------------------------------------------------------------------
@@ -185,10 +152,6 @@ class AdminService:
         if meta is None:
             return pb.AdminReply(message="nothing is applied yet, so there is nothing to snapshot")
         return pb.AdminReply(message=f"snapshot of index {meta.index}, {meta.size_bytes} bytes", index=meta.index)
-
-
-def _cancel(task: asyncio.Task[None]) -> None:
-    task.cancel()
 
 
 def change_of(change: pb.MemberChange) -> MembershipChange:

@@ -42,7 +42,7 @@ TWO_CALLS: Final = HELLO + b"".join(grpc("/etcdserverpb.KV/DeleteRange", DELETE,
 """One that is alone may go over the limits."""
 LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
     "admin calls": (
-        {"node.services.admin.CALLS_MAX": 0},
+        {"node.services.unary_calls.CALLS_MAX": 0},
         HELLO + grpc(f"/{ADMIN_SERVICE}/Status", message(b"")),
         b"too many admin calls",
         NO_ROOM,

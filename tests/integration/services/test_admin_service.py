@@ -399,7 +399,7 @@ async def test_grpc_health_follows_the_node() -> None:
 
 
 async def test_admin_calls_beyond_the_limit_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replog.node.services.admin.CALLS_MAX", 0)
+    monkeypatch.setattr("replog.node.services.unary_calls.CALLS_MAX", 0)
     async with operated(OperatedNode()) as admin:
         with pytest.raises(Unavailable, match="too many admin calls"):
             await admin.status()

@@ -1,0 +1,75 @@
+"""Runs unary gRPC calls as tasks, with limits on their number and size."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from replog.net import streams
+from replog.net.grpc import Answer, UnaryCall
+from replog.text.loggers import named_logger
+from replog.types import NodeId
+
+logger = named_logger("replog.admin_service")
+
+_Request = TypeVar("_Request", bound=Message)
+CALLS_MAX: Final = 64
+"""Limit on calls in flight."""
+REQUEST_BYTES_MAX: Final = 64 * 1024
+"""A larger request is rejected unparsed, as millions of fields would block the loop."""
+
+
+class UnaryCalls:
+    """The calls in flight of one service."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self._node_id = node_id
+        self.refused_for_room = 0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def method(
+        self, request_type: type[_Request], work: Callable[[UnaryCall, _Request], Coroutine[Any, Any, None]]
+    ) -> Answer:
+        """The listener's handler for `work`, which must end the call."""
+
+        def serve(call: UnaryCall, data: bytes) -> None:
+            name = request_type.DESCRIPTOR.name
+            if len(data) > REQUEST_BYTES_MAX:
+                call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {name} has more than {REQUEST_BYTES_MAX} bytes")
+                return
+            try:
+                request = request_type.FromString(data)
+            except DecodeError:
+                call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {len(data)} bytes do not parse as {name}")
+                return
+            if len(self._tasks) >= CALLS_MAX:
+                self.refused_for_room += 1
+                call.fail(streams.RESOURCE_EXHAUSTED, f"too many admin calls: {CALLS_MAX} are in flight")
+                return
+            task = asyncio.get_running_loop().create_task(work(call, request), name=f"replog-admin-{name}")
+            self._tasks.add(task)
+            task.add_done_callback(partial(self._worked, call))
+            call.on_cancelled = partial(_cancel, task)
+
+        return serve
+
+    def _worked(self, call: UnaryCall, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            logger.error("%s: internal error in an admin call", self._node_id, exc_info=error)
+            call.fail(streams.INTERNAL, "internal error; see the node's log")
+
+    async def close(self) -> None:
+        """Cancel the calls in flight."""
+        for task in [*self._tasks]:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+
+def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
