@@ -40,4 +40,4 @@ def peer_has_closed(transport: asyncio.Transport) -> bool:
     """Whether the other end has closed the connection, even if we have not read that far."""
     if (ours := transport.get_extra_info("socket")) is None:
         return False
-    return platform.peer_has_closed(ours.fileno())
+    return ours.fileno() >= 0 and platform.peer_has_closed(ours.fileno())  # a virtual socket has none

@@ -155,8 +155,8 @@ class VirtualLoop(Scheduler):
     async def getaddrinfo(  # type: ignore[override]
         self, host: str | None, port: int | str | None, **_: Any
     ) -> list[tuple[int, int, int, str, tuple[str, int]]]:
-        address = self.network.address(host or "localhost")
-        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, int(port or 0)))]
+        found = self.network.addresses(host or "localhost")
+        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (each, int(port or 0))) for each in found]
 
     # -- processes --------------------------------------------------------------------------------
 

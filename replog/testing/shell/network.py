@@ -71,6 +71,8 @@ class VirtualNetwork:
         """The buffer size of each direction of a new connection."""
         self.on_event: Callable[[str], None] | None = None
         """Receives one line for every connection that opens or closes."""
+        self.aliases: dict[str, list[str]] = {}
+        """DNS names for several hosts, each with the names of those hosts."""
         self._loop, self._random = loop, random
         self._kernel = Context()
         self._hosts: dict[str, Host] = {}
@@ -283,6 +285,10 @@ class VirtualNetwork:
     def address(self, name: str) -> str:
         """Resolve a name for the calling host."""
         return self._resolve(self._here(), name)[1]
+
+    def addresses(self, name: str) -> list[str]:
+        """Resolve a name, which may be one of `aliases`, for the calling host."""
+        return [self.address(host) for host in self.aliases.get(name) or [name]]
 
     def _resolve(self, here: Host, address: str) -> tuple[str, str]:
         """Name of the machine, and the address on it."""
