@@ -30,6 +30,7 @@ nav:
   - Operations:
       - Deployment: deployment.md
       - Operating a cluster: operations.md
+      - Joining by address: joining.md
       - Monitoring: monitoring.md
       - Corruption and repair: repair.md
       - Backup and restore: backup.md

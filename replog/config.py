@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import PurePath
@@ -29,6 +29,7 @@ _LENGTH_ENCODINGS = ("uint16", "uint32", "uint64", "uvarint")
 _CHECKSUM_TYPES = ("crc32", "crc64")
 _SYNC_MODES = ("adaptive", "inline", "thread")
 VOTERS_MAX: Final = 7
+SEEDS_MAX: Final = 64
 _LEASE_MS_MAX: Final = 10_000
 """Bounds leases, and so the wait after a restart that shortens the election timeout."""
 
@@ -123,6 +124,7 @@ class ClusterConfig:
     """The voters that bootstrap the cluster, as a mapping from node id to `host:port`.
 
     It must be the same on all of them, and empty on a node that joins later. At most 7 voters.
+    `join` and `expected_size` are an alternative that needs no list of node ids.
     """
     length_encoding: str = "uint32"
     """Encoding of an entry's length in the log: `uint16`, `uint32`, `uint64` or `uvarint`."""
@@ -250,6 +252,20 @@ class NodeConfig:
 
     If set, peers are not served at `bind_address`, and `advertise_address` refers to this listener.
     """
+    join: Sequence[str] = ()
+    """Seed addresses (`host:port`) at which a node with an empty directory finds its cluster.
+
+    The leader adds it as a learner. A name may resolve to several addresses, including this node's.
+    A member ignores the seeds. They cannot be combined with `initial_members`.
+    """
+    expected_size: int = 0
+    """Found a new cluster once this many empty nodes, at most 7, have met through `join`.
+
+    They must also be a majority of the seed addresses, and know of no existing cluster. With 0 this
+    node never initiates that.
+    """
+    accept_joins: bool = True
+    """Whether this node, as leader, adds nodes that ask to `join`. Set it on all nodes."""
     certificates: str | PurePath = ""
     """Directory with `tls.crt`, `tls.key` and `ca.crt`, as created by `replog cert node`.
 
@@ -398,6 +414,7 @@ class NodeConfig:
             check_address("peer_bind_address", self.peer_bind_address)
         for flag in ("preallocate", "auto_promote", "auto_readmit", "insecure_anywhere", "assume_version_2_log"):
             check_flag(flag, getattr(self, flag))
+        self._check_joining()
         self._check_certificates()
         self._check_backup()
         check_choice("sync_mode", self.sync_mode, _SYNC_MODES)
@@ -436,6 +453,34 @@ class NodeConfig:
             "snapshot_chunks_in_flight",
         ):
             check_whole(name, getattr(self, name), 1, 2**40)
+
+    def _check_joining(self) -> None:
+        if isinstance(self.join, str | bytes) or not isinstance(self.join, Sequence):
+            raise ConfigError("join", self.join, "a list of addresses, as ['host:port']")
+        for seed in self.join:
+            check_address("join", seed)
+            host, _, port = seed.rpartition(":")
+            if not int(port) or host in ("0.0.0.0", "[::]"):  # noqa: S104 - nothing is bound here
+                raise ConfigError("join", seed, "the host and port at which a node can be reached")
+        object.__setattr__(self, "join", tuple(dict.fromkeys(self.join)))
+        if len(self.join) > SEEDS_MAX:
+            raise ConfigError("join", len(self.join), f"at most {SEEDS_MAX} addresses")
+        check_whole("expected_size", self.expected_size, 0, VOTERS_MAX)
+        if self.expected_size and not self.join:
+            raise ConfigError("expected_size", self.expected_size, "0, unless `join` has the nodes' addresses")
+        check_flag("accept_joins", self.accept_joins)
+
+    def check_seeds(self, cluster: ClusterConfig) -> None:
+        """Raise `ConfigError` if both `join` and `initial_members` are set.
+
+        An initial member founds a cluster without asking the seeds whether one exists.
+        """
+        if self.join and cluster.initial_members:
+            raise ConfigError(
+                "initial_members",
+                dict(cluster.initial_members),
+                "no value, because `join` is set; a member does not need it, and `expected_size` founds a new cluster",
+            )
 
     def _check_backup(self) -> None:
         """The node checks the syntax of `backup_to`."""

@@ -57,6 +57,24 @@ def serve(
             show_default=False,
         ),
     ] = None,
+    join: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--join",
+            metavar="ADDRESSES",
+            help="Seed addresses (host:port, separated by commas) at which an empty node finds its cluster.",
+            show_default=False,
+        ),
+    ] = None,
+    expected_size: Annotated[
+        str | None,
+        typer.Option(
+            "--expected-size",
+            metavar="NODES",
+            help="Found a new cluster once this many empty nodes have met through --join.",
+            show_default=False,
+        ),
+    ] = None,
     insecure: Annotated[
         bool, typer.Option("--insecure", help="Disable TLS. Allowed only on a loopback address.")
     ] = False,
@@ -79,6 +97,8 @@ def serve(
     given = {
         "REPLOG_CERTIFICATES": certificates,
         "REPLOG_BACKUP_TO": backup_to,
+        "REPLOG_JOIN": ",".join(join) if join else None,
+        "REPLOG_EXPECTED_SIZE": expected_size,
         "REPLOG_INSECURE": "true" if insecure else None,
         "REPLOG_INSECURE_ANYWHERE": "true" if insecure_anywhere else None,
     }

@@ -122,14 +122,9 @@ async def why_distrusted(address: str, certificates: Certificates | None) -> str
 
 async def _connected(address: str) -> asyncio.Transport:
     """Try the addresses of a name one after another, each with a short timeout."""
-    host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
     failure = "the host name has no address"
-    try:
-        found = await _look_up(loop, host.strip("[]"), int(port))
-    except (OSError, UnicodeError) as error:
-        raise ConnectFailed(f"{address}: {getattr(error, 'strerror', None) or error}") from None
-    places = [*dict.fromkeys((str(place[0]), int(place[1])) for _, _, _, _, place in found)]
+    places = await _places(address)
     random.shuffle(places)  # so that one dead address is not always tried first
     seconds = ADDRESS_SECONDS_MAX if len(places) > 1 else CONNECT_SECONDS_MAX
     for name, number in places:
@@ -143,6 +138,20 @@ async def _connected(address: str) -> asyncio.Transport:
         else:
             return transport
     raise ConnectFailed(f"{address}: {failure}")
+
+
+async def resolve(address: str) -> list[str]:
+    """The numeric `host:port` addresses of `address`, sorted. Raises `ConnectFailed`."""
+    return sorted(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in await _places(address))
+
+
+async def _places(address: str) -> list[tuple[str, int]]:
+    host, _, port = address.rpartition(":")
+    try:
+        found = await _look_up(asyncio.get_running_loop(), host.strip("[]"), int(port))
+    except (OSError, UnicodeError) as error:
+        raise ConnectFailed(f"{address}: {getattr(error, 'strerror', None) or error}") from None
+    return [*dict.fromkeys((str(place[0]), int(place[1])) for _, _, _, _, place in found)]
 
 
 async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> list[Any]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from prometheus_client import CollectorRegistry
@@ -13,7 +13,7 @@ from replog.compat import format_1_peers, http_address
 from replog.config import ClusterConfig, NodeConfig, first_difference
 from replog.errors import ConfigError, NodeStopped
 from replog.net.certificates import Certificates
-from replog.net.grpc import GrpcMethods, UnaryCall
+from replog.net.grpc import Answer, GrpcMethods, UnaryCall
 from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
 from replog.net.slots import ConnectionSlots, slots_allowed
@@ -86,8 +86,10 @@ class Host:
         repair_log: RepairLog,
         registry: CollectorRegistry,
         clock: Callable[[], float],
-        services: MoreServices | None = None,
+        services: MoreServices | None,
+        for_nodes: Mapping[str, Answer],
     ) -> None:
+        """`for_nodes`: gRPC methods that are also served at `peer_bind_address`."""
         self._services = services
         cluster, config = node.cluster, node.config
         limits = WireLimits.of(cluster)
@@ -169,6 +171,7 @@ class Host:
         methods = GrpcMethods(
             {
                 **self._admin_service.methods,
+                **for_nodes,
                 CHECK: self._check_health,
                 **(services.unary if services is not None else {}),
             },
@@ -189,10 +192,13 @@ class Host:
         allowed = slots_allowed()
         of_peers = allowed // _PEERS_PART if config.peer_bind_address else 0
         if config.peer_bind_address:
+            of_nodes = GrpcMethods(
+                for_nodes, {}, pages.answer, message_bytes_max=limits.notice_bytes_max, refusal=roles.refusal
+            )
             self._peer_listener = Listener(
                 handle=pages.answer,
                 upgrades=for_peers,
-                http2=None,
+                http2=lambda slot: Http2(of_nodes.serve, slot, of_nodes.find_small),
                 certificates=certificates,
                 slots=ConnectionSlots(of_peers, config.caller_bytes_max),
                 audit=audit,

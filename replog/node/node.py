@@ -45,6 +45,8 @@ from replog.node.follow.feed import Feed
 from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.node.host import Host
+from replog.node.joining.joiner import Joiner
+from replog.node.joining.service import JoinService
 from replog.node.objects import NodeObjects
 from replog.node.reading import first_query, has_newest_state, lease_read, query, read_for
 from replog.node.services.interfaces import MoreServices, WaitsFor, WaitsForResults
@@ -124,6 +126,7 @@ class Node(ObjectAccess):
         check_type("config", config, NodeConfig)
         if not isinstance(state_machine, StateMachine):
             state_machine = ObjectMachine(state_machine)
+        config.check_seeds(cluster)
         if open_storage is None and not hard_state.exists(OS_FILE_SYSTEM, config.directory):
             _check_is_initial_member(cluster, config)  # before the directory is created
         config.check_plain_text()
@@ -143,6 +146,8 @@ class Node(ObjectAccess):
         self._exporter = Exporter(self._group)
         self._shipper = Shipper(self._group, self._exporter) if config.backup_to else None
         self._host: Host | None = None
+        self._joiner = Joiner(self._group)
+        self._join_service: JoinService | None = None
         self._stop: asyncio.Task[None] | None = None
         self._start_is_over: asyncio.Event | None = None
         """Set when the start has succeeded or failed; None before the start."""
@@ -196,13 +201,17 @@ class Node(ObjectAccess):
         if not replica.core.last_index:
             _check_is_initial_member(self.cluster, self.config)
         services = self._services(self) if self._services is not None else None
-        self._host = host = Host(self, replica, repair_log, self.registry, self._group.clock, services)
+        self._join_service = joins = JoinService(self._group, self._joiner)
+        self._host = host = Host(self, replica, repair_log, self.registry, self._group.clock, services, joins.methods)
+        joins.audit = host._audit
+        self._joiner.open(replica.storage, lambda: host.identity.address)
         owner = self._group.connect(replica, host, self._observers)
         if (waiters := self._query_waiters) is not None:
             waiters.joined, waiters.left = owner.commit_waiters.join, owner.commit_waiters.leave
             owner.after_restore = waiters.poll
         await host.start(owner)
         self._group.start()
+        self._joiner.start()
         if self._objects is not None:
             self._objects.start(self._group)
         if self._shipper is not None:
@@ -225,6 +234,7 @@ class Node(ObjectAccess):
         if self._start_is_over is not None:
             await self._start_is_over.wait()
         try:
+            await self._joiner.stop()
             if self._objects is not None:
                 await self._objects.stop()
             if self._shipper is not None:
@@ -233,6 +243,8 @@ class Node(ObjectAccess):
                 await operations.hand_over(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
                 steps.push_async_callback(self._group.close)
+                if self._join_service is not None:
+                    steps.push_async_callback(self._join_service.calls.close)
                 if self._host is not None:
                     steps.push_async_callback(self._host.stop)
                 steps.push_async_callback(self._group.end)
@@ -671,13 +683,16 @@ class Node(ObjectAccess):
         status = describe(
             owner, host.peer_errors(), host.silent_seconds(), host.certificate_seconds_left, host.revocation_error
         )
+        if self._joiner.waiting_for:
+            status = replace(status, bootstrap_pending=self._joiner.waiting_for)
         return status if self._shipper is None else replace(status, backup=self._shipper.status())
 
     def not_ready_reason(self) -> str:
         """Return why the node is not ready for requests, as `/readyz` does; empty if it is."""
         if self._group.owner is None or self._host is None or self._stop is not None:
             return "not running"
-        return not_ready_reason(self._group.owner, self._host.peer_errors())
+        reason = not_ready_reason(self._group.owner, self._host.peer_errors())
+        return "; ".join(filter(None, (reason, self._joiner.waiting_for))) if reason else ""
 
     @property
     def is_leader(self) -> bool:

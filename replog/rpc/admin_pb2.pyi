@@ -144,6 +144,54 @@ class BackupEndRequest(_message.Message):
     is_complete: bool
     def __init__(self, id: _Optional[int] = ..., is_complete: bool = ...) -> None: ...
 
+class NodeProfile(_message.Message):
+    __slots__ = ("cluster_id", "node_id", "incarnation", "address", "settings", "state_machine", "cluster_version_max", "knows_cluster", "term", "leader_address", "has_initial_members", "expected_size", "can_pledge", "proposal", "pledged_to")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    STATE_MACHINE_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
+    KNOWS_CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    HAS_INITIAL_MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_SIZE_FIELD_NUMBER: _ClassVar[int]
+    CAN_PLEDGE_FIELD_NUMBER: _ClassVar[int]
+    PROPOSAL_FIELD_NUMBER: _ClassVar[int]
+    PLEDGED_TO_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    node_id: str
+    incarnation: int
+    address: str
+    settings: str
+    state_machine: str
+    cluster_version_max: int
+    knows_cluster: bool
+    term: int
+    leader_address: str
+    has_initial_members: bool
+    expected_size: int
+    can_pledge: bool
+    proposal: int
+    pledged_to: str
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., settings: _Optional[str] = ..., state_machine: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., knows_cluster: bool = ..., term: _Optional[int] = ..., leader_address: _Optional[str] = ..., has_initial_members: bool = ..., expected_size: _Optional[int] = ..., can_pledge: bool = ..., proposal: _Optional[int] = ..., pledged_to: _Optional[str] = ...) -> None: ...
+
+class JoinRequest(_message.Message):
+    __slots__ = ("sender",)
+    SENDER_FIELD_NUMBER: _ClassVar[int]
+    sender: NodeProfile
+    def __init__(self, sender: _Optional[_Union[NodeProfile, _Mapping]] = ...) -> None: ...
+
+class JoinReply(_message.Message):
+    __slots__ = ("sender", "refusal")
+    SENDER_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    sender: NodeProfile
+    refusal: str
+    def __init__(self, sender: _Optional[_Union[NodeProfile, _Mapping]] = ..., refusal: _Optional[str] = ...) -> None: ...
+
 class AdminReply(_message.Message):
     __slots__ = ("failure", "message", "index")
     FAILURE_FIELD_NUMBER: _ClassVar[int]

@@ -26,6 +26,9 @@ SCRUB: Final = "Scrub"
 BACKUP_BEGIN: Final = "BackupBegin"
 BACKUP_READ: Final = "BackupRead"
 BACKUP_END: Final = "BackupEnd"
+DISCOVER: Final = "Discover"
+PLEDGE: Final = "Pledge"
+JOIN: Final = "Join"
 
 
 def admin_method(name: str) -> str:

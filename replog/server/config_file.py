@@ -164,8 +164,17 @@ def _keyword(source: str, value: object) -> str:
     return re.sub("[-_]", "", parsing.string(source, value).lower())
 
 
+def _seeds(source: str, value: object) -> tuple[str, ...]:
+    """Addresses. An item may be written as in `initial_members`, whose node id is then ignored."""
+    items = (
+        [] if isinstance(value, str) and re.fullmatch(r"\[\s*\]", parsing.trim(value)) else parsing.items(source, value)
+    )
+    return tuple(parsing.address(source, re.sub(r"^[\w.-]+=", "", item)) for item in items)
+
+
 _PARSERS: Final[Mapping[str, _Parser]] = {
     "app": _app,
+    "join": _seeds,
     "log_level": parsing.log_level,
     "length_encoding|checksum_type|sync_mode|log_format|storage": _keyword,
     "data_dir|certificates|tls_.*|.*_file": parsing.path,
@@ -207,6 +216,7 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
     environment = {name: text for name, text in environment.items() if _is_set(name, text)}
     cluster = _section("cluster", ClusterConfig, document, path, environment)
     node = _section("node", NodeConfig, document, path, environment)
+    node.check_seeds(cluster)
     listed = cluster.initial_members.get(node.node_id)
     is_bound = "bind_address" in document.get("node", {}) or PREFIX + "BIND_ADDRESS" in environment
     if listed is not None and not is_bound:
@@ -295,7 +305,7 @@ def _is_set(variable: str, text: str) -> bool:
 
 def _may_be_empty(name: str) -> bool:
     defaults = {field.name: field.default for section in _SECTIONS.values() for field in fields(section)}
-    return name == "initial_members" or defaults.get(name) == "" or old_settings.KINDS.get(name) is str
+    return name in ("initial_members", "join") or defaults.get(name) == "" or old_settings.KINDS.get(name) is str
 
 
 def _section(
@@ -329,7 +339,7 @@ def _section(
 
 
 def _field_kinds(section_type: type) -> dict[str, type]:
-    """Plain type by field name: str, int, float, bool or Mapping. Of several types the first."""
+    """Plain type by field name, such as str, bool or Mapping. Of several types the first."""
     hints = {
         name: get_args(hint)[0] if get_origin(hint) is UnionType else hint
         for name, hint in get_type_hints(section_type).items()
@@ -379,7 +389,7 @@ def _nearest(name: str, known: tuple[str, ...]) -> str:
 
 
 def render(configuration: Mapping[str, Mapping[str, object]]) -> str:
-    """A TOML file with these sections: strings, numbers, booleans, and tables of strings."""
+    """A TOML file with these sections: scalars, and lists and tables of strings."""
     lines: list[str] = []
     for section, values in configuration.items():
         lines.append(f"[{section}]")
@@ -400,6 +410,8 @@ def _render_value(value: object) -> str:
         return "true" if value else "false"
     if isinstance(value, int | float):
         return repr(value)
+    if isinstance(value, list | tuple):
+        return f"[{', '.join(map(_render_value, value))}]"
     assert isinstance(value, str)
     escaped = "".join(f"\\u{ord(c):04x}" if ord(c) < 32 or c in '"\\' or ord(c) == 127 else c for c in value)
     return f'"{escaped}"'

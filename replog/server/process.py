@@ -30,6 +30,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 
 from replog.backup.location import parse_location
 from replog.compat import settings as old_settings
+from replog.config import NodeConfig
 from replog.errors import CallerError, OperatorError
 from replog.filesystem import join
 from replog.kv.disk.store import DiskKeyValueStore
@@ -54,10 +55,16 @@ EXIT_FAILED = 1
 EXIT_REFUSED = 2
 _DESCRIPTORS_MAX: Final = 100_000
 _ALONE: Final = (
-    "not a member of a cluster yet: add it with `replog member add-learner`. To bootstrap a new cluster"
-    " instead, stop it and list all nodes in REPLOG_INITIAL_MEMBERS, even if there is only this one"
+    "not a member of a cluster yet: add it with `replog member add-learner`, or restart it with seed addresses"
+    " (--join). To bootstrap a new cluster instead, stop it and list all nodes in REPLOG_INITIAL_MEMBERS, even if"
+    " there is only this one"
 )
-"""Logged by a node that starts without a membership."""
+"""Logged by a node that starts without a membership or seeds."""
+_RANDOM_PORT: Final = (
+    "the data directory is empty and bind_address names no port, so this node listens on a random one, which changes"
+    " at each start. If it is a member whose directory was wiped, the cluster cannot find it: set bind_address"
+    " (REPLOG_BIND_ADDRESS) to the address that `replog member list` shows"
+)
 
 logger = named_logger("replog.server")
 
@@ -157,7 +164,7 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
         _write_ready_file(configuration, node)
         logger.info("%s: serving on %s", configuration.node.node_id, node.bound_address)
         if not node.status().membership.voters:
-            logger.info("%s: %s", configuration.node.node_id, _ALONE)
+            _explain_empty(configuration.node)
         notify("READY=1")
         quieten_garbage_collection()
         tasks = [loop.create_task(stop.wait()), loop.create_task(node.wait_stopped())]
@@ -176,6 +183,13 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
         return EXIT_FAILED
     logger.info("%s: stopped", configuration.node.node_id)
     return 0
+
+
+def _explain_empty(node: NodeConfig) -> None:
+    if not node.join:
+        logger.info("%s: %s", node.node_id, _ALONE)
+    if not node.advertise_address and not int((node.peer_bind_address or node.bind_address).rpartition(":")[2]):
+        logger.warning("%s: %s", node.node_id, _RANDOM_PORT)
 
 
 def quieten_garbage_collection() -> None:

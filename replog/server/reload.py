@@ -17,7 +17,7 @@ from replog.text.loggers import named_logger
 logger = named_logger("replog.server")
 
 RELOADABLE: Final[Mapping[str, tuple[str, ...]]] = {
-    "node": ("leader_priority", "snapshot_bytes_per_second", "trailing_entries", "trailing_bytes"),
+    "node": ("accept_joins", "leader_priority", "snapshot_bytes_per_second", "trailing_entries", "trailing_bytes"),
     "process": ("log_level", "log_format"),
     "etcd": ("quota_bytes", "operations_max", "progress_seconds", "lease_reads"),
 }
@@ -65,6 +65,8 @@ class Reloader:
         replica = self._node._group.started().replica
         replica.snapshots.reconfigure(running.node)
         replica._preferred_leader.reconfigure(running.node)
+        if self._node._join_service is not None:
+            self._node._join_service.accepts_joins = running.node.accept_joins
         if self._node._host is not None and isinstance(api := self._node._host.services, EtcdApi):
             api.options = running.etcd
         node_id = running.node.node_id

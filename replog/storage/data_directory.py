@@ -8,6 +8,7 @@
     extent                                  `replog.storage.extent`
     reserve                                 `replog.storage.space`
     suspects                                `replog.storage.suspects`
+    joining                                 `replog.storage.join_record`; only until it is a member
     addresses                               `replog.storage.moved_addresses`; only during a move
     wal/<20 digits>.wal                     `replog.wal`; sequence number = Raft index
     wal/salvage-*                           `replog.storage.corruption.salvage`; during a repair
@@ -60,6 +61,7 @@ from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered
 from replog.storage.interface import Recovered, Write
+from replog.storage.join_record import JoinRecordFile
 from replog.storage.lost_hard_state import replace_hard_state
 from replog.storage.opening import (
     SNAPSHOT_DIRECTORY,
@@ -161,6 +163,7 @@ class DiskStorage:
         self.space = DirectorySpace(fs, directory, node, self._snapshots, lambda: self._log)
         self.state_directory = StateDirectory(fs, directory)
         self.suspects = SuspectsFile(fs, directory)
+        self.join_record = JoinRecordFile(fs, directory)
         self._restored = (
             [restored(directory, stored.node_id, stored.copied_from, stored.incarnation)] if stored.copied_from else []
         )

@@ -63,6 +63,10 @@ NEEDS: Final[Mapping[str, Need]] = {
     admin_method(methods.BACKUP_BEGIN): Role.ADMIN,
     admin_method(methods.BACKUP_READ): Role.ADMIN,
     admin_method(methods.BACKUP_END): Role.ADMIN,
+    # `replog.node.joining.service` also checks that a node speaks for its own id.
+    admin_method(methods.DISCOVER): "to be a node",
+    admin_method(methods.PLEDGE): "to be a node",
+    admin_method(methods.JOIN): "to be a node",
 }
 """An unlisted call or request needs the admin role."""
 _READS: Final = ("query", "barrier", "follow")

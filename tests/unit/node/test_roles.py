@@ -51,6 +51,9 @@ replog-client                               trusted          reader writer admin
 /replog.admin.v1.Admin/BackupBegin          trusted                        admin member
 /replog.admin.v1.Admin/BackupRead           trusted                        admin member
 /replog.admin.v1.Admin/BackupEnd            trusted                        admin member
+/replog.admin.v1.Admin/Discover             trusted                              member node
+/replog.admin.v1.Admin/Pledge               trusted                              member node
+/replog.admin.v1.Admin/Join                 trusted                              member node
 /a.new.Service/Method                       trusted                        admin member
 """
 

@@ -168,3 +168,43 @@ def test_a_group_of_ones_own_a_pipe_and_a_device_will_do(tmp_path: Path, monkeyp
     with open(reading):
         assert load(f"/dev/fd/{reading}", {}) == load(path, {})
     load(os.devnull, {"REPLOG_CLUSTER_ID": "c", "REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "/data"})
+
+
+NODE = {"REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "/d"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a:1,[::1]:2",
+        " a:1; [::1]:2, a:1,\r",
+        '["a:1", "[::1]:2"]',
+        "https://a:1/ https://[::1]:2",
+        "n1=a:1,n2=[::1]:2",
+    ],
+)
+def test_seeds_are_read_as_people_write_them(text: str) -> None:
+    assert load(None, {**NODE, "REPLOG_JOIN": text}).node.join == ("a:1", "[::1]:2")
+
+
+@pytest.mark.parametrize("empty", ["", "[]", '""'])
+def test_seeds_in_a_file_are_cleared_by_an_empty_variable(tmp_path: Path, empty: str) -> None:
+    path = write(tmp_path, render({"node": {"join": ("a:1", "b:2"), "accept_joins": False}}))
+
+    assert (load(path, NODE).node.join, load(path, NODE).node.accept_joins) == (("a:1", "b:2"), False)
+    assert load(path, {**NODE, "REPLOG_JOIN": empty}).node.join == ()
+
+
+@pytest.mark.parametrize(
+    ("variables", "says"),
+    [
+        ({"REPLOG_JOIN": "a:1,b"}, "REPLOG_JOIN: found 'b', allowed: host:port; the port is missing"),
+        ({"REPLOG_JOIN": "a:0"}, "REPLOG_JOIN: found 'a:0', allowed: the host and port at which"),
+        ({"REPLOG_JOIN": "0.0.0.0:1"}, "allowed: the host and port at which"),
+        ({"REPLOG_EXPECTED_SIZE": "3"}, "REPLOG_EXPECTED_SIZE: found 3, allowed: 0, unless `join`"),
+        ({"REPLOG_JOIN": "a:1", "REPLOG_EXPECTED_SIZE": "8"}, "a whole number from 0 to 7"),
+        ({"REPLOG_JOIN": "a:1", "REPLOG_INITIAL_MEMBERS": "n1=a:1"}, "no value, because `join` is set"),
+    ],
+)
+def test_settings_for_joining_that_cannot_work_are_refused(variables: dict[str, str], says: str) -> None:
+    assert says in refusal(None, NODE | variables)

@@ -1,0 +1,122 @@
+"""Answers the calls of nodes that are looking for their cluster.
+
+A node certificate authorizes these calls for the id that it names, and for no other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+
+from replog.errors import MalformedMessage, MembershipRefused, ReplogError
+from replog.net import streams
+from replog.net.grpc import Answer, UnaryCall
+from replog.node.group import Group
+from replog.node.joining import admitting, seeds
+from replog.node.joining.joiner import Joiner
+from replog.node.joining.profile import Profile
+from replog.node.services.unary_calls import UnaryCalls
+from replog.raft.rules.membership import AddLearner
+from replog.rpc import admin_pb2 as pb
+from replog.rpc import methods
+from replog.security.audit import AuditLog
+from replog.text.loggers import named_logger
+from replog.types import EntryId
+
+logger = named_logger("replog")
+
+_Handler = Callable[[Profile, Callable[[str], None]], Awaitable[None]]
+"""Takes the caller, and a function that audits a change. Raises a `ReplogError` to refuse."""
+
+
+class JoinService:
+    """`methods` are the gRPC handlers for the listeners."""
+
+    def __init__(self, group: Group, joiner: Joiner) -> None:
+        self._group = group
+        self._joiner = joiner
+        self.accepts_joins = group.config.accept_joins
+        self.audit = AuditLog(group.config.node_id)
+        self.calls = UnaryCalls(group.config.node_id)
+
+    @property
+    def methods(self) -> Mapping[str, Answer]:
+        handlers = {methods.DISCOVER: self._discover, methods.PLEDGE: self._pledge, methods.JOIN: self._join}
+        return {
+            methods.admin_method(name): self.calls.method(pb.JoinRequest, partial(self._answer, handler))
+            for name, handler in handlers.items()
+        }
+
+    async def _answer(self, handler: _Handler, call: UnaryCall, request: pb.JoinRequest) -> None:
+        stream = call.stream
+        origin = stream.peer, stream.caller, stream.head.path
+        try:
+            sender = Profile.decode(request.sender)
+        except MalformedMessage as error:
+            call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}")
+            return
+        identity = stream.caller.identity
+        if identity is not None and identity.name != sender.node_id:
+            refusal = f"the certificate is that of {identity.name}, not of {sender.node_id}"
+            self.audit.refused(*origin, refusal)
+            call.fail(streams.PERMISSION_DENIED, refusal)
+            return
+        refusal = "" if sender.cluster_id == self._group.cluster.cluster_id else "the cluster_id differs"
+        try:
+            if not refusal:
+                await handler(sender, partial(self.audit.called, *origin))
+        except ReplogError as error:
+            refusal = str(error)
+        if refusal:
+            self.audit.refused(*origin, f"{sender.node_id}: {refusal}")
+        call.reply(pb.JoinReply(sender=self._joiner.profile().encode(), refusal=refusal).SerializeToString())
+
+    async def _discover(self, sender: Profile, _audit: Callable[[str], None]) -> None:
+        self._joiner.called_by(sender)
+
+    async def _pledge(self, proposer: Profile, audit: Callable[[str], None]) -> None:
+        if not proposer.proposal:
+            raise MalformedMessage("proposal: found 0, allowed: the id of an open proposal")
+        if self._joiner.profile().can_pledge:
+            await self._check_reachable(proposer)
+        if refusal := self._joiner.pledge(proposer):
+            raise MembershipRefused(refusal)
+        audit(f"pledged to found a cluster with {proposer.node_id}")
+
+    async def _join(self, joiner: Profile, audit: Callable[[str], None]) -> None:
+        group = self._group
+        core = group.running().replica.core
+        if admitting.is_member(joiner, core.membership_at(core.committed_index)):
+            return
+        self._check(joiner)
+        await self._check_reachable(joiner)
+
+        def add() -> EntryId:
+            self._check(joiner)  # again, inside the turn: another node may have taken the id meanwhile
+            learner = AddLearner(node=joiner.node_id, address=joiner.address, incarnation=joiner.incarnation)
+            entry = core.change_membership([learner])
+            audit(f"adding {joiner.node_id} at {joiner.address} as a learner")
+            logger.info("%s: %s at %s is joining as a learner", group.config.node_id, joiner.node_id, joiner.address)
+            return entry
+
+        # If another change is pending, the joiner asks again.
+        await group.request(EntryId, seeds.REQUEST_SECONDS, lambda inputs, waiter: inputs.changes.append((add, waiter)))
+
+    def _check(self, joiner: Profile) -> None:
+        replica = self._group.running().replica
+        if not replica.core.is_leader:
+            raise replica.not_leader()
+        refusal = admitting.refusal(
+            joiner,
+            self._joiner.profile(),
+            replica.core.membership,
+            required_version=replica.announcer.required_version(),
+            is_open=self.accepts_joins,
+        )
+        if refusal:
+            raise MembershipRefused(refusal)
+
+    async def _check_reachable(self, sender: Profile) -> None:
+        """An address that no member can reach must not enter the log."""
+        if error := await self._joiner.seeds.why_unreachable(self._joiner.profile(), sender):
+            raise MembershipRefused(error)
