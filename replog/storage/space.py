@@ -7,6 +7,7 @@ mean nothing, and it may be deleted at any time.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -14,6 +15,7 @@ from typing import Final, NamedTuple
 
 from replog import wal
 from replog.config import KIB, MIB, NodeConfig
+from replog.errors import DiskFull
 from replog.filesystem import FileSystem, disk_space, join
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
@@ -79,6 +81,27 @@ def make_room_to_start(fs: FileSystem, directory: str) -> None:
         path = join(directory, FILE_NAME)
         if held_bytes := _size(fs, path):
             _resize(fs, path, max(0, held_bytes - _METADATA_BYTES))
+
+
+def spending_reserve(fs: FileSystem, directory: str, step: Callable[[], None]) -> None:
+    """Run `step`, and repeat it with half of the reserve for as long as it finds the disk full.
+
+    Raises what `step` raises.
+    """
+    path = join(directory, FILE_NAME)
+    while True:
+        try:
+            step()
+        except (OSError, DiskFull) as error:
+            is_full = isinstance(error, DiskFull) or error.errno in (errno.ENOSPC, errno.EDQUOT)
+            if not is_full or not (held_bytes := _size(fs, path)):
+                raise
+            _resize(fs, path, held_bytes // 2 if held_bytes > _METADATA_BYTES else 0)
+            if _size(fs, path) == held_bytes:
+                raise
+        else:
+            make_room_to_start(fs, directory)
+            return
 
 
 def _size(fs: FileSystem, path: str) -> int:

@@ -24,11 +24,11 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from replog.errors import MalformedMessage
-from replog.filesystem import FileSystem, join, write_all
+from replog.filesystem import FileSystem, disk_space, join, write_all
 from replog.storage.corruption.blocks import Block, SegmentContents, frames_in, read_range, read_written, scan_file
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.entry_frames import EntryFrameCodec
@@ -181,7 +181,10 @@ def move(fs: FileSystem, directory: str, number: int, plan: Plan, options: WalOp
         assert options.length_encoding is not None
         assert options.checksum_type is not None
         header = Header(options.length_encoding, options.checksum_type, plan.restart)
-        make_segment(fs, directory, header, options.preallocation).close()
+        try:
+            make_segment(fs, directory, header, options.preallocation).close()
+        except OSError:  # the disk may be too full for the preallocation
+            make_segment(fs, directory, header, 0).close()
     fs.rename(_marker(directory, number, plan, "moving"), _marker(directory, number, plan, "open"))
     fs.sync_dir(directory)
 
@@ -201,11 +204,26 @@ def _copy(fs: FileSystem, directory: str, source: str, target: str) -> None:
     data, temporary = read_written(fs, source), target + ".tmp"
     if fs.exists(temporary):
         fs.remove(temporary)
-    with closing(fs.create(temporary)) as file:
-        write_all(file, data, 0)
-        file.sync()
+    if (space := disk_space(fs, directory)) is not None and space[0] < len(data):
+        _trim(fs, source, len(data))
+    try:
+        with closing(fs.create(temporary)) as file:
+            write_all(file, data, 0)
+            file.sync()
+    except OSError:
+        with suppress(OSError):
+            fs.remove(temporary)
+        raise
     fs.rename(temporary, target)
     fs.sync_dir(directory)
+
+
+def _trim(fs: FileSystem, path: str, size_bytes: int) -> None:
+    """Free the preallocated zeros after `size_bytes`."""
+    with closing(fs.open(path, writable=True)) as file:
+        if file.size() > size_bytes:
+            file.truncate(size_bytes)
+            file.sync()
 
 
 def _marker(directory: str, number: int, plan: Plan, state: str) -> str:

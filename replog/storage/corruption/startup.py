@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeVar
+from typing import Concatenate, ParamSpec, TypeVar
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
@@ -20,11 +20,13 @@ from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
 from replog.storage.repairs import Repair, RepairKind, extended, name_entries
 from replog.storage.snapshots.files import is_medium_error
+from replog.storage.space import spending_reserve
 from replog.types import INDEX_MAX, Index, SnapshotMeta
 from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import finish_reset
 from replog.wal.segment import parse_reset_name
 
+_P = ParamSpec("_P")
 _T = TypeVar("_T")
 OpenLog = Callable[[StoredHardState, Index | None], _T]
 """Opens the log. Given an index, it raises `WalDamaged` or `CommittedEntriesLost` instead of
@@ -111,9 +113,14 @@ class StartupRepair:
         extent.remove(self._fs, self._directory)
         if stored.durable_index > plan.last_kept:
             stored = replace(stored, durable_index=plan.last_kept)
-            hard_state.store(self._fs, self._directory, stored)
-        salvage.move(self._fs, self._log_directory, number, plan, self._options)
+            self._with_room(hard_state.store, self._directory, stored)
+        self._with_room(salvage.move, self._log_directory, number, plan, self._options)
         return stored
+
+    def _with_room(
+        self, step: Callable[Concatenate[FileSystem, _P], None], *args: _P.args, **kwargs: _P.kwargs
+    ) -> None:
+        spending_reserve(self._fs, self._directory, lambda: step(self._fs, *args, **kwargs))
 
 
 def witnesses(

@@ -227,6 +227,43 @@ def test_a_single_node_repairs_what_its_snapshot_covers_and_refuses_the_rest_unc
     run(main())
 
 
+@pytest.mark.parametrize("how", ["flipped bit", "segment header"])
+def test_a_node_that_is_corrupt_and_full_spends_its_reserve_on_the_repair(how):
+    async def main():
+        options = {"segment_bytes_max": 1 << 20, "preallocate": how == "segment header", "disk_reserve_bytes": 1 << 18}
+        async with VirtualCluster(Commands, node_options=OPTIONS | options) as cluster:
+            scene, disk = Scene(cluster), cluster.disks["n1"]
+            disk.room_bytes = 64 << 20
+            await scene.write(1)
+            await scene.write(400)
+            await until(lambda: scene.paths("n1", "reserve") and len(scene.read("n1", "data/reserve")) == 1 << 18)
+            await cluster.stop("n1")
+            CORRUPTIONS[how](scene, "n1", *scene.find("n1", 300))
+            disk.room_bytes = 0
+
+            await cluster.start("n1")
+
+            await until(lambda: scene.said("n1", "log_repaired"))
+            disk.room_bytes = None
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+def test_preallocated_space_is_spent_on_the_repair_too():
+    async def main():
+        async with scene_with(400, segment_bytes_max=1 << 18, preallocate=True, disk_reserve_bytes=0) as scene:
+            await scene.cluster.stop("n1")
+            scene.flip("n1", 300)
+            scene.cluster.disks["n1"].room_bytes = 16_384
+
+            await scene.cluster.start("n1")
+
+            await until(lambda: scene.said("n1", "log_repaired"))
+
+    run(main())
+
+
 def test_before_cluster_version_4_a_corrupt_log_is_refused():
     async def main():
         async with VirtualCluster(Commands, node_options=OPTIONS | {"cluster_version_max": 3}) as cluster:
