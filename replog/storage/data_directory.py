@@ -130,7 +130,7 @@ class DiskStorage:
         self.repairer = Repairer(
             fs, directory, lambda: self._log, self._snapshots, self._kept, codec, salvages, opened.evidence
         )
-        mark = applied_mark.load(fs, directory, stored)
+        mark, salvages = applied_mark.load(fs, directory, stored), self.repairer.salvages
         if salvages and mark is not None and not mark.is_final:
             mark = None  # the log may have been split right after it, and more been served
         self.recovered = Recovered(

@@ -223,7 +223,7 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
         storage.persist(Write(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after)))
         storage.persist(Write(is_move_complete=True))
         for given_up in storage.repairer.salvages:
-            given_up.abandon()
+            given_up.keep()
     except OSError as error:
         raise storage_error(error, f"{plan.directory}: setting aside the rest of the corrupt log") from error
     finally:

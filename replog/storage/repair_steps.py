@@ -21,10 +21,23 @@ class DropThrough(Struct, frozen=True):
     upto: Index
 
 
-class RemoveSalvage(Struct, frozen=True):
-    """Delete a salvage that the log has superseded."""
+class CloseSalvage(Struct, frozen=True):
+    """Record that the log has replaced a salvage. Its files stay."""
 
     number: int
+
+
+class RemoveSalvage(Struct, frozen=True):
+    """Delete a closed salvage whose entries the log provably has."""
+
+    number: int
+
+
+class KeepSalvage(Struct, frozen=True):
+    """Leave the files of a closed salvage to the operator; see `Salvage.keep`."""
+
+    number: int
+    tail_from: Index
 
 
 class SetAside(Struct, frozen=True):
@@ -43,4 +56,6 @@ class RewriteHardState(Struct, frozen=True):
     """Write the hard state again, from memory."""
 
 
-RepairStep = Patch | DropThrough | RemoveSalvage | SetAside | PublishReceived | RewriteHardState
+RepairStep = (
+    Patch | DropThrough | CloseSalvage | RemoveSalvage | KeepSalvage | SetAside | PublishReceived | RewriteHardState
+)

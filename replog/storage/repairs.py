@@ -32,6 +32,7 @@ class RepairKind(Enum):
     LOG_FILE_REMOVED = "log_file_removed"
     LOG_CORRUPT = "log_corrupt"
     LOG_REPAIRED = "log_repaired"
+    LOG_SET_ASIDE = "log_set_aside"
     SNAPSHOT_REPLACED = "snapshot_replaced"
     SNAPSHOT_DAMAGED = "snapshot_damaged"
     SNAPSHOT_UNREADABLE = "snapshot_unreadable"

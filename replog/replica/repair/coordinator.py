@@ -14,6 +14,7 @@ from replog.replica.guards.quarantine import Quarantine
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
 from replog.replica.messages import RepairReply, RepairRequest
+from replog.replica.repair.disposal import Disposal
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.holes import Holes
 from replog.replica.repair.inquiry import Inquiry
@@ -59,6 +60,7 @@ class CorruptionRepair:
         self._hard_state_problem = hard_state_problem
         self.repairer: Repairer | None = getattr(storage, "repairer", None)
         self._salvages = self.repairer.salvages if self.repairer is not None else []
+        self._replaced = self.repairer.replaced if self.repairer is not None else []
         self.is_rebuilding = bool(self._salvages)
         """The log was split at the start, and still lacks entries that it had."""
         self.is_due = self.is_rebuilding
@@ -95,7 +97,10 @@ class CorruptionRepair:
         report: Callable[[RepairKind, str], None] = journal.report
         fetch = SnapshotFetch(node_id, core, self.repairer, snapshots, restorer)
         holes = Holes(core, storage, self.repairer, applier, snapshots, self._donor, new_inquiry, fetch, report)
-        self._parts = (fetch, holes, Rebuild(node_id, core, self._salvages, self._donor, new_inquiry(), fetch, report))
+        rebuild = Rebuild(node_id, core, self._salvages, self._replaced, self._donor, new_inquiry(), fetch, report)
+        self._parts = (fetch, holes, rebuild)
+        retry_ticks = 2 * cluster.heartbeat_ticks
+        self._disposal = Disposal(node_id, core, self._replaced, self._donor, retry_ticks, may_ask, report)
         self._applier = applier
         entries.is_corrupt = self._is_corrupt
         if self.repairer.skipped_snapshot_index > snapshots.index:
@@ -145,7 +150,7 @@ class CorruptionRepair:
             core.learn_term(message.term)  # snapshots are sent only within a term
         if isinstance(message, RepairRequest):
             self._requests[message.source] = message
-        elif self.is_active and message.context == core.process_run:
+        elif (self.is_active or self._replaced) and message.context == core.process_run:
             self._replies.append(message)
         self.is_due = True
 
@@ -165,7 +170,7 @@ class CorruptionRepair:
         if self._core.is_leader:
             self._led_term = self._core.term
         is_stuck = bool(self.problem or self._hard_state_problem())
-        self.is_due = self.is_due or bool(self.snapshot_wanted) or self.is_active or is_stuck
+        self.is_due = self.is_due or bool(self.snapshot_wanted or self._replaced) or self.is_active or is_stuck
 
     # -- a turn --
 
@@ -192,6 +197,10 @@ class CorruptionRepair:
             yield from rebuild.step(replies, now_ticks)
             self.is_rebuilding = bool(self._salvages)
             self.is_due |= rebuild.has_progressed
+        if self._replaced and not self.is_rebuilding:
+            yield from self._disposal.step(replies, now_ticks)
+            if not (self._replaced or self._salvages or self._disposal.has_kept):
+                rebuild.report_repaired()
         problem = self._hard_state_problem() or holes.problem or rebuild.problem(now_ticks)
         if problem and problem != self.problem:
             logger.error("%s: %s", self._node_id, problem)

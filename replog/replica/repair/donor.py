@@ -44,11 +44,12 @@ class Donor:
         return None, proof
 
     def _sources(self, first: Index) -> Iterator[tuple[Lineage, _Read]]:
-        yield Lineage(self._core.run_ends(first - 1)), self._read_log
+        yield Lineage(self._core.run_ends(first - 1)), self.read_log
         for salvage in reversed(self._salvages):
             yield salvage.lineage, salvage.read
 
-    def _read_log(self, first: Index, last: Index) -> EntryFrames | None:
+    def read_log(self, first: Index, last: Index) -> EntryFrames | None:
+        """Some entries from `first` to `last`; None if `first` is compacted or corrupt."""
         if first >= self._core.first_index:
             cached = self._entries.in_memory(first)
             if cached is not None:

@@ -32,7 +32,7 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.interface import Write
-from replog.storage.repair_steps import RemoveSalvage
+from replog.storage.repair_steps import CloseSalvage
 from replog.storage.repairs import RepairKind, name_entries
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
 
@@ -47,6 +47,7 @@ class Rebuild:
         node_id: NodeId,
         core: RaftCore,
         salvages: Sequence[Salvage],
+        replaced: Sequence[Salvage],
         donor: Donor,
         inquiry: Inquiry,
         fetch: SnapshotFetch,
@@ -69,7 +70,7 @@ class Rebuild:
         self._sources: Counter[NodeId] = Counter()
         """The number of restored entries, by where they came from."""
         self._is_tail_given_up = False
-        self._is_corrupt = any(each.plan.certain.index > each.plan.last_kept for each in salvages)
+        self._is_corrupt = any(each.plan.certain.index > each.plan.last_kept for each in (*salvages, *replaced))
         if salvages:
             self._limit_votes()
 
@@ -78,7 +79,7 @@ class Rebuild:
         core, inquiry = self._core, self.inquiry
         self.has_progressed = False
         self._note_ends(replies)
-        yield from self._remove_superseded()
+        yield from self._close_superseded()
         if self._salvages:
             # Only the newest: a leader may still count on what that one had acknowledged.
             salvage, first = self._salvages[-1], core.last_index + 1
@@ -141,11 +142,14 @@ class Rebuild:
         """What a term's leader has committed with this node's help is in that leader's log."""
         return min(end, self._leader_ends.get(end.term, EntryId(TERM_MAX, INDEX_MAX)))
 
-    def _remove_superseded(self) -> Iterator[Effect]:
+    def _close_superseded(self) -> Iterator[Effect]:
         for salvage in tuple(self._salvages):
             if self._core.last_entry >= self._bounded(salvage.plan.possible):
-                yield Persist(Write(repair=RemoveSalvage(salvage.number)))
-        if not self._salvages and (self._is_corrupt or self._sources):
+                yield Persist(Write(repair=CloseSalvage(salvage.number)))
+
+    def report_repaired(self) -> None:
+        """Call it when the log has been shown to have the entries of every salvage."""
+        if self._is_corrupt or self._sources:
             sources = [
                 f"{count} {'entry' if count == 1 else 'entries'} from {'this disk' if node == self._node_id else node}"
                 for node, count in sorted(self._sources.items())

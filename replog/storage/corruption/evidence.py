@@ -4,8 +4,9 @@
 
     corrupt/<index>-<segment>-<offset>.bin     bytes of the log, from the first bad entry on
     snapshots/<index>-<term>.snap.damaged      a whole snapshot
+    wal/broken-tail-*                          entries that a leader has overwritten
 
-They are only evidence, so they are not synced, and a failure to write them is ignored.
+The first are only evidence, so they are not synced, and a failure to write them is ignored.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from contextlib import closing, suppress
 from typing import Final
 
 from replog.filesystem import FileSystem, join, write_all
-from replog.storage.snapshots.format import DAMAGED_SUFFIX
+from replog.storage.corruption import salvage
+from replog.storage.snapshots.format import DAMAGED_SUFFIX, parse_snapshot_name
 from replog.types import Index
 
 DIRECTORY: Final = "corrupt"
@@ -41,11 +43,21 @@ class Evidence:
                 with closing(self._fs.create(path)) as file:
                     write_all(file, data, 0)
 
-    def prune(self) -> None:
-        """Enforce the limit. Call it after a repair: until then a snapshot may be the only copy."""
+    def prune(self, log_directory: str, snapshot_index: Index) -> None:
+        """Enforce the limit. `snapshot_index` is that of the newest valid snapshot.
+
+        A corrupt snapshot may be the last copy of a state, so it stays if it is newer than that, or
+        if the entries of a kept salvage may build on it.
+        """
         with suppress(OSError):
-            files = self._files(self._snapshot_directory, DAMAGED_SUFFIX) + self._files(self._directory, ".bin")
-            self._remove_beyond(files, self._bytes_max)
+            covered = 0 if salvage.has_kept(self._fs, log_directory) else snapshot_index
+            files = [
+                (name, path)
+                for name, path in self._files(self._snapshot_directory, DAMAGED_SUFFIX)
+                if (key := parse_snapshot_name(name.removesuffix(DAMAGED_SUFFIX))) is not None and key[0] <= covered
+            ]
+            self._remove_beyond(files + self._files(self._directory, ".bin"), self._bytes_max)
+            salvage.prune_tails(self._fs, log_directory, self._bytes_max)
 
     def _files(self, directory: str, suffix: str) -> list[tuple[str, str]]:
         names = self._fs.list(directory) if self._fs.exists(directory) else []

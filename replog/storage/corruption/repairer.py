@@ -21,7 +21,9 @@ from replog.storage.corruption.scrub import Step
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import HardStateFile
 from replog.storage.repair_steps import (
+    CloseSalvage,
     DropThrough,
+    KeepSalvage,
     Patch,
     PublishReceived,
     RemoveSalvage,
@@ -64,8 +66,10 @@ class Repairer:
         salvages: list[Salvage],
         evidence: Evidence,
     ) -> None:
-        self.salvages = salvages
-        """Oldest first."""
+        self.salvages = [each for each in salvages if not each.is_closed]
+        """Those that the log has yet to replace, oldest first."""
+        self.replaced = [each for each in salvages if each.is_closed]
+        """Those that have yet to be compared with the log."""
         self._fs = fs
         self._directory = directory
         self._open_log = log
@@ -154,11 +158,19 @@ class Repairer:
                     self._patch(index, frames)
                 case DropThrough(index, upto):
                     self._drop_through(index, upto)
-                case RemoveSalvage(number):
+                case CloseSalvage(number):
                     salvage = next(each for each in self.salvages if each.number == number)
                     self._record_durable()
-                    salvage.remove()
+                    salvage.close()
                     self.salvages.remove(salvage)
+                    self.replaced.append(salvage)
+                case RemoveSalvage(number) | KeepSalvage(number):
+                    salvage = next(each for each in self.replaced if each.number == number)
+                    if isinstance(step, KeepSalvage):
+                        salvage.keep(step.tail_from)
+                    else:
+                        salvage.remove()
+                    self.replaced.remove(salvage)
                 case SetAside(meta):
                     self._snapshots.set_aside(meta)
                     return
@@ -173,8 +185,9 @@ class Repairer:
 
     def prune_evidence(self) -> None:
         """Enforce `corrupt_bytes_max`, unless a repair is still open."""
-        if not self.salvages:
-            self._evidence.prune()
+        if not self.salvages and not self.replaced:
+            newest = self._snapshots.newest()
+            self._evidence.prune(self._open_log().directory, newest.index if newest is not None else 0)
 
     def _record_durable(self) -> None:
         self._kept.record_durable(self._log.next_sequence - 1)

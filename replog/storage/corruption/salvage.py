@@ -8,13 +8,17 @@ aside, and nothing is deleted::
     salvage              [ ?? | 42 ... 90 | ?? | 95 ... 120 ]
 
 The node appends the missing entries as peers supply them, and the others from here. Peers can read
-the salvage too. It is removed once the log has all that the node may have acknowledged.
+the salvage too. It is closed once the log is as far as the node may have acknowledged, and deleted
+only if the log provably has its entries (`replog.replica.repair.disposal`).
 
 ::
 
     wal/salvage-<number>-<20 digits>       a former segment
     wal/salvage-<number>-<plan>.moving     the segments are being moved; the next start resumes that
     wal/salvage-<number>-<plan>.open       they have been moved
+    wal/salvage-<number>-<plan>.closed     the log has replaced them, and has yet to be compared
+    wal/broken-salvage-<number>-*          segments that only an operator deletes
+    wal/broken-tail-<number>-*             segments whose last entries a leader has overwritten
 
 The `Plan` is in the name of an empty file, where the next flipped bit cannot reach it. Corruption
 during a repair makes another salvage, with a higher number.
@@ -33,13 +37,14 @@ from replog.storage.corruption.blocks import Block, SegmentContents, frames_in, 
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryFrames, EntryId, Index
-from replog.wal.format.header import Header
+from replog.wal.format.header import HEADER_BYTES, Header
 from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import cut_and_zero
-from replog.wal.segment import make_segment, parse_segment_name, segment_name
+from replog.wal.segment import last_nonzero_end, make_segment, parse_segment_name, segment_name
 
-_MARKER: Final = re.compile(r"salvage-([0-9]+)((?:-[0-9]+){12})\.(moving|open)")
+_MARKER: Final = re.compile(r"salvage-([0-9]+)((?:-[0-9]+){12})\.(moving|open|closed)")
 _FILE: Final = re.compile(r"salvage-([0-9]+)-([0-9]{20})(\.tmp)?")
+_KEPT: Final = re.compile(r"broken-(salvage|tail)-([0-9]+)-[0-9]{20}.*")
 
 
 class Plan(NamedTuple):
@@ -81,24 +86,23 @@ class Plan(NamedTuple):
 class Salvage:
     """The intact entries of one salvage."""
 
-    def __init__(self, fs: FileSystem, directory: str, number: int, plan: Plan, codec: EntryFrameCodec) -> None:
+    def __init__(
+        self, fs: FileSystem, directory: str, number: int, plan: Plan, codec: EntryFrameCodec, *, is_closed: bool
+    ) -> None:
         """Scan its files. Raises `OSError`."""
         self.number = number
         self.plan = plan
+        self.is_closed = is_closed
         self.lineage = Lineage([plan.base, plan.applied])
         self._fs = fs
         self._directory = directory
         self._codec = codec
         self._blocks: list[tuple[Block, SegmentContents]] = []
-        if not plan.is_sealed:
+        if is_closed or not plan.is_sealed:
             self._scan()
 
     def _scan(self) -> None:
-        files = [
-            scan_file(self._fs, join(self._directory, name), int(match[2]), self._codec)
-            for name in self._fs.list(self._directory)
-            if (match := _FILE.fullmatch(name)) and int(match[1]) == self.number and not match[3]
-        ]
+        files = [scan_file(self._fs, path, first, self._codec) for first, path in self._files().items()]
         self._blocks = []
         for file in files:
             for block in file.blocks:
@@ -131,25 +135,75 @@ class Salvage:
         self._scan()  # the file has changed since the last scan
         return None
 
-    def abandon(self) -> None:
-        """Give up its entries, but keep its files as `broken-salvage-*`. Raises `OSError`."""
-        for name in self._fs.list(self._directory):
-            if (match := _FILE.fullmatch(name)) and int(match[1]) == self.number:
-                self._fs.rename(join(self._directory, name), join(self._directory, f"broken-{name}"))
+    @property
+    def last_entry(self) -> EntryId:
+        """The last intact entry; (0, 0) if there is none."""
+        return self._blocks[-1][0].ends[-1] if self._blocks else EntryId(0, 0)
+
+    def read_last(self, upto: Index) -> EntryFrames | None:
+        """The last intact entry up to an index, if there is one. Raises `OSError`."""
+        while at := bisect_right(self._blocks, upto, key=lambda pair: pair[0].first):
+            index = min(upto, self._blocks[at - 1][0].last)
+            if (frames := self.read(index, index)) is not None:
+                return frames
+            upto = index - 1
+        return None
+
+    # -- its end; each method raises `OSError` --
+
+    def close(self) -> None:
+        """Record that the log has replaced it, so that it no longer limits the node's votes."""
+        if not self.is_closed:
+            self._fs.rename(self._marker, _marker(self._directory, self.number, self.plan, "closed"))
+            self.is_closed = True
+        self._fs.sync_dir(self._directory)
+        if self.plan.is_sealed:
+            self._scan()
+
+    def kept_as(self, *, is_tail: bool) -> str:
+        """The pattern of the paths that `keep` gives to its files."""
+        return join(self._directory, f"broken-{'tail' if is_tail else 'salvage'}-{self.number}-*")
+
+    def keep(self, tail_from: Index = 0) -> None:
+        """Give up its entries, but keep its files for good, as `broken-salvage-*`.
+
+        With `tail_from`, keep only those from that entry on, as `broken-tail-*`, which are pruned.
+        """
+        files, pattern = self._files(), self.kept_as(is_tail=bool(tail_from))
+        start = max((first for first in files if first <= tail_from), default=0)
+        for first, path in files.items():
+            if first >= start:
+                with suppress(OSError), closing(self._fs.open(path)) as file:  # it may be unreadable
+                    _trim(self._fs, path, last_nonzero_end(file, 0, file.size()) + HEADER_BYTES)
+                self._fs.rename(path, f"{pattern.removesuffix('*')}{first:020d}")
         self._fs.sync_dir(self._directory)
         self.remove()
 
     def remove(self) -> None:
-        """Delete it. Raises `OSError`."""
-        self._fs.remove(_marker(self._directory, self.number, self.plan, "open"))
+        """Delete it. The marker goes last, since files without one are kept."""
+        for path in self._files().values():
+            self._fs.remove(path)
         self._fs.sync_dir(self._directory)
-        _remove_unmarked(self._fs, self._directory)
+        self._fs.remove(self._marker)
+        self._fs.sync_dir(self._directory)
+
+    @property
+    def _marker(self) -> str:
+        return _marker(self._directory, self.number, self.plan, "closed" if self.is_closed else "open")
+
+    def _files(self) -> dict[Index, str]:
+        """Their paths, by the first index in their names."""
+        return {
+            int(match[2]): join(self._directory, name)
+            for name in self._fs.list(self._directory)
+            if (match := _FILE.fullmatch(name)) and int(match[1]) == self.number and not match[3]
+        }
 
 
 def begin(fs: FileSystem, directory: str, plan: Plan) -> None:
     """Durably record the decision to split the log. `move` carries it out."""
-    _remove_unmarked(fs, directory)
-    number = max([0, *(number for number, _, _ in _markers(fs, directory))]) + 1
+    _keep_unmarked(fs, directory)
+    number = max([0, *(each[0] for each in _markers(fs, directory)), *(each[1] for each in _kept(fs, directory))]) + 1
     with closing(fs.create(_marker(directory, number, plan, "moving"))) as file:
         file.sync()
     fs.sync_dir(directory)
@@ -191,13 +245,39 @@ def move(fs: FileSystem, directory: str, number: int, plan: Plan, options: WalOp
 
 def load(fs: FileSystem, directory: str, codec: EntryFrameCodec) -> list[Salvage]:
     """The salvages in a log's directory, oldest first."""
-    _remove_unmarked(fs, directory)
-    return [Salvage(fs, directory, number, plan, codec) for number, plan, _ in sorted(_markers(fs, directory))]
+    _keep_unmarked(fs, directory)
+    found: dict[int, Salvage] = {}
+    for number, plan, state in sorted(_markers(fs, directory), key=lambda each: (each[0], each[2] == "closed")):
+        if number in found:  # an earlier release has deleted its files, and used its number again
+            fs.remove(_marker(directory, number, plan, state))
+        else:
+            found[number] = Salvage(fs, directory, number, plan, codec, is_closed=state == "closed")
+    return list(found.values())
 
 
 def plans(fs: FileSystem, directory: str) -> list[Plan]:
-    """The plans of the salvages in a log's directory."""
-    return [plan for _, plan, _ in _markers(fs, directory)]
+    """The plans of the salvages that the log in `directory` has yet to replace."""
+    return [plan for _, plan, state in _markers(fs, directory) if state != "closed"]
+
+
+def has_kept(fs: FileSystem, directory: str) -> bool:
+    """Whether there are files that only an operator deletes."""
+    return any(kind == "salvage" for kind, _, _ in _kept(fs, directory))
+
+
+def prune_tails(fs: FileSystem, directory: str, bytes_max: int) -> None:
+    """Delete the oldest overwritten tails beyond `bytes_max`, but never the newest."""
+    tails = sorted(((number, path) for kind, number, path in _kept(fs, directory) if kind == "tail"), reverse=True)
+    for number, path in tails:
+        bytes_max -= fs.size(path)
+        if bytes_max < 0 and number < tails[0][0]:
+            fs.remove(path)
+
+
+def _kept(fs: FileSystem, directory: str) -> list[tuple[str, int, str]]:
+    """The kind, number and path of each file that `Salvage.keep` has left."""
+    matches = filter(None, map(_KEPT.fullmatch, fs.list(directory)))
+    return [(match[1], int(match[2]), join(directory, match[0])) for match in matches]
 
 
 def _copy(fs: FileSystem, directory: str, source: str, target: str) -> None:
@@ -235,10 +315,14 @@ def _markers(fs: FileSystem, directory: str) -> list[tuple[int, Plan, str]]:
     return [(int(match[1]), Plan.decoded(match[2]), match[3]) for name in names if (match := _MARKER.fullmatch(name))]
 
 
-def _remove_unmarked(fs: FileSystem, directory: str) -> None:
+def _keep_unmarked(fs: FileSystem, directory: str) -> None:
+    """Set aside the files whose marker is lost. Nothing shows that the log has their entries."""
     numbers = {number for number, _, _ in _markers(fs, directory)}
     names = [name for name in fs.list(directory) if (match := _FILE.fullmatch(name)) and int(match[1]) not in numbers]
     for name in names:
-        fs.remove(join(directory, name))
+        target = f"broken-{name}"
+        while fs.exists(join(directory, target)):  # an earlier release has used its number again
+            target += "-2"
+        fs.rename(join(directory, name), join(directory, target))
     if names:
         fs.sync_dir(directory)

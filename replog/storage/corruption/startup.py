@@ -10,9 +10,10 @@ from typing import Concatenate, ParamSpec, TypeVar
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
 from replog.errors import CommittedEntriesLost, HardStateDamaged, StorageError, StorageFailed, WalDamaged
-from replog.filesystem import FileSystem
+from replog.filesystem import FileSystem, join
 from replog.storage import applied_mark, extent, hard_state
 from replog.storage.corruption import salvage
+from replog.storage.corruption.blocks import read_written
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
@@ -24,7 +25,7 @@ from replog.storage.space import spending_reserve
 from replog.types import INDEX_MAX, Index, SnapshotMeta
 from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import finish_reset
-from replog.wal.segment import parse_reset_name
+from replog.wal.segment import copy_aside, free_broken_name, parse_reset_name, segment_name
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -80,6 +81,7 @@ class StartupRepair:
         if not may_split or not self._can_be_repaired(survey, stored):
             if survey.is_loss_proven:
                 raise _naming_entries(fault, survey) from fault.__cause__
+            self._keep_ambiguous_tail(survey)
             return open_log(stored, None)
         if survey.is_only_torn:
             with suppress(WalDamaged, CommittedEntriesLost):
@@ -90,6 +92,20 @@ class StartupRepair:
         self.reports.append(_report(survey, str(fault)))
         survey.keep(self._evidence)
         return open_log(self._finish_split(stored), None)
+
+    def _keep_ambiguous_tail(self, survey: Survey) -> None:
+        """Copy intact entries that follow a zeroed sector, before they are truncated."""
+        plan, directory = survey.plan, self._log_directory
+        if plan.restart or not plan.certain.index == plan.last_kept < min(plan.possible.index, survey.last_entry.index):
+            return
+        source, name = segment_name(plan.segment), free_broken_name(self._fs, directory, plan.last_kept + 1)
+        stop = len(read_written(self._fs, join(directory, source)))
+        self._with_room(copy_aside, directory, source, name, plan.offset, stop)
+        named = name_entries(plan.last_kept + 1, plan.possible.index)
+        text = (
+            f"{join(directory, name)} keeps what is left of {named}: a torn write, unless the disk has lost a sector."
+        )
+        self.reports.append(Repair(RepairKind.LOG_SET_ASIDE.value, text))
 
     def _can_be_repaired(self, survey: Survey, stored: StoredHardState) -> bool:
         if stored.cluster_version < VERSION_4:

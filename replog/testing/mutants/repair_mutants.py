@@ -200,9 +200,9 @@ REPAIR: tuple[Mutant, ...] = (
         kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
     ),
     Mutant(
-        name="salvage is removed early",
-        breaks="the entries after a corrupt one are deleted before the log has them again",
-        edits=(Edit(rebuild.__name__, "Rebuild._remove_superseded", "salvage.plan.possible", "salvage.plan.base"),),
+        name="salvage is closed early",
+        breaks="the entries after a corrupt one are given up before the log has them again",
+        edits=(Edit(rebuild.__name__, "Rebuild._close_superseded", "salvage.plan.possible", "salvage.plan.base"),),
         kills=(Scenario(only_good_copy_is_down, ("S4",)),),
     ),
     Mutant(

@@ -57,7 +57,7 @@ class Scene:
         self.written += count
         await asyncio.sleep(0.5)
 
-    async def check_everything_is_served(self):
+    async def check_everything_is_served(self, *, may_keep=False):
         """By every running node, also after a restart, and with nothing left to repair."""
         await self.write(1)
         everything = b"".join(map(command, range(self.written)))
@@ -66,7 +66,8 @@ class Scene:
             assert await node.query(b"", timeout=30) == everything
             report = await node.scrub()
             assert (report.is_healthy, report.repairs) == (True, ())
-        assert not [path for name in self.cluster.nodes for path in self.paths(name, "salvage")]
+        left = "/salvage" if may_keep else "salvage"
+        assert not [path for name in self.cluster.nodes for path in self.paths(name, left)]
 
     def said(self, name, kind):
         return " ".join(each.text for each in self.cluster.nodes[name].status().repairs if each.kind == kind)

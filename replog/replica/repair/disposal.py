@@ -1,0 +1,123 @@
+"""Decides what becomes of a salvage that the log has replaced.
+
+That the log has grown past it proves nothing: after disks were wiped or rolled back, the same
+indexes and terms may name other entries, and the node may have copied its own into a foreign log.
+So it waits until the log is committed that far. It then takes the salvage's last entry whose term
+the log confirms, and compares its bytes with the leader's copy. If they are equal, so are the
+earlier entries. The first row that applies is used:
+
+===========================================================  ===================================
+the salvage's entries after the verified ones                its files are
+===========================================================  ===================================
+there are none                                               deleted
+include one that was applied; or nothing was verified        kept
+were overwritten in a later term, or may be a torn write     kept, within `corrupt_bytes_max`
+others: a snapshot has replaced them                         kept
+===========================================================  ===================================
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+from replog.raft.core import RaftCore
+from replog.replica.effects import Effect, Persist, Send
+from replog.replica.messages import RepairReply, RepairRequest
+from replog.replica.repair.donor import Donor
+from replog.storage.corruption.salvage import Salvage
+from replog.storage.interface import Write
+from replog.storage.repair_steps import KeepSalvage, RemoveSalvage
+from replog.storage.repairs import RepairKind, name_entries
+from replog.types import EntryFrames, EntryId, Index, NodeId
+
+
+class Disposal:
+    """Works on one salvage at a time, the oldest first."""
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        core: RaftCore,
+        replaced: Sequence[Salvage],
+        donor: Donor,
+        retry_ticks: int,
+        understands: Callable[[NodeId], bool],
+        report: Callable[[RepairKind, str], None],
+    ) -> None:
+        self.has_kept = False
+        """Some entries are not known to be in the log, so it must not be called repaired."""
+        self._node_id = node_id
+        self._core = core
+        self._replaced = replaced
+        self._donor = donor
+        self._retry_ticks = retry_ticks
+        self._understands = understands
+        self._report = report
+        self._next_tick = 0
+
+    def step(self, replies: Sequence[RepairReply], now_ticks: int) -> Iterator[Effect]:
+        """Dispose of a salvage, if its fate is decided. The core must have no `Ready`."""
+        core, salvage = self._core, self._replaced[0]
+        end = max(salvage.last_entry, salvage.plan.applied)
+        if end.index <= salvage.plan.last_kept:  # the log has never lacked an entry of it
+            yield Persist(Write(repair=RemoveSalvage(salvage.number)))
+            return
+        if core.committed_index < end.index and (core.term_at(core.committed_index) or 0) <= end.term:
+            return
+        shared = salvage.lineage.shared_with(core.run_ends(0))
+        sample = salvage.read_last(min(shared.index, core.committed_index))
+        copy = self._own_copy(sample)
+        if sample is not None and not core.is_leader and (core.leader is None or self._understands(core.leader)):
+            reply = next((each for each in replies if self._answers(each, sample)), None)
+            if reply is None:
+                yield from self._ask(sample, now_ticks)
+                return
+            copy = reply.frames or copy  # the leader may have compacted it
+        verified = salvage.plan.last_kept if core.holds(salvage.plan.base) is not False else 0
+        if sample is not None and copy:
+            verified = max(verified, sample.last_index) if copy == sample.buffer else 0
+        yield from self._dispose(salvage, verified)
+
+    def _own_copy(self, sample: EntryFrames | None) -> bytes:
+        frames = self._donor.read_log(sample.first_index, sample.last_index) if sample is not None else None
+        return frames.buffer if frames is not None else b""
+
+    def _answers(self, reply: RepairReply, sample: EntryFrames) -> bool:
+        return reply.source == self._core.leader and reply.first_index == sample.first_index
+
+    def _ask(self, sample: EntryFrames, now_ticks: int) -> Iterator[Send]:
+        core, index = self._core, sample.first_index
+        if core.leader is not None and now_ticks >= self._next_tick:
+            self._next_tick = now_ticks + self._retry_ticks
+            request = RepairRequest(
+                source=self._node_id,
+                target=core.leader,
+                term=core.term,
+                context=core.process_run,
+                first_index=index,
+                last_index=index,
+                lineage=(EntryId(sample.terms[0][1], index),),
+            )
+            yield Send([request])
+
+    def _dispose(self, salvage: Salvage, verified: Index) -> Iterator[Effect]:
+        core, plan = self._core, salvage.plan
+        first, last = salvage.next_intact(verified + 1), max(salvage.last_entry.index, plan.applied.index)
+        if first is None and core.holds(plan.applied) is not False:
+            yield Persist(Write(repair=RemoveSalvage(salvage.number)))
+            return
+        first = first or verified + 1
+        term = core.term_at(min(first, core.committed_index)) if first >= core.first_index else None
+        is_overwritten = term is not None and not salvage.lineage.has(EntryId(term, first))
+        is_tail = verified > 0 and first > plan.applied.index and (is_overwritten or first > plan.certain.index)
+        yield Persist(Write(repair=KeepSalvage(salvage.number, tail_from=first if is_tail else 0)))
+        self.has_kept = True
+        named, files = name_entries(first, max(first, last)), salvage.kept_as(is_tail=is_tail)
+        if is_tail:
+            text = f"the log continues without the former {named}, not known to have been committed. See {files}."
+        else:
+            text = (
+                f"the log could not be shown to contain the former {named}, which may have been acknowledged. "
+                f"If disks were wiped or rolled back, the last copy may be in {files}; otherwise delete those files."
+            )
+        self._report(RepairKind.LOG_SET_ASIDE, text)

@@ -1,0 +1,280 @@
+"""What a repair sets aside is deleted only once the log provably has it."""
+
+import asyncio
+import copy
+import itertools
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from replog.config import NodeConfig
+from replog.replica.replica import ReplicaConfig
+from replog.storage import hard_state
+from replog.storage.corruption.blocks import frames_in
+from replog.storage.corruption.evidence import Evidence
+from replog.storage.corruption.salvage import Plan
+from replog.storage.interface import Write
+from replog.storage.repair_steps import CloseSalvage, KeepSalvage
+from replog.storage.snapshots.format import snapshot_name
+from replog.testing.disks.memory_files import MemoryFileSystem
+from replog.testing.disks.storage_samples import CODEC
+from replog.testing.disks.virtual import PowerCut, open_virtual_storage
+from replog.testing.mutants import Edit, Mutant, planted
+from replog.testing.shell import run
+from replog.types import EntryId, EntryKind
+from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with, until
+from tests.sweeps import sweep
+
+
+def copies(scene, name, data):
+    return [path for path in scene.cluster.disks[name].paths() if data in scene.read(name, path)]
+
+
+async def split_directory(commands=120):
+    """The disk of a node that has split its log at command 5, and the settings to open it."""
+    async with scene_with(commands) as scene:
+        await scene.cluster.stop()
+        scene.flip("n1", 5)
+        node = NodeConfig(node_id="n1", data_dir="data", preallocate=False, **OPTIONS)
+        disk, config = scene.cluster.disks["n1"], ReplicaConfig(cluster=scene.cluster.config, node=node)
+        open_virtual_storage(disk, config).close()
+        return disk, config
+
+
+async def salvage_of_another_log(scene, name):
+    """Give the node a closed salvage with other entries, at indexes and terms that its log has."""
+    term = scene.cluster.nodes[name].term
+    await scene.cluster.stop(name)
+    disk, none, end = scene.cluster.disks[name], EntryId(0, 0), EntryId(term, 14)
+    header = scene.read(name, scene.paths(name, ".wal")[0])[:8] + (10).to_bytes(8, "little")
+    frames = CODEC.encode(10, term, EntryKind.COMMAND, [b"the last copy"] * 5)
+    disk.create(f"data/wal/salvage-1-{10:020d}").pwrite(header + frames.buffer, 0)
+    plan = Plan(EntryId(term, 9), end, end, none, segment=10, offset=0, restart=0)
+    disk.create(f"data/wal/salvage-1{plan.encoded()}.open")
+
+
+async def same_terms_in_another_history():
+    async with scene_with(commands=30) as scene:
+        _, name, _ = await scene.roles()
+        await salvage_of_another_log(scene, name)
+
+        await scene.cluster.start(name)
+        await asyncio.sleep(5)
+
+        assert copies(scene, name, b"the last copy") == [f"data/wal/broken-salvage-1-{10:020d}"], "unsafe"
+        assert "entries 10 to 14, which may have been acknowledged" in scene.said(name, "log_set_aside")
+        assert not scene.said(name, "log_repaired")
+
+
+async def own_entries_in_a_foreign_log():
+    """The node has appended its salvage to a log whose leader has other entries of that term."""
+    async with scene_with(commands=30) as scene:
+        _, name, _ = await scene.roles()
+        await salvage_of_another_log(scene, name)
+        path = scene.paths(name, ".wal")[0]
+        scene.truncate(name, path, 16 + frames_in(scene.read(name, path)[16:], 1, CODEC.codec).ends[8])
+        scene.remove(name, "data/applied", *scene.paths(name, ".wal")[1:])
+        disk = scene.cluster.disks[name]
+        hard_state.store(disk, "data", replace(hard_state.load(disk, "data"), durable_index=9))
+        scene.cluster.cut(name)
+
+        await scene.cluster.start(name)
+        await until(lambda: scene.cluster.nodes[name].status().last_index == 14)
+        scene.cluster.heal()
+        await asyncio.sleep(10)
+
+        assert scene.paths(name, "broken-salvage"), "unsafe"
+        assert not scene.said(name, "log_repaired")
+
+
+async def uncommitted_when_restored():
+    """A repaired log may yet be overwritten, so the salvage stays until it is committed."""
+    async with scene_with(commands=10) as scene:
+        cluster, old = scene.cluster, await scene.cluster.leader()
+        await overwritten_tail(scene, old, b"never committed", corrupt=lambda: scene.flip(old, 5))
+
+        assert copies(scene, old, b"never committed") == scene.paths(old, "broken-tail") != [], "unsafe"
+        assert "not known to have been committed" in scene.said(old, "log_set_aside")
+        assert not cluster.nodes[old].not_ready_reason()
+
+
+async def overwritten_tail(scene, old, payload, corrupt):
+    cluster = scene.cluster
+    cluster.cut(old)
+    doomed = [cluster.nodes[old].submit(payload + b"%d" % number) for number in range(3)]
+    await asyncio.sleep(0.1)
+    cluster.kill(old)
+    for each in doomed:
+        each.exception()
+    corrupt()
+    await asyncio.sleep(3)
+    await scene.write(5)
+    cluster.heal()
+    await cluster.start(old)
+    await asyncio.sleep(10)
+
+
+def _disposal(method, old, new):
+    return Edit("replog.replica.repair.disposal", f"Disposal.{method}", old, new)
+
+
+MUTANTS = {
+    same_terms_in_another_history: _disposal("step", "copy == sample.buffer", "True"),
+    own_entries_in_a_foreign_log: _disposal("step", "reply.frames or copy", "copy"),
+    uncommitted_when_restored: _disposal("step", "end.index <= salvage.plan.last_kept", "True"),
+}
+
+
+@pytest.mark.parametrize("scenario", MUTANTS)
+def test_entries_that_the_log_lacks_are_kept(scenario):
+    run(scenario())
+
+
+@pytest.mark.parametrize("scenario", sweep(MUTANTS))
+def test_the_scenario_finds_its_mutant(scenario):
+    mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario],), kills=())
+    with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
+        run(scenario())
+
+
+@pytest.mark.parametrize("writes", sweep([3, 60]))
+@pytest.mark.parametrize("has_hard_state", [True, False])
+def test_the_copy_survives_a_cluster_that_wiped_nodes_have_founded(has_hard_state, writes):
+    async def main():
+        async with scene_with(commands=20, corrupt_bytes_max=0) as scene:
+            cluster = scene.cluster
+            await cluster.stop()
+            cluster.disks["n3"].rot(scene.paths("n3", ".wal")[0], 40, 1)
+            if not has_hard_state:
+                scene.remove("n3", "data/hard_state")
+            for name in ("n1", "n2"):
+                cluster.disks[name].wipe()
+            await cluster.start("n1", "n2")  # they cannot know of the third
+            scene.written = 1000
+            await scene.write(writes)
+
+            await cluster.start("n3")
+            for _ in range(3):
+                await asyncio.sleep(10)
+                for name in cluster.leaders():
+                    cluster.kill(name)
+                    await cluster.start(name)
+            await asyncio.sleep(10)
+
+            assert all(copies(scene, "n3", command(number)) for number in range(20))
+
+    run(main())
+
+
+def test_entries_that_a_snapshot_has_replaced_before_a_comparison_are_kept():
+    async def main():
+        async with scene_with() as scene:
+            leader, behind, other = await scene.roles()
+            await scene.cluster.stop(behind)
+            scene.flip(behind, 10)
+            await scene.write(100)
+            for name in (leader, other):
+                await scene.cluster.nodes[name].take_snapshot()
+
+            await scene.cluster.start(behind)
+
+            await until(lambda: scene.said(behind, "log_set_aside"))
+            assert set(copies(scene, behind, command(119))) & set(scene.paths(behind, "broken-salvage"))
+            await scene.check_everything_is_served(may_keep=True)
+
+    run(main())
+
+
+def test_overwritten_tails_do_not_accumulate():
+    async def main():
+        async with scene_with(corrupt_bytes_max=0) as scene:
+            for number in range(3):
+                if await scene.cluster.leader() != "n1":
+                    await scene.cluster.nodes[await scene.cluster.leader()].transfer_leadership("n1")
+                await scene.write(1)
+
+                await overwritten_tail(scene, "n1", b"tail %d " % number, corrupt=lambda: scene.flip("n1", 5))
+
+                kept = scene.paths("n1", "broken-")
+                assert {path.rpartition("-")[0] for path in kept} == {f"data/wal/broken-tail-{number + 1}"}
+                assert len(kept) <= 2
+            await scene.check_everything_is_served()
+
+    run(main())
+
+
+def test_a_single_node_keeps_the_entries_after_a_zeroed_sector():
+    async def main():
+        async with scene_with(commands=1, count=1, segment_bytes_max=1 << 20) as scene:
+            await scene.write(60)
+            scene.cluster.kill("n1")
+            scene.remove("n1", "data/applied")  # so it may be a torn write
+            CORRUPTIONS["zeroed block"](scene, "n1", *scene.find("n1", 30))
+
+            await scene.cluster.start()
+
+            (kept,) = copies(scene, "n1", command(60))
+            assert kept in scene.said("n1", "log_set_aside")
+
+    run(main())
+
+
+def holds_the_last_command(disk):
+    return any(command(119) in data for data in disk.files().values())
+
+
+def test_files_whose_marker_is_lost_are_kept():
+    disk, config = run(split_directory())
+    disk.remove(next(path for path in disk.paths() if path.endswith(".open")))
+
+    open_virtual_storage(disk, config)
+
+    assert holds_the_last_command(disk)
+
+
+def test_a_later_salvage_does_not_overwrite_a_kept_one():
+    disk, config = run(split_directory())
+    storage = open_virtual_storage(disk, config)
+    storage.repairer.salvages[0].keep()
+    storage.close()
+    kept = {path: data for path, data in disk.files().items() if "broken-" in path}
+    disk.rot(next(path for path in disk.paths() if path.endswith(".wal")), 300, 1)
+
+    open_virtual_storage(disk, config).repairer.salvages[0].keep()
+
+    assert kept.items() < {path: data for path, data in disk.files().items() if "broken-" in path}.items()
+
+
+@pytest.mark.parametrize("tail_from", [0, 100])
+def test_a_power_cut_while_a_salvage_is_set_aside_loses_nothing(tail_from):
+    original, config = run(split_directory())
+    for fuse in itertools.count():
+        disk = copy.deepcopy(original)
+        disk.random.seed(fuse)
+        storage = open_virtual_storage(disk, config)
+        disk.fuse = fuse
+        with suppress(PowerCut):
+            storage.persist(Write(repair=CloseSalvage(1)))
+            storage.persist(Write(repair=KeepSalvage(1, tail_from)))
+            break
+        disk.power_cut(0.5)
+
+        open_virtual_storage(disk, config)
+
+        assert holds_the_last_command(disk)
+    assert fuse > 8
+
+
+@pytest.mark.parametrize(
+    ("snapshot_index", "others", "is_kept"),
+    [(49, [], True), (50, [], False), (50, [f"broken-salvage-1-{51:020d}"], True)],
+)
+def test_a_corrupt_snapshot_is_pruned_only_once_a_valid_one_covers_it(snapshot_index, others, is_kept):
+    damaged = f"data/snapshots/{snapshot_name(50, 1)}.damaged"
+    contents = {damaged: b"state", **{f"data/wal/{name}": b"" for name in others}}
+    files = MemoryFileSystem(contents, ["data", "data/wal", "data/snapshots"])
+
+    Evidence(files, "data", "data/snapshots", bytes_max=0).prune("data/wal", snapshot_index)
+
+    assert files.exists(damaged) == is_kept
