@@ -17,7 +17,9 @@ VERSION_3: Final = 3
 """Request limits are checked before a command is proposed, and not in `apply`."""
 VERSION_4: Final = 4
 """Members repair each other, and replicated objects record their schema."""
-NEWEST_VERSION: Final = VERSION_4
+VERSION_5: Final = 5
+"""The cluster's history has a final id, in hard states and snapshots (`replog.history`)."""
+NEWEST_VERSION: Final = VERSION_5
 """The newest one that this release supports."""
 
 

@@ -15,6 +15,7 @@ from typing import BinaryIO, Final, NamedTuple, Protocol
 from replog.cluster_version import VERSION_2, VERSION_4
 from replog.compat import attributes
 from replog.errors import LocalFailure
+from replog.history import Timeline
 from replog.text.escaping import readable
 
 NodeId = str
@@ -229,6 +230,8 @@ class SnapshotMeta:
     """Size of the body: the session table followed by the state machine's data."""
     cluster_version: int = VERSION_2
     """The cluster version in effect at `index`."""
+    timeline: Timeline | None = None
+    """That of the log up to `index`, from cluster version 5 on."""
 
     @property
     def is_checkpoint(self) -> bool:

@@ -55,6 +55,9 @@ class NodeRow:
     """As found in its data directory; 0 if unknown."""
     removed: bool = False
     shut_out_by_epoch: int = 0
+    fenced: str = ""
+    """Why it serves nothing until it is recovered or reset."""
+    history_id: str = ""
     bootstrap_pending: str = ""
     corruption: str = ""
     """Names the corrupt entries that the node cannot repair."""
@@ -188,6 +191,8 @@ def _row(node: str, best: Status, found: _Sorted) -> NodeRow:
         **{**common, "incarnation_shown": status["incarnation"]},
         answers=True,
         corruption=status.get("corruption", ""),
+        fenced=status.get("fenced", ""),
+        history_id=status.get("history_id", ""),
         **{
             name: status[name]
             for name in (
@@ -261,6 +266,8 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
                 f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.shut_out_by_epoch}): "
                 "wipe its data directory (`replog reset`), start it without initial_members, add it as a learner"
             )
+        elif row.fenced:
+            notes.append(f"{row.node}: {row.fenced}")
         elif row.removed:
             notes.append(f"{row.node}: removed from the membership and no longer serving: stop it, or add it again")
         elif row.member == "none":
@@ -293,7 +300,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         if not row.answers:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
-    notes += _different_machines(found) + _different_releases(found) + _backup_notes(found)
+    notes += _different_histories(rows) + _different_machines(found) + _different_releases(found) + _backup_notes(found)
     notes += [
         f"{node}: cannot read the whole revocation list, so a revoked certificate may be accepted: {error}"
         for node, status in sorted(found.by_node.items())
@@ -306,7 +313,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
     ]
     notes += [f"{node}: {low}" for node, status in sorted(found.by_node.items()) if (low := status.get("disk_low"))]
     silent = {row.node for row in rows if not row.answers}
-    shut_out = {row.node for row in rows if row.shut_out_by_epoch}
+    shut_out = {row.node for row in rows if row.shut_out_by_epoch or row.fenced}
     for node, status in sorted(found.by_node.items()):
         for peer, error in sorted(status["peer_errors"].items()):
             if peer == node or peer in silent or {node, peer} & shut_out:
@@ -317,6 +324,15 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
             else:
                 notes.append(f"{node}: not connected to {peer}: {_cause(error)}")
     return notes
+
+
+def _different_histories(rows: tuple[NodeRow, ...]) -> list[str]:
+    nodes: dict[str, list[str]] = {}
+    for row in rows:
+        if row.history_id:
+            nodes.setdefault(row.history_id, []).append(row.node)
+    listed = "; ".join(f"{history} on {', '.join(names)}" for history, names in nodes.items())
+    return [f"these nodes are of different histories, and never work together: {listed}"] if len(nodes) > 1 else []
 
 
 def _snapshot_note(progress: Mapping[str, Any]) -> str:

@@ -48,6 +48,8 @@ NAMES: Final = {
     "replog.storage.frames.join_ends": "replog.storage.batches.join_ends",
     "replog.storage.memory.PersistFault": "replog.compat.storage.PersistFault",
     "replog.storage.recovery_offline.recovered_membership": "replog.compat.storage.recovered_membership",
+    "replog.transport.Identity": "replog.compat.identity.Identity",
+    "replog.transport.handshake.Identity": "replog.compat.identity.Identity",
     "replog.wal.Header": "replog.wal.format.header.Header",
 }
 """The current path for each former one."""

@@ -143,6 +143,7 @@ class Group:
             frame_codec=EntryFrameCodec.of(self.cluster),
             draw_timeout=draw_timeout or _random_timeouts(self.cluster),
             application=application,
+            draw_entropy=int if draw_timeout else partial(secrets.randbits, 128),  # simulations repeat
         )
         replica.core.start_took(int((self.clock() - locked_at) * 1000 / self.cluster.tick_ms))
         return replica, repair_log
@@ -312,8 +313,8 @@ class Group:
             cause = self.failure
             error = NodeStopped("the node is not running" if cause is None else f"the node has failed: {cause}")
             raise error from cause
-        if owner.replica.epoch_guard.epoch:
-            raise NodeStopped(f"{self.config.node_id}: {owner.replica.epoch_guard.reason()}; use another node")
+        if owner.replica.admission.fence is not None:
+            raise NodeStopped(f"{self.config.node_id}: {owner.replica.admission.fenced}; use another node")
         if owner.replica.members.removed:
             raise NodeStopped(
                 f"{self.config.node_id} was removed from the membership and is no longer serving; use another node"
@@ -416,14 +417,15 @@ class Group:
     async def forwarder(self) -> ReplogClient | None:
         """A client for forwarding to the leader. Raises `Unavailable`.
 
-        Returns None if this is the only member, and it is the leader by now.
+        Returns None if it knows no other member, so that the caller tries this node again.
         """
         if self._client is None:
             self.running()
             addresses = self.other_addresses()
             if not addresses:
                 await self.until_leader_known()
-                self.writable()
+                if not self.writable().replica.core.is_leader:  # its leader's membership has yet to arrive
+                    await asyncio.sleep(self.cluster.tick_ms / 1000)
                 return None
             # No timeout here: each caller has its own.
             self._client = ReplogClient(

@@ -43,7 +43,8 @@ from replog.security.callers import STRANGER
 from replog.statemachine import VersionedStateMachine
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.text.loggers import named_logger, say_left_out
-from replog.transport import Identity, PeerTransport, WireLimits
+from replog.transport import PeerTransport, WireLimits
+from replog.transport.handshake import ReplicaHandshake
 from replog.types import NodeId
 
 logger = named_logger("replog")
@@ -53,6 +54,9 @@ _HEALTH_SECONDS: Final = 0.25
 _SILENCE_TIMEOUTS: Final = 2
 """The keepalive timeout of peer connections, in election timeouts."""
 _SILENCE_SECONDS_MIN: Final = 1.0
+_REDIAL_SECONDS_MIN: Final = 0.15
+_REDIAL_SECONDS_MAX: Final = 0.5
+"""Bounds on the longest pause between dials, which is a quarter of the longest election timeout."""
 _PEERS_PART: Final = 8
 """A separate peer listener gets 1/n of the process's connection slots."""
 
@@ -100,40 +104,13 @@ class Host:
         machine = replica.application.state_machine
         self._state_machines: dict[NodeId, str] = {}
         """The state machine that each peer reported in its last handshake."""
-        self.identity = Identity(
-            node_id=config.node_id,
-            cluster_id=cluster.cluster_id,
-            fingerprint=cluster.fingerprint(),
-            members_fingerprint=cluster.members_fingerprint(),
-            incarnation=replica.storage.recovered.incarnation,
-            epoch=replica.core.membership.epoch,
-            origin=lambda: replica.core.membership.origin,
-            address=_advertised(cluster, replica, config),
-            state_machine=machine_name(machine),
-            commands=machine.known_commands() if isinstance(machine, VersionedStateMachine) else b"",
-            on_application_seen=self._application_seen,
-            required_version=replica.announcer.required_version,
-            supported_version=replica.announcer.supported_version,
-            on_version_seen=replica.announcer.version_seen,
-            on_settings_seen=self._settings_seen,
-            on_disconnected=replica.announcer.disconnected,
-            joining=lambda: replica.core.last_index == 0,
-            expected_incarnation=replica.incarnations.expected,
-            on_incarnation_seen=replica.incarnations.seen,
-            roster=replica.incarnations.roster,
-            on_roster_seen=replica.incarnations.presented,
-            is_related=replica.incarnations.is_related,
-            on_replacement_seen=replica.readmission.answered,
-            testify=replica.reclaim.testify,
-            on_testimony=replica.reclaim.heard,
-            on_log_seen=replica.bootstrap.log_seen,
-            on_epoch_seen=replica.epoch_guard.epoch_seen,
-            promises=replica.process_runs.own,
-            broken_promise=replica.process_runs.broken_promise,
-            on_restored=replica.process_runs.on_restored,
-            on_rejected=replica.members.on_rejected,
+        self.identity = ReplicaHandshake(
+            replica,
+            _advertised(cluster, replica, config),
+            machine_name(machine),
+            machine.known_commands() if isinstance(machine, VersionedStateMachine) else b"",
+            self._peer_seen,
         )
-        replica.process_runs.on_renumbered = self._renumbered
         self._repair_log = repair_log
         files = config.certificate_files
         self._certificates = certificates = Certificates(files, node=config.node_id) if files is not None else None
@@ -147,6 +124,7 @@ class Host:
             silence_seconds_max=max(_SILENCE_SECONDS_MIN, _SILENCE_TIMEOUTS * election_seconds),
             certificates=certificates,
             audit=audit,
+            redial_seconds_max=min(_REDIAL_SECONDS_MAX, max(_REDIAL_SECONDS_MIN, election_seconds / 4)),
         )
         roles = self._roles = Roles(
             audit,
@@ -294,8 +272,10 @@ class Host:
     def _listeners(self) -> list[Listener]:
         return [each for each in (self._listener, self._peer_listener, self._http_listener) if each is not None]
 
-    def _renumbered(self, incarnation: int) -> None:
-        self.identity.incarnation = incarnation
+    def _peer_seen(self, node: NodeId, settings: ClusterConfig | None, state_machine: str, commands: bytes) -> None:
+        if settings is not None:
+            self._settings_seen(node, settings)
+        self._application_seen(node, state_machine, commands)
 
     def _settings_seen(self, node: NodeId, theirs: ClusterConfig) -> None:
         settings, ours = self._replica.peer_settings, self._node.cluster
@@ -317,7 +297,7 @@ class Host:
         class.
         """
         self._replica.announcer.commands_seen(node, commands)
-        ours = self.identity.state_machine
+        ours = machine_name(self._replica.application.state_machine)
         if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
             logger.warning(
                 "%s: different state machines: this node has %s, but %s has %s, so their results differ; unless an"
@@ -341,7 +321,6 @@ class Host:
                 for listener in self._listeners:
                     listener.poll(removed)
             self._update_health()
-            self.identity.epoch = self._replica.core.membership.epoch
             await asyncio.sleep(_HEALTH_SECONDS)
 
     def _update_health(self) -> None:

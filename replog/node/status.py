@@ -37,6 +37,16 @@ class HookFailures:
     """A description of the latest failure."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HistoryConflict:
+    """A node whose data cannot be reconciled with this node's."""
+
+    node: NodeId
+    kind: str
+    """`foreign`, `usurper`, `superseded`, `fork`, `empty_fork`, `fence_spread` or `fenced`."""
+    difference: str
+
+
 @attributes.of_node_status
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeStatus:
@@ -47,6 +57,10 @@ class NodeStatus:
 
     node_id: NodeId
     cluster_id: str
+    history_id: str = ""
+    """The id of the cluster's history. Founding, recovering and restoring each start a new one."""
+    parent_history_id: str = ""
+    """The history that it was recovered or restored from."""
     role: str
     """The Raft role, such as `leader`, `follower` or `candidate`."""
     term: Term
@@ -95,6 +109,10 @@ class NodeStatus:
     """This node was removed from the membership, and no longer serves."""
     shut_out_by_epoch: int = 0
     """The cluster epoch that has permanently fenced this node; 0 if it is not fenced."""
+    fenced: str = ""
+    """Why this node serves nothing until it is recovered or reset; otherwise empty."""
+    history_conflicts: tuple[HistoryConflict, ...] = ()
+    """The nodes with incompatible data that this one has met in the last ten seconds."""
     bootstrap_pending: str = ""
     """Why this node, whose directory is empty, does not vote yet; otherwise empty."""
     diverged_since: Index | None = None
@@ -169,9 +187,12 @@ def describe(
     core = replica.core.status()
     leader, address = replica.not_leader().leader, replica.not_leader().address
     repairs = _repairs(replica, core.membership)
+    admission, history = replica.admission, replica.admission.history
     return NodeStatus(
         node_id=replica.config.node.node_id,
         cluster_id=replica.config.cluster.cluster_id,
+        history_id=history.id if history is not None else "",
+        parent_history_id=history.parent if history is not None else "",
         role=core.role,
         term=core.term,
         leader=leader,
@@ -195,11 +216,16 @@ def describe(
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,
         removed=replica.members.removed,
-        shut_out_by_epoch=replica.epoch_guard.epoch,
-        bootstrap_pending=replica.bootstrap.reason(),
+        shut_out_by_epoch=admission.fence.epoch if admission.fence is not None else 0,
+        fenced=admission.fenced,
+        history_conflicts=tuple(
+            HistoryConflict(node=node, kind=kind, difference=text)
+            for node, (kind, text) in admission.conflicts().items()
+        ),
+        bootstrap_pending=admission.bootstrap_pending(),
         diverged_since=replica.state_repair.wrong_since,
         divergences=replica.state_repair.divergences,
-        incarnations_seen=replica.incarnations.all_seen(),
+        incarnations_seen=dict(sorted(admission.directories.seen.items())),
         peer_errors=peer_errors,
         silent_seconds=silent_seconds,
         leaderless_seconds=replica.core.leaderless_ticks * tick_seconds,
@@ -241,8 +267,8 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
         return f"disk full: {owner.disk.full}"
     if owner.disk.stalls:
         return "disk stalled: a write has taken longer than an election timeout"
-    if replica.epoch_guard.epoch:
-        return replica.epoch_guard.reason()
+    if replica.admission.fenced:
+        return replica.admission.fenced
     if replica.members.removed:
         return "removed from the membership; stop this node, or add it again"
     if replica.corruption.problem:
@@ -252,7 +278,7 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
         return str(refusal)
     if replica.core.leader is None:
         refusals = [error for error in peer_errors.values() if "refused" in error]
-        pending = [replica.bootstrap.reason()] if replica.bootstrap.reason() else []
+        pending = filter(None, (replica.admission.bootstrap_pending(), replica.admission.missing_commit()))
         return "; ".join(["no leader is known", *pending, *refusals[:1]])
     refusal = owner.gate.refusal()
     return str(refusal) if refusal is not None else _lag(owner)

@@ -365,6 +365,10 @@ class RaftCore:
         """
         repair.limit_votes(self._s, lost, required)
 
+    def require_entry(self, entry: EntryId) -> None:
+        """Neither vote for a log that ends before the committed `entry`, nor campaign with one."""
+        repair.require_entry(self._s, entry)
+
     def assume_promised(self, term: Term, index: Index) -> None:
         """Continue in the higher `term`, as a node that may have lost entries up to `index`."""
         repair.assume_promised(self._s, term, index)

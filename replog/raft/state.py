@@ -55,6 +55,7 @@ class State:
         "applying_index",
         "barred_by",
         "before_sync",
+        "commit_floor",
         "commits_in_tick",
         "conditional_votes",
         "config",
@@ -147,6 +148,8 @@ class State:
         """Like `promised`, for a log that corruption has split. The replica sets and clears it."""
         self.lost_required: tuple[Term, Index] = NOTHING
         """A candidate whose log ends before this gets no vote, not even a conditional one."""
+        self.commit_floor: tuple[Term, Index] = NOTHING
+        """See `RaftCore.require_entry`."""
         self.barred_by: frozenset[str] = frozenset()
         """What the node lacks that a leader needs. It does not campaign until this is empty."""
 
@@ -293,6 +296,11 @@ class State:
     def may_have_lost_entries(self) -> bool:
         """Whether the log may lack entries that the node has acknowledged."""
         return self.promised != NOTHING or (self.log.last_term, self.log.last_index) < self.lost
+
+    @property
+    def required(self) -> tuple[Term, Index]:
+        """A log that ends before this gets no vote, including this node's own."""
+        return max(self.lost_required, self.commit_floor)
 
     def member_of(self, node: NodeId | None) -> Member | None:
         return self.membership.members.get(node) if node else None

@@ -10,7 +10,7 @@ has logged the new version refuses peers without it, even before the entry commi
 
 from __future__ import annotations
 
-from replog.cluster_version import VERSION_2, VERSION_3, VERSION_4
+from replog.cluster_version import VERSION_2, VERSION_3
 from replog.codec import encode_cluster_version
 from replog.config import NodeConfig
 from replog.errors import ReplogError
@@ -76,9 +76,9 @@ class Announcer:
             self._commands[node] = commands
             self._is_due = True
 
-    def knows_version_4(self, node: NodeId) -> bool:
-        """Whether `node` is connected, and understands the messages of cluster version 4."""
-        return self._supported.get(node, VERSION_2) >= VERSION_4
+    def knows_version(self, node: NodeId, version: int) -> bool:
+        """Whether `node` is connected, and understands the messages of this cluster version."""
+        return self._supported.get(node, VERSION_2) >= version
 
     def is_connected(self, node: NodeId) -> bool:
         """Whether `node` has a connection to this one that passed the handshake."""

@@ -10,7 +10,7 @@ from replog.types import Index, NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fenced:
-    """This node is fenced: the cluster was recovered without it, in a higher epoch."""
+    """This node is fenced: its history was superseded, or is in conflict with another."""
 
     reason: str
 

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from replog.errors import NodeStopped
 from replog.raft.core import RaftCore
 from replog.raft.events import Event, MembershipChanged, RemovedFromMembership
+from replog.replica.admission.directories import Directories
 from replog.replica.effects import Effect, SetPeers
-from replog.replica.guards.incarnations import Incarnations
 from replog.replica.pending.reads import PendingReads
 from replog.replica.relocation import Relocation
 from replog.types import Membership, NodeId
@@ -21,7 +21,7 @@ class Members:
         self,
         node_id: NodeId,
         core: RaftCore,
-        incarnations: Incarnations,
+        directories: Directories,
         reads: PendingReads,
         relocation: Relocation,
         recovered: Iterable[Membership],
@@ -45,7 +45,7 @@ class Members:
         """The incarnation that each peer had to present when the addresses were given."""
         self._node_id = node_id
         self._core = core
-        self._incarnations = incarnations
+        self._directories = directories
         self._reads = reads
         self._relocation = relocation
 
@@ -53,7 +53,7 @@ class Members:
         for event in events:
             if isinstance(event, MembershipChanged):
                 yield from self.announce()
-                self._incarnations.follow(event.membership)
+                self._directories.follow(event.membership)
                 self._was_member |= self._node_id in event.membership.nodes
                 self._is_removed_by_log = self._is_removed_by_log and _lacks(event.membership, self._node_id)
                 self.removed = self._is_removed_by_log
@@ -81,7 +81,7 @@ class Members:
         """Update the transport's peers. They include removed nodes until those are notified."""
         moved = self._relocation.addresses
         addresses = {node: moved.get(node, member.address) for node, member in sorted(self._core.peers.items())}
-        before, self._expected = self._expected, {node: self._incarnations.expected(node) for node in addresses}
+        before, self._expected = self._expected, {node: self._directories.expected(node) for node in addresses}
         replaced = [node for node, number in self._expected.items() if before.get(node) not in (None, 0, number)]
         if replaced:
             # A connection is checked only in its handshake, so those of the old directory must end.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.raft.messages import CoreMessage, PeerMessage
+from replog.replica.claims import Claim
 from replog.types import EntryId, Index, Membership, SnapshotMeta, Term
 
 
@@ -107,6 +108,12 @@ class RepairReply(PeerMessage, frozen=True, kw_only=True):
     membership: Membership
 
 
+class ClaimMessage(PeerMessage, frozen=True, kw_only=True):
+    """The sender's claim has changed, or it needs its leader's (`replog.replica.admission`)."""
+
+    claim: Claim
+
+
 ReplicaMessage = (
     LeadershipRequest
     | RepairReply
@@ -133,5 +140,5 @@ REPLICA_MESSAGES: Final = (
     StateDigest,
 )
 """The same as a tuple, because `isinstance` is three times slower with a union."""
-Message = CoreMessage | ReplicaMessage
+Message = CoreMessage | ReplicaMessage | ClaimMessage
 """Any message between nodes."""

@@ -11,10 +11,9 @@ from collections.abc import Iterable
 
 from replog.raft.core import RaftCore
 from replog.raft.messages import Heartbeat, HeartbeatReply
+from replog.replica.admission.admission import Admission
 from replog.replica.apply import Applier
 from replog.replica.effects import Effect, Send, Waiter
-from replog.replica.guards.epoch import EpochGuard
-from replog.replica.guards.process_runs import ProcessRuns
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.pending.reads import PendingReads
 
@@ -25,8 +24,7 @@ class ReadRounds:
         core: RaftCore,
         pending: PendingReads,
         applier: Applier,
-        epoch_guard: EpochGuard,
-        process_runs: ProcessRuns,
+        admission: Admission,
         quarantine: Quarantine,
     ) -> None:
         self.now_ticks = -1
@@ -34,13 +32,12 @@ class ReadRounds:
         self._core = core
         self._pending = pending
         self._applier = applier
-        self._epoch_guard = epoch_guard
-        self._process_runs = process_runs
+        self._admission = admission
         self._quarantine = quarantine
 
     def begin(self, waiter: Waiter) -> Iterable[Effect] | None:
         """Start a read, like an item of `Inputs.reads`."""
-        if self._is_shut_out() or self._quarantine.reason() is not None:
+        if self._needs_turn() or self._quarantine.reason() is not None:
             return None
         heartbeats = self._core.read_next(self._pending.next_context)
         if heartbeats is None:
@@ -50,7 +47,7 @@ class ReadRounds:
 
     def receive(self, message: Heartbeat | HeartbeatReply) -> Iterable[Effect] | None:
         """Handle a heartbeat or its reply, like an item of `Inputs.messages`."""
-        if self._is_shut_out():
+        if self._needs_turn():
             return None
         if isinstance(message, Heartbeat):
             reply = self._core.answer_heartbeat(message)
@@ -60,6 +57,7 @@ class ReadRounds:
             return None
         return self._pending.confirmed(confirmed, self._applier.applied_index)
 
-    def _is_shut_out(self) -> bool:
-        """Whether a handshake has shown that this node is fenced or was rolled back."""
-        return bool(self._epoch_guard.met or self._epoch_guard.epoch or self._process_runs.restored)
+    def _needs_turn(self) -> bool:
+        """Whether a claim has shown something that only a turn takes into account."""
+        admission = self._admission
+        return admission.is_due or admission.fence is not None or bool(admission.refused)

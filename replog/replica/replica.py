@@ -33,7 +33,9 @@ from replog.errors import (
     StateCorrupt,
     Unavailable,
 )
+from replog.raft.messages import AppendEntries
 from replog.raft.ready import Ready
+from replog.replica.admission.admission import Admission
 from replog.replica.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.apply import Applier
@@ -42,22 +44,17 @@ from replog.replica.disk_space import SpaceGuard
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Effect, Fail, Observe, Persist, Send
 from replog.replica.events import Fenced
-from replog.replica.guards.bootstrap import Bootstrap
-from replog.replica.guards.epoch import EpochGuard
-from replog.replica.guards.incarnations import Incarnations
-from replog.replica.guards.process_runs import ProcessRuns
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.read_floor import ReadFloor
-from replog.replica.guards.readmission import Readmission
-from replog.replica.guards.reclaim import Reclaim
 from replog.replica.guards.slow_disk import SlowDisk
 from replog.replica.guards.state_digest import StateDigests
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
 from replog.replica.log.history import History
+from replog.replica.log.timeline import LogTimeline
 from replog.replica.members import Members
-from replog.replica.messages import REPLICA_MESSAGES
+from replog.replica.messages import REPLICA_MESSAGES, ClaimMessage
 from replog.replica.outcomes import Outcomes
 from replog.replica.peer_messages import PeerMessages
 from replog.replica.peer_settings import PeerSettings
@@ -74,7 +71,7 @@ from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
 from replog.replica.start import base_membership, initial_applied_index, membership_at, newest_time, start_core
 from replog.statemachine import StateMachine
-from replog.storage.interface import AppliedMark, FrameCodec, Reclaimed, Storage, Write
+from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
 from replog.storage.repairs import RepairKind
 from replog.types import Index, NodeId, SnapshotMeta, Time
 
@@ -102,10 +99,12 @@ class Replica:
         frame_codec: FrameCodec,
         draw_timeout: Callable[[], int],
         application: Application | None = None,
+        draw_entropy: Callable[[], int] = int,
     ) -> None:
         """`state_machine` must be at `initial_applied_index(storage, state_machine)`.
 
-        `application` wraps it, by default without logging or a clock.
+        `application` wraps it, by default without logging or a clock. `draw_entropy` adds random
+        bits to history ids and nonces, which otherwise follow from the directory and the timeouts.
         """
         found = storage.recovered
         self.config = config
@@ -115,18 +114,16 @@ class Replica:
         self.application = application or Application.quiet(state_machine)
         applied_index = initial_applied_index(storage, self.application)
         self.core = start_core(config.cluster, config.node, found, applied_index, draw_timeout)
-        self.bootstrap = Bootstrap(self.core, election_timeout_ticks_max=config.cluster.election_timeout_ticks_max)
-        self.epoch_guard = EpochGuard(self.core, found.epoch)
-        self._shut_out_reported = False
+        self._is_fence_reported = False
         base = base_membership(config.cluster, found)
         recovered = (base, *dict(found.memberships).values())
-        self.incarnations = Incarnations(self.core, config.node.node_id, found.incarnation, recovered)
-        self.process_runs = ProcessRuns(self.core, found, tick_ms=config.cluster.tick_ms)
         digests = StateDigests(config.node.node_id, applied_index, interval_entries=config.cluster.state_digest_entries)
         self.peer_settings = PeerSettings(config.cluster, self.core, found, digests)
         self._clock = Clock(newest_time(storage), self.application.sessions.time, grace_ms=grace_ms(config.cluster))
         self._grace_ticks = grace_ms(config.cluster) // config.cluster.tick_ms
         self._read_floor = ReadFloor(self.core, found, config.cluster)
+        self._timeline = LogTimeline(storage)
+        self._timeline.committed_index = self.core.committed_index
         self._entries = Entries(config.node, storage, frame_codec, self._clock)
         membership = membership_at(applied_index, base, found.memberships)
         self._applier = Applier(self.application, self._entries, digests, applied_index, membership)
@@ -147,6 +144,7 @@ class Replica:
             self.application,
             self._applier,
             self.quarantine,
+            self._timeline,
             tick_seconds=config.cluster.tick_ms / 1000,
         )
         self._restorer = Restorer(
@@ -186,23 +184,21 @@ class Replica:
             config.node, self.core, self._entries, self._applier, self.quarantine, self._clock, self.space
         )
         self.announcer = Announcer(config.node, self.core, storage, self.application, self._applier, self._proposals)
+        self.admission = Admission(
+            config.cluster, config.node, self.core, storage, self._timeline, self.announcer, recovered, draw_entropy
+        )
+        self._entries.begin_term = self.admission.begin_term
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
         self.relocation = Relocation(self.core, config.node.node_id, found.moved_addresses)
         self.members = Members(
             config.node.node_id,
             self.core,
-            self.incarnations,
+            self.admission.directories,
             self._pending_reads,
             self.relocation,
             recovered,
         )
-        self.readmission = Readmission(config.cluster, config.node, self.core, self.announcer.is_connected)
-        self.reclaim = Reclaim(
-            config.cluster, config.node, self.core, found, self.process_runs, self.announcer.is_connected
-        )
-        self.read_rounds = ReadRounds(
-            self.core, self._pending_reads, self._applier, self.epoch_guard, self.process_runs, self.quarantine
-        )
+        self.read_rounds = ReadRounds(self.core, self._pending_reads, self._applier, self.admission, self.quarantine)
         self._wants_commits = False
         self.corruption = CorruptionRepair(
             config.node.node_id,
@@ -217,7 +213,7 @@ class Replica:
             self.quarantine,
             self.repairs,
             self._knows_version_4,
-            self.reclaim.problem,
+            self.admission.readmission.problem,
         )
         self._preferred_leader = PreferredLeader(config.cluster, config.node, self.core, may_request=self._may_lead)
         self._peer_messages = PeerMessages(
@@ -243,7 +239,7 @@ class Replica:
         )
 
     def _knows_version_4(self, node: NodeId) -> bool:
-        return self.announcer.knows_version_4(node)
+        return self.announcer.knows_version(node, VERSION_4)
 
     # -- state ------------------------------------------------------------------------------------
 
@@ -268,7 +264,7 @@ class Replica:
     @property
     def has_work(self) -> bool:
         """Whether another turn is due immediately, even without new inputs."""
-        if self.epoch_guard.epoch:
+        if self.admission.fence is not None:
             return False
         can_apply = bool(self._applier) and self.quarantine.restore_error is None and not self._applier.is_stalled
         return can_apply or self.corruption.is_due or self.core.has_ready()
@@ -295,8 +291,8 @@ class Replica:
 
     def refusal(self) -> ReplogError | None:
         """Why this node serves no reads at all, whatever a leader confirms; None if it does."""
-        if self.epoch_guard.epoch:
-            return NodeStopped(self.epoch_guard.reason())
+        if self.admission.fence is not None:
+            return NodeStopped(self.admission.fenced)
         if self.members.removed:
             return NodeStopped(f"{self.config.node.node_id} was removed from the membership")
         if self.members.rejection:
@@ -352,18 +348,14 @@ class Replica:
 
     def turn(self, inputs: Inputs) -> Iterator[Effect]:
         """Process `inputs`, and yield the effects in the order in which they must be executed."""
-        core, applier = self.core, self._applier
+        core, applier, admission = self.core, self._applier, self.admission
         if self.members.announced is None:
             yield from self.members.announce()
-        if self.process_runs.restored:
-            yield from self._renumber()
-        if self.epoch_guard.met or (self.epoch_guard.epoch and not self._shut_out_reported):
-            yield from self._shut_out()
-        if self.epoch_guard.epoch:
-            yield from self.epoch_guard.refuse(inputs)
+        if admission.is_due:
+            yield from self._settle_admission()
+        if admission.fence is not None:
+            yield from self._stay_fenced(inputs)
             return
-        if inputs.ticks and self.reclaim.is_pending and (reclaimed := self.reclaim.due(inputs.now_ticks)):
-            yield from self._reclaim(reclaimed)
         if inputs.wants_commits is not self._wants_commits:
             self._wants_commits = inputs.wants_commits
             core.want_commits(wanted=inputs.wants_commits)
@@ -374,16 +366,23 @@ class Replica:
         yield from self._take_in(inputs)
         while core.has_ready():
             yield from self._carry_out(core.ready())
+        if self._is_fence_reported:
+            return
         if self.corruption.is_due:
+            before = self._timeline.last_term, self.corruption.is_rebuilding
             yield from self.corruption.run(inputs.now_ticks)
             while core.has_ready():
                 yield from self._carry_out(core.ready())
+            if (self._timeline.last_term, self.corruption.is_rebuilding) != before:
+                admission.verify_again()
         if applier and self.quarantine.restore_error is None:
             yield from self._apply_some()
             while core.has_ready():
                 yield from self._carry_out(core.ready())
-        if self.process_runs.has_notes:
-            yield Persist(self.process_runs.add_notes(Write()))
+        if admission.has_notes:
+            yield Persist(admission.add_notes(Write()))
+        if admission.recipients:
+            yield admission.send_claims()
         self._entries.evict()
         if self._pending_reads:
             yield from self._pending_reads.release(applier.applied_index, core)
@@ -400,36 +399,40 @@ class Replica:
         if mark is not None:
             yield Persist(Write(applied=mark))
 
-    def _renumber(self) -> Iterator[Effect]:
-        """Take a new incarnation, because this directory was rolled back."""
-        yield Persist(Write(is_restored=True))
-        incarnation = self.storage.recovered.incarnation
-        self.incarnations.seen(self.config.node.node_id, incarnation)
-        self.process_runs.renumbered(incarnation)
-        self._read_floor.forget(self.read_rounds.now_ticks)
-        self.core.step_down()
-        yield from self.members.reconnect()  # peers must see the new incarnation
+    def _settle_admission(self) -> Iterator[Effect]:
+        """Act on what peers' claims have shown, before any more of their messages is processed."""
+        admission = self.admission
+        yield from admission.settle()
+        if admission.fence is None and admission.is_rolled_back:
+            yield from admission.renumber()
+            self._read_floor.forget(self.read_rounds.now_ticks)
+        elif admission.fence is None and (reclaimed := admission.resumption()) is not None:
+            yield from admission.resume(reclaimed)
+            text = f"no leader could readmit this node; with the members' consent it resumes in term {reclaimed.term}."
+            self.repairs.report(RepairKind.MEMBER_READMITTED, text)
+        if admission.must_reconnect:
+            admission.must_reconnect = False
+            admission.generation += 1
+            yield from self.members.reconnect()
 
-    def _reclaim(self, reclaimed: Reclaimed) -> Iterator[Effect]:
-        """Resume the incarnation that was lost with the hard state."""
-        yield Persist(Write(reclaimed=reclaimed))
-        self.incarnations.seen(self.config.node.node_id, reclaimed.incarnation)
-        self.reclaim.finish(reclaimed)
-        text = f"no leader could readmit this node; with every member's consent it resumes in term {reclaimed.term}."
-        self.repairs.report(RepairKind.MEMBER_READMITTED, text)
-        yield from self.members.reconnect()
-
-    def _shut_out(self) -> Iterator[Effect]:
-        """Fence this node. The epoch is durable before anything reveals it."""
-        if self.epoch_guard.met:
-            yield Persist(Write(epoch=self.epoch_guard.met))
-            self.epoch_guard.close()
-        self._shut_out_reported = True
-        self.core.step_down()
-        while self.core.has_ready():
-            yield from self._carry_out(self.core.ready())
-        yield from self._pending_reads.fail(NodeStopped(self.epoch_guard.reason()))
-        yield Observe((Fenced(reason=self.epoch_guard.reason()),), self.applied_index)
+    def _stay_fenced(self, inputs: Inputs) -> Iterator[Effect]:
+        """Fail all requests, and drop peers' messages. New handshakes tell the peers."""
+        admission = self.admission
+        if admission.is_due:
+            yield from self._settle_admission()
+        if not self._is_fence_reported:
+            self._is_fence_reported = True
+            self.core.step_down()
+            while self.core.has_ready():
+                yield from self._carry_out(self.core.ready())
+            yield from self._pending_reads.fail(NodeStopped(admission.fenced))
+            yield Observe((Fenced(reason=admission.fenced),), self.applied_index)
+        for meta, failure in inputs.snapshots_done:
+            yield from self.snapshots.on_done(meta, failure)
+        asked = [*inputs.waiters, *inputs.reads, *inputs.lease_reads, *inputs.snapshot_requests]
+        asked += [each[1] for each in (*inputs.groups, *inputs.requests, *inputs.changes)]
+        if asked:
+            yield Fail(asked, NodeStopped(admission.fenced))
 
     def _take_in(self, inputs: Inputs) -> Iterator[Effect]:
         """Feed the inputs to the core: messages first, then ticks, then proposals."""
@@ -442,11 +445,24 @@ class Replica:
         if inputs.windows is not None:
             for node, bytes_max in inputs.windows.items():
                 core.limit_in_flight(node, bytes_max)
+        admission = self.admission
         for message in inputs.messages:
+            if type(message) is ClaimMessage:
+                admission.receive(message)
+                continue
+            if (message.term != admission.verified_term or admission.refused) and not admission.admits(message):
+                continue
+            if type(message) is AppendEntries and message.prev_index < self._timeline.last_index:
+                admission.check_overlap(message, self._entries)
+            if admission.fence is not None:
+                break
             if isinstance(message, REPLICA_MESSAGES):
                 yield from self._peer_messages.receive(message, self.applied_index)
             else:
-                yield from self._peer_messages.give(message, self.applied_index)
+                yield from self._peer_messages.give(message, self.applied_index)  # type: ignore[arg-type]
+        if admission.fence is not None:
+            yield from self._stay_fenced(inputs)
+            return
         for peer in inputs.peers_lost:
             core.peer_lost(peer)
             self.snapshots.streams.peer_lost(peer)
@@ -471,8 +487,8 @@ class Replica:
         if self.relocation.addresses:
             yield from self.relocation.tick(self.applied_index, self._applier.membership)
         yield from self.members.announce()
-        self.bootstrap.tick(now_ticks)
-        if (readmitted := self.readmission.tick(now_ticks)) is not None:
+        self.admission.tick(now_ticks, self.application.cluster_version)
+        if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
             self.repairs.report(RepairKind.MEMBER_READMITTED, text)
         yield from self._outcomes.tick(now_ticks)
@@ -482,7 +498,6 @@ class Replica:
         self.corruption.tick()
         if self._applier.membership.epoch and self._is_recovery_uncovered():
             yield from self.snapshots.take_soon()
-        self.process_runs.tick(now_ticks)
         if self._preferred_leader.is_active:
             yield from self._preferred_leader.tick()
         yield from self.peer_settings.tick(now_ticks)
@@ -493,7 +508,7 @@ class Replica:
             self.announcer.tick()
             if self.announcer.required_version() >= VERSION_4:
                 self.core.take_leases_on_demand()
-            self.incarnations.record()
+            self.admission.directories.record()
             self._proposals.tick()
 
     def _is_recovery_uncovered(self) -> bool:
@@ -506,20 +521,27 @@ class Replica:
 
     def _carry_out(self, ready: Ready) -> Iterator[Effect]:
         """Process `ready` in field order, so that acknowledgements follow their write."""
-        write = self._entries.prepare_write(ready)
+        admission, write = self.admission, self._entries.prepare_write(ready)
+        if write is not None:
+            self._timeline.follow(write)
+        if admission.recipients and ready.hard_state is None:
+            yield admission.send_claims()  # a new leader's must precede its appends
         if ready.messages_before_sync:
             yield Send(self._entries.attach(ready.messages_before_sync))
         if ready.snapshots_to_send:
             yield from self.snapshots.start(ready.snapshots_to_send)
         if write is not None:
-            yield Persist(self.process_runs.add_notes(write) if self.process_runs.has_notes else write)
+            yield Persist(admission.add_notes(write) if admission.has_notes else write)
             if ready.snapshot is not None:
                 yield from self._restorer.installed(ready.snapshot)
             self.core.persisted(self.core.last_index)
+        if admission.recipients:
+            yield admission.send_claims()
         if ready.messages_after_sync:
             yield Send(self._entries.attach(ready.messages_after_sync))
         if ready.committed is not None:
             self._applier.add(*ready.committed)
+            self._timeline.committed_index = ready.committed[1]
         if ready.reads:
             yield from self._pending_reads.confirmed(ready.reads)
         if ready.events:

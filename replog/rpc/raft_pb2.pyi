@@ -15,7 +15,7 @@ class Envelope(_message.Message):
     def __init__(self, hello: _Optional[_Union[Hello, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("version", "cluster_id", "fingerprint", "members_fingerprint", "source", "target", "incarnation", "epoch", "address", "joining", "promises", "oldest_version", "state_machine", "commands", "cluster_version_max", "roster")
+    __slots__ = ("version", "cluster_id", "fingerprint", "members_fingerprint", "source", "target", "incarnation", "epoch", "address", "joining", "promises", "oldest_version", "state_machine", "commands", "cluster_version_max", "roster", "claim")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,7 @@ class Hello(_message.Message):
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
     ROSTER_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
     fingerprint: str
@@ -48,7 +49,8 @@ class Hello(_message.Message):
     commands: bytes
     cluster_version_max: int
     roster: Roster
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
+    claim: bytes
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ..., claim: _Optional[bytes] = ...) -> None: ...
 
 class Promises(_message.Message):
     __slots__ = ("run", "run_keys", "term", "last_index")
@@ -81,7 +83,7 @@ class Notice(_message.Message):
     def __init__(self, accepted: _Optional[_Union[Accepted, _Mapping]] = ..., refused: _Optional[_Union[Refused, _Mapping]] = ...) -> None: ...
 
 class Accepted(_message.Message):
-    __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises", "cluster_version_max", "roster")
+    __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises", "cluster_version_max", "roster", "claim")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -90,6 +92,7 @@ class Accepted(_message.Message):
     PROMISES_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
     ROSTER_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_FIELD_NUMBER: _ClassVar[int]
     version: int
     node: str
     incarnation: int
@@ -98,21 +101,24 @@ class Accepted(_message.Message):
     promises: Promises
     cluster_version_max: int
     roster: Roster
-    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ...) -> None: ...
+    claim: bytes
+    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ..., claim: _Optional[bytes] = ...) -> None: ...
 
 class Refused(_message.Message):
-    __slots__ = ("field", "found", "expected", "incarnation", "testimony")
+    __slots__ = ("field", "found", "expected", "incarnation", "testimony", "claim")
     FIELD_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     TESTIMONY_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_FIELD_NUMBER: _ClassVar[int]
     field: str
     found: str
     expected: str
     incarnation: int
     testimony: Testimony
-    def __init__(self, field: _Optional[str] = ..., found: _Optional[str] = ..., expected: _Optional[str] = ..., incarnation: _Optional[int] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ...) -> None: ...
+    claim: bytes
+    def __init__(self, field: _Optional[str] = ..., found: _Optional[str] = ..., expected: _Optional[str] = ..., incarnation: _Optional[int] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., claim: _Optional[bytes] = ...) -> None: ...
 
 class Testimony(_message.Message):
     __slots__ = ("incarnation", "term", "next_index", "run", "members")
@@ -129,7 +135,7 @@ class Testimony(_message.Message):
     def __init__(self, incarnation: _Optional[int] = ..., term: _Optional[int] = ..., next_index: _Optional[int] = ..., run: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "leadership_request", "low_space", "outcome_query", "outcome_reply")
+    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "leadership_request", "low_space", "outcome_query", "outcome_reply", "claim")
     TERM_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -152,6 +158,7 @@ class Message(_message.Message):
     LOW_SPACE_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_QUERY_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_REPLY_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_FIELD_NUMBER: _ClassVar[int]
     term: int
     append_entries: AppendEntries
     append_entries_reply: AppendEntriesReply
@@ -174,7 +181,8 @@ class Message(_message.Message):
     low_space: LowSpace
     outcome_query: OutcomeQuery
     outcome_reply: OutcomeReply
-    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., repair_request: _Optional[_Union[RepairRequest, _Mapping]] = ..., repair_reply: _Optional[_Union[RepairReply, _Mapping]] = ..., leadership_request: _Optional[_Union[LeadershipRequest, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., outcome_query: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., outcome_reply: _Optional[_Union[OutcomeReply, _Mapping]] = ...) -> None: ...
+    claim: bytes
+    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., repair_request: _Optional[_Union[RepairRequest, _Mapping]] = ..., repair_reply: _Optional[_Union[RepairReply, _Mapping]] = ..., leadership_request: _Optional[_Union[LeadershipRequest, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., outcome_query: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., outcome_reply: _Optional[_Union[OutcomeReply, _Mapping]] = ..., claim: _Optional[bytes] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_index", "prev_term", "committed_index", "frames")
@@ -247,18 +255,20 @@ class Vote(_message.Message):
     def __init__(self, granted: bool = ..., conditional: bool = ...) -> None: ...
 
 class SnapshotMeta(_message.Message):
-    __slots__ = ("index", "term", "membership", "size_bytes", "cluster_version")
+    __slots__ = ("index", "term", "membership", "size_bytes", "cluster_version", "timeline")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     MEMBERSHIP_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
+    TIMELINE_FIELD_NUMBER: _ClassVar[int]
     index: int
     term: int
     membership: bytes
     size_bytes: int
     cluster_version: int
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., membership: _Optional[bytes] = ..., size_bytes: _Optional[int] = ..., cluster_version: _Optional[int] = ...) -> None: ...
+    timeline: bytes
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., membership: _Optional[bytes] = ..., size_bytes: _Optional[int] = ..., cluster_version: _Optional[int] = ..., timeline: _Optional[bytes] = ...) -> None: ...
 
 class TimeoutNow(_message.Message):
     __slots__ = ()

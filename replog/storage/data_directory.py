@@ -54,6 +54,7 @@ from replog.errors import (
     WalDamaged,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
+from replog.history import NO_RECORD, NO_STAMP, Stamp
 from replog.storage import applied_mark, moved_addresses
 from replog.storage.batches import append_several
 from replog.storage.corruption import salvage
@@ -152,6 +153,10 @@ class DiskStorage:
             reclaimable=stored.reclaimable,
             applied=mark,
             salvaged_upto=max([0, *(each.plan.possible.index for each in salvages)]),
+            salvaged_commit=max(
+                [NO_STAMP, *(Stamp(each.plan.applied.index, each.plan.applied.term) for each in salvages)]
+            ),
+            history=stored.history,
             moved_addresses=opened.moved_addresses,
         )
         self._draw_incarnation = draw_incarnation
@@ -276,9 +281,10 @@ class DiskStorage:
                 or write.epoch > self._kept.epoch
                 or write.is_restored
                 or write.reclaimed is not None
+                or (write.history is not None and write.history.fence is not None)
             ):
                 self._persist_rare(write)
-            elif write.met or write.record_durable_index or write.lease_promise_ms:
+            elif write.met or write.history is not None or write.record_durable_index or write.lease_promise_ms:
                 self._persist_note(write)
             if write.frames:
                 self._append(write)
@@ -348,12 +354,12 @@ class DiskStorage:
         elif write.reclaimed is not None:
             applied_mark.remove(self._fs, self.directory)  # its run may be numbered like one of ours
         kept.write(stored, self.last_index)
+        self._record_cluster_version(stored.cluster_version)
         if stored.incarnation != self.recovered.incarnation:
             self.recovered = replace(self.recovered, incarnation=stored.incarnation, led_term=0, reclaimable=0)
         if write.is_restored:
             self._restored.append(restored(self.directory, stored.node_id, stored.copied_from, stored.incarnation))
         if write.install is not None:
-            self._record_cluster_version(write.install.cluster_version)
             installed = self._snapshots.install(write.install)
             kept.epoch = max(kept.epoch, installed.membership.epoch)
             adapt_log(self._log, installed, self._codec)
@@ -479,7 +485,9 @@ class DiskStorage:
         meta = self._snapshots.import_file(path)
         before = self.hard_state.hard_state
         hard_state = replace(before, term=meta.term, vote=None) if meta.term > before.term else None
-        self.persist(Write(hard_state=hard_state, install=meta))
+        bound, imported = self.hard_state.history.history, meta.timeline and meta.timeline.history
+        forgotten = NO_RECORD if bound not in (None, imported) else None  # the operator has chosen another
+        self.persist(Write(hard_state=hard_state, history=forgotten, install=meta))
         return meta
 
     # -- closing --

@@ -17,6 +17,8 @@ padded with zeros before its checksum to a whole number of sectors::
 
     | record | record | CRC-32 of both u32 |
 
+From cluster version 5 on, `length u16 | JSON` of a `HistoryRecord` precedes the zeros.
+
 The file is replaced atomically (write `hard_state.tmp`, sync, rename, sync the directory). An
 invalid record is therefore corrupt. If no valid one is left, the node must not vote again under its
 incarnation (`replog.storage.lost_hard_state`).
@@ -41,9 +43,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from replog.cluster_version import VERSION_2, VERSION_4, check_supported
-from replog.errors import DiskFull, FormatUnknown, HardStateDamaged
+from replog import history
+from replog.cluster_version import VERSION_2, VERSION_4, VERSION_5, check_supported
+from replog.errors import DiskFull, FormatUnknown, HardStateDamaged, MalformedMessage
 from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join, write_all
+from replog.history import NO_RECORD, HistoryRecord
 from replog.storage.interface import Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.snapshots.files import is_medium_error, storage_error
@@ -64,10 +68,12 @@ _KEY: Final = struct.Struct("<I")
 _MET: Final = struct.Struct("<QQI")
 _LEASE: Final = struct.Struct("<I")
 _REPAIR: Final = struct.Struct("<QQ")
+_HISTORY: Final = struct.Struct("<H")
+_HISTORY_BYTES_MAX: Final = 8192
 _CHECK: Final = struct.Struct("<I")
 _FILE_BYTES_MIN: Final = _FIXED.size + 1 + 3 + 1 + _CHECK.size
 _FILE_BYTES_MAX: Final = _FILE_BYTES_MIN + KEYS_MAX * _KEY.size + 3 * 255 + MET_MAX * (256 + _MET.size)
-_RECORD_BYTES_MAX: Final = _FILE_BYTES_MAX + _LEASE.size + _REPAIR.size + SECTOR_BYTES
+_RECORD_BYTES_MAX: Final = _FILE_BYTES_MAX + _LEASE.size + _REPAIR.size + _HISTORY_BYTES_MAX + SECTOR_BYTES
 _READ_BYTES_MAX: Final = 1 << 20
 """The file of a newer release may be longer than `_FILE_BYTES_MAX`."""
 
@@ -102,6 +108,8 @@ class StoredHardState:
     """A term that this incarnation has led; not necessarily the last one."""
     reclaimable: int = 0
     """The incarnation that was lost with an earlier file, if it may be resumed; otherwise 0."""
+    history: HistoryRecord = NO_RECORD
+    """Anything else needs cluster version 5."""
     is_copy: bool = field(default=False, compare=False)
     """Whether the file that was loaded is a copy of the one that was stored."""
     corruption: str = field(default="", compare=False)
@@ -134,6 +142,9 @@ def encode(state: StoredHardState, number: int = 0) -> bytes:
     if state.cluster_version < VERSION_4:
         return _with_checksum(head)
     head += _LEASE.pack(state.lease_promise_ms) + _REPAIR.pack(state.led_term, state.reclaimable)
+    if state.cluster_version >= VERSION_5:
+        record = history.encode(state.history)
+        head += _HISTORY.pack(len(record)) + record
     return _with_checksum(2 * _with_checksum(head + bytes(-(len(head) + _CHECK.size) % SECTOR_BYTES)))
 
 
@@ -166,11 +177,13 @@ class _Fields:
         return form.unpack_from(self._data, self.position - form.size)
 
     def text(self) -> str:
-        length = self.byte()
+        return self.take(self.byte()).decode("utf-8", "replace")
+
+    def take(self, length: int) -> bytes:
         self.position += length
         if self.position > len(self._data):
             raise IndexError
-        return self._data[self.position - length : self.position].decode("utf-8", "replace")
+        return self._data[self.position - length : self.position]
 
 
 def _other_version(data: bytes) -> int | None:
@@ -228,6 +241,11 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         (lease_promise_ms,) = fields.numbers(_LEASE) if has_lease else (0,)
         has_repair = has_lease and fields.position + _REPAIR.size <= len(data) - _CHECK.size
         led_term, reclaimable = fields.numbers(_REPAIR) if has_repair else (0, 0)
+        record = NO_RECORD
+        if version == VERSION and cluster_version >= VERSION_5:
+            record = history.decode(fields.take(*fields.numbers(_HISTORY)), HistoryRecord)
+    except MalformedMessage as error:
+        raise HardStateDamaged(f"{path}: {error}") from None
     except (IndexError, struct.error):
         raise HardStateDamaged(f"{path}: a field extends past the end of the file") from None
     padding = data[fields.position : -_CHECK.size]
@@ -256,6 +274,7 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         lease_promise_ms=lease_promise_ms,
         led_term=led_term,
         reclaimable=reclaimable,
+        history=record,
         is_copy=number > 1 and stored_number > 1 and number != stored_number,
     )
 
@@ -332,10 +351,12 @@ def changed(state: StoredHardState, write: Write, last_index: Index) -> StoredHa
         state = replace(state, hard_state=write.hard_state)
     if write.met:
         state = remember(state, write.met)
+    if write.history is not None:
+        state = replace(state, history=write.history, cluster_version=max(state.cluster_version, VERSION_5))
     if write.record_durable_index:
         state = replace(state, durable_index=last_index, led_term=write.led_term or state.led_term)
     if (reclaimed := write.reclaimed) is not None:
-        state = replace(state, incarnation=reclaimed.incarnation, reclaimable=0, run=reclaimed.run)
+        state = replace(state, incarnation=reclaimed.incarnation, reclaimable=0, copied_from=0, run=reclaimed.run)
         state = replace(state, hard_state=HardState(term=reclaimed.term), maybe_promised=reclaimed.maybe_promised)
     if write.lease_promise_ms:
         state = replace(state, lease_promise_ms=write.lease_promise_ms)
@@ -367,8 +388,8 @@ class HardStateFile:
         """
         if state.maybe_promised and state.maybe_promised <= last_index:
             state = replace(state, maybe_promised=0)
-        if state.epoch != self.epoch:
-            state = replace(state, epoch=self.epoch)
+        if state.epoch != (epoch := max(self.epoch, state.history.epoch)):
+            state = replace(state, epoch=epoch)
         if state == self.state:
             return
         state = remember(state, self._met_later.values())

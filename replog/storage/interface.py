@@ -13,6 +13,7 @@ from typing import BinaryIO, NamedTuple, Protocol
 from msgspec import Struct
 
 from replog.cluster_version import VERSION_2
+from replog.history import NO_RECORD, NO_STAMP, HistoryRecord, Stamp
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.repair_steps import RepairStep
 from replog.storage.repairs import Repair
@@ -43,7 +44,7 @@ class AppliedMark(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reclaimed:
-    """What stands in for a lost hard state; see `replog.replica.guards.reclaim`."""
+    """What stands in for a lost hard state; see `replog.replica.admission.readmission`."""
 
     incarnation: int
     term: Term
@@ -81,6 +82,10 @@ class Recovered:
     """
     salvaged_upto: Index = 0
     """If corruption has split the log: how far it may have reached before. Otherwise 0."""
+    salvaged_commit: Stamp = NO_STAMP
+    """If corruption has split the log: an entry of it that was committed, if one is known."""
+    history: HistoryRecord = NO_RECORD
+    """The last `Write.history`."""
     run: Run = NO_RUN
     """This run of the process."""
     met: tuple[PeerRun, ...] = ()
@@ -115,6 +120,8 @@ class Write(Struct, frozen=True, kw_only=True):
     """A hint that a lagging follower or reader will soon read these entries from the log."""
     epoch: int = 0
     """A cluster epoch to record, if it is the highest seen."""
+    history: HistoryRecord | None = None
+    """Replaces the recorded one. It raises the directory's cluster version to 5."""
     met: tuple[PeerRun, ...] = ()
     """Newer runs of peers to record."""
     record_durable_index: bool = False
@@ -124,7 +131,7 @@ class Write(Struct, frozen=True, kw_only=True):
     led_term: Term = 0
     """A term that this node leads. It is recorded only with `record_durable_index`."""
     reclaimed: Reclaimed | None = None
-    """Resume `Recovered.reclaimable`. A write of its own."""
+    """Resume a former incarnation. A write of its own."""
     is_restored: bool = False
     """Peers know of votes or entries that this directory lacks, so it needs a new incarnation."""
     repair: RepairStep | None = None

@@ -2,9 +2,9 @@
 
 The node has forgotten its vote, and must not cast another in the same term. So it keeps its log but
 takes a new incarnation, like a restored directory. Its peers refuse that until the leader has
-readmitted it as a learner (`replog.replica.guards.readmission`). If the end of its log is
+readmitted it as a learner (`replog.replica.admission.readmission`). If the end of its log is
 readable, the new file also records the former incarnation, which the node resumes if there is no
-leader to readmit it (`replog.replica.guards.reclaim`).
+leader to readmit it.
 
 Both rely on the old incarnation being recorded in the membership, in the part of the log that the
 node starts with. The rest of a corrupt log is repaired as usual once the node has been readmitted.

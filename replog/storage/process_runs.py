@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
-from replog.types import EntryId, Index, NodeId, Term
+from msgspec import Meta
+
+from replog.history import Number
+from replog.types import NodeId
 
 
 class Run(NamedTuple):
@@ -14,9 +17,9 @@ class Run(NamedTuple):
     the original and the copy each gain a key that the other lacks.
     """
 
-    number: int = 0
+    number: Number = 0
     """The number of runs on this directory, including this one; 0 if unknown."""
-    keys: tuple[int, ...] = ()
+    keys: tuple[Annotated[int, Meta(ge=0, lt=2**32)], ...] = ()
     """The keys of the most recent runs, newest first."""
 
     def follows(self, earlier: Run) -> bool:
@@ -37,34 +40,3 @@ class PeerRun(NamedTuple):
     incarnation: int
     run: Run
     """Holds only the run's own key."""
-
-
-class DurableHistory(NamedTuple):
-    """A node's durable history, which it presents in every handshake."""
-
-    run: Run = Run()
-    term: Term = 0
-    last_index: Index = 0
-    """The highest index that it holds or may have acknowledged."""
-
-
-class Roster(NamedTuple):
-    """What a node's log says about incarnations; see `replog.replica.guards.incarnations`."""
-
-    recorded_at: EntryId
-    """Its last committed entry, if the membership there records its own incarnation; else zeros."""
-    known: tuple[int, ...] = ()
-    """The incarnations of present and former members."""
-
-
-class Testimony(NamedTuple):
-    """What a member tells a node without its hard state; see `replog.replica.guards.reclaim`."""
-
-    incarnation: int
-    """The member's own, or the one that it has lost with its hard state."""
-    term: Term
-    next_index: Index
-    """Beyond its log, and at least the last entry that it may have lost."""
-    run: int
-    """The number of the latest run of that node that it knows."""
-    members: tuple[NodeId, ...]

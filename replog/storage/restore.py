@@ -8,8 +8,9 @@ It needs no state machine: the node restores the snapshot and replays the entrie
      the same on all nodes                 this node's own, in a term of its own
 
 The snapshot and the membership entries name the new members, so the old ones are never contacted.
-The membership's `origin` identifies the history and the point in it. Peers compare it in their
-handshake, which keeps out old members, and nodes that were restored from anything else.
+The membership's `origin` identifies the backup, the point in it and the options. Only nodes that
+agree on it found the new history together. Its id is minted by their first leader, so a second
+restore of the same backup is another history (`replog.replica.admission`).
 
 The floor in the RECOVERY entry (`replog.storage.quorum_recovery`) is the time of the restore, so
 that restoring one backup twice repeats no revision. Nodes are restored at different times, and need
@@ -96,11 +97,12 @@ def check_target(cluster: ClusterConfig, node: NodeConfig, fs: FileSystem, *, fo
     return has_data
 
 
-def new_membership(cluster: ClusterConfig, last: LastEntry) -> Membership:
+def new_membership(cluster: ClusterConfig, last: LastEntry, *, keep_revisions: bool = False) -> Membership:
     """The membership of the new cluster. It is the same for all nodes with these arguments."""
     members = {node: Member(address=address) for node, address in sorted(cluster.initial_members.items())}
     new = Membership(voters=tuple(members), members=members, epoch=last.membership.epoch + 1)
-    identity = f"{last.index} {last.term} {last.time} {last.digest}".encode()
+    options = " keep_revisions" if keep_revisions else ""
+    identity = f"{last.index} {last.term} {last.time} {last.digest}{options}".encode()
     digest = hashlib.sha256(identity + encode_membership(last.membership) + encode_membership(new))
     return replace(new, origin=f"{last.index}-{digest.hexdigest()[:16]}")
 
@@ -123,7 +125,7 @@ def restore_directory(
     `WalError`, and the errors of `body` and `entries`.
     """
     directory = node.directory
-    membership = new_membership(cluster, last)
+    membership = new_membership(cluster, last, keep_revisions=keep_revisions)
     try:
         fs.make_dirs(directory)
         if exposure := fs.exposure(directory):
@@ -170,7 +172,7 @@ def _create(
         node_id=node.node_id,
         incarnation=new_incarnation(),
         hard_state=HardState(term=last.term + VOTERS_MAX * _TERMS_PER_NODE),
-        cluster_version=VERSION_4,
+        cluster_version=max(VERSION_4, snapshot.cluster_version),
     )
     hard_state_file.store(fs, node.directory, stored)
 

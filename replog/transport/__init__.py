@@ -7,14 +7,13 @@ public API.
 from typing import TYPE_CHECKING
 
 from replog.compat.imports import old_names
-from replog.transport.handshake import Identity
-from replog.transport.interface import DecodeFrames, PeerLost, Receive, Transport
+from replog.transport.interface import DecodeFrames, Handshake, PeerLost, Receive, Transport
 from replog.transport.limits import WireLimits
 from replog.transport.transport import PeerTransport
 
 __all__ = [
     "DecodeFrames",
-    "Identity",
+    "Handshake",
     "PeerLost",
     "PeerTransport",
     "Receive",

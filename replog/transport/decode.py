@@ -15,6 +15,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from replog import history
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.errors import MalformedMessage
 from replog.raft.messages import (
@@ -30,7 +31,9 @@ from replog.raft.messages import (
     VoteReply,
     VoteRequest,
 )
+from replog.replica.claims import Claim
 from replog.replica.messages import (
+    ClaimMessage,
     LeadershipRequest,
     LowSpace,
     Message,
@@ -47,6 +50,7 @@ from replog.rpc import raft_pb2 as pb
 from replog.storage.suspects import FAILED_MAX
 from replog.transport.compact import SHORT_KINDS, CompactGateway
 from replog.transport.fields import (
+    check_claim,
     check_position,
     check_term,
     checked_index,
@@ -248,6 +252,10 @@ class Gateway(CompactGateway):
         priority = message.leadership_request.priority
         return LeadershipRequest(source=self.source, target=self.target, term=term, priority=priority)
 
+    def _claim(self, message: pb.Message, term: Term) -> ClaimMessage:
+        claim = check_claim(history.decode(message.claim, Claim), self.source, self._reach)
+        return ClaimMessage(source=self.source, target=self.target, term=term, claim=claim)
+
     def _low_space(self, _message: pb.Message, term: Term) -> LowSpace:
         return LowSpace(source=self.source, target=self.target, term=term)
 
@@ -340,6 +348,7 @@ class Gateway(CompactGateway):
             membership=checked_membership(kind, meta.membership),
             size_bytes=size_bytes,
             cluster_version=version,
+            timeline=history.decode(meta.timeline, history.Timeline) if meta.timeline else None,
         )
 
 
@@ -362,6 +371,7 @@ _DECODERS: Final[dict[str | None, Callable[[Gateway, pb.Message, Term], Message]
     "repair_request": Gateway._repair_request,
     "repair_reply": Gateway._repair_reply,
     "leadership_request": Gateway._leadership_request,
+    "claim": Gateway._claim,
     "low_space": Gateway._low_space,
     "outcome_query": Gateway._outcome_query,
     "outcome_reply": Gateway._outcome_reply,

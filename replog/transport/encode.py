@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, assert_never
 
+from replog import history
 from replog.cluster_version import VERSION_2
 from replog.codec import encode_membership
 from replog.raft.messages import (
@@ -26,6 +27,7 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.replica.messages import (
+    ClaimMessage,
     LeadershipRequest,
     LowSpace,
     Message,
@@ -150,6 +152,8 @@ def encode_message(message: Message, into: pb.Message) -> None:
             into.snapshot_request.snapshot_index = message.snapshot_index
         case LeadershipRequest():
             into.leadership_request.priority = message.priority
+        case ClaimMessage():
+            into.claim = history.encode(message.claim)
         case LowSpace():
             into.low_space.SetInParent()
         case OutcomeQuery():
@@ -190,3 +194,5 @@ def _encode_meta(meta: SnapshotMeta, into: pb.SnapshotMeta) -> None:
     into.size_bytes = meta.size_bytes
     if meta.cluster_version != VERSION_2:
         into.cluster_version = meta.cluster_version
+    if meta.timeline is not None:
+        into.timeline = history.encode(meta.timeline)

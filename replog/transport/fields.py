@@ -12,7 +12,8 @@ from replog.codec import decode_membership
 from replog.config import check_name
 from replog.errors import ConfigError, MalformedMessage
 from replog.raft.messages import EntryRange
-from replog.transport.progress_bounds import bad
+from replog.replica.claims import Claim
+from replog.transport.progress_bounds import ProgressBounds, bad
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryKind, Index, Membership, NodeId, Term
 
 _MEMBERSHIP_KIND: Final = bytes((EntryKind.MEMBERSHIP,))
@@ -106,3 +107,16 @@ def checked_membership(kind: str, payload: bytes) -> Membership:
     if both := membership.all_voters.intersection(membership.learners):
         raise bad(kind, "membership.learners", f"{min(both)!r}, a voter", "nodes that do not vote")
     return membership
+
+
+def check_claim(claim: Claim, source: NodeId, bounds: ProgressBounds) -> Claim:
+    """Return `claim` if the node `source` can have made it."""
+    if claim.node != source:
+        raise bad("claim", "node", repr(claim.node[:64]), repr(source))
+    if claim.committed.term > claim.term:
+        raise bad("claim", "committed.term", claim.committed.term, f"at most the sender's, {claim.term}")
+    testimony = claim.testimony
+    bounds.check_term("claim", max(claim.term, testimony.term if testimony else 0))
+    bounds.check_index("claim", "index", max(claim.committed.index, testimony.next_index if testimony else 0))
+    checked_index("claim", "run", max(claim.run.number, testimony.run + 1 if testimony else 0))
+    return claim

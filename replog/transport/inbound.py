@@ -22,8 +22,8 @@ from replog.security.callers import Caller
 from replog.text.loggers import named_logger
 from replog.transport.counters import Counters
 from replog.transport.decode import Gateway, parse_envelope
-from replog.transport.handshake import Identity, describe
-from replog.transport.interface import DecodeFrames, Receive
+from replog.transport.handshake import describe
+from replog.transport.interface import DecodeFrames, Handshake, Receive
 from replog.transport.limits import CONNECTIONS_INBOUND_MAX, WireLimits
 from replog.types import NodeId
 
@@ -43,7 +43,7 @@ class InboundConnections:
 
     def __init__(
         self,
-        identity: Identity,
+        identity: Handshake,
         *,
         decode_frames: DecodeFrames,
         limits: WireLimits,
@@ -79,9 +79,14 @@ class InboundConnections:
             inbound.close(streams.UNAVAILABLE, "this node is stopping")
 
     def close_replaced(self) -> None:
-        """Close the connections of directories that the membership no longer records."""
+        """Close the connections of directories that the membership no longer records.
+
+        If this node's own data has changed, all peers must validate it again.
+        """
         for source, inbound in [*self._newest.items()]:
-            if self.identity.expected_incarnation(source) not in (None, 0, inbound.incarnation):
+            if inbound.generation != self.identity.generation:
+                inbound.close(streams.ABORTED, "this node needs a new handshake")
+            elif self.identity.expected_incarnation(source) not in (None, 0, inbound.incarnation):
                 inbound.close(streams.PERMISSION_DENIED, "another data directory is now recorded for this member")
 
     def upgrade(self, request: Request) -> asyncio.Protocol | Response:
@@ -141,7 +146,7 @@ class _Inbound:
         self._caller = request.caller
         self._slot = request.slot
         self._source: NodeId | None = None
-        self.incarnation = 0
+        self.incarnation = self.generation = 0
         self._gateway: Gateway | None = None
         """Set once the peer is accepted."""
         self.frames = Frames(
@@ -198,8 +203,9 @@ class _Inbound:
             return
         self._source, self.incarnation = hello.source, hello.incarnation
         identity = inbounds.identity
+        self.generation = identity.generation
         self._gateway = Gateway(hello.source, identity.node_id, inbounds.limits, inbounds.decode_frames, identity.reach)
-        self.frames.write((pb.Notice(accepted=inbounds.identity.accepted()).SerializeToString(),))
+        self.frames.write((pb.Notice(accepted=identity.accepted(hello.source)).SerializeToString(),))
         inbounds.accept(hello.source, hello.address, self)
 
     def _take(self, gateway: Gateway, envelopes: list[bytes]) -> None:

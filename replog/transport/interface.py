@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from replog.replica.messages import Message
-from replog.types import EntryFrames, Index, NodeId
+from replog.rpc import raft_pb2 as pb
+from replog.types import EntryFrames, Index, NodeId, Term
 
 Receive = Callable[[Sequence[Message]], None]
 """Called on the loop with a batch of messages in the sender's order. Must not block."""
@@ -21,6 +22,55 @@ DecodeFrames = Callable[[bytes, Index], EntryFrames]
 
 It is injected because the transport does not know the log format.
 """
+
+
+class Handshake(Protocol):
+    """This node's side of the handshake with which each connection begins."""
+
+    node_id: NodeId
+    address: str
+    """The advertised `host:port`. If none is configured, empty until the listener is bound."""
+
+    @property
+    def generation(self) -> int:
+        """Rises when the connections that were accepted so far must be opened again."""
+        ...
+
+    def hello(self, target: NodeId) -> pb.Hello:
+        """The hello for the next connection to `target`."""
+        ...
+
+    def validate_hello(self, hello: pb.Hello, certified: NodeId | None = None) -> pb.Refused | None:
+        """Return None if the sender of `hello` is accepted, or else the mismatching field.
+
+        `certified` is the node id in the peer's certificate; None without TLS. Raises
+        `MalformedMessage` for an invalid hello.
+        """
+        ...
+
+    def accepted(self, source: NodeId = "") -> pb.Accepted:
+        """The reply to the valid hello of `source`."""
+        ...
+
+    def validate_accepted(self, accepted: pb.Accepted, target: NodeId) -> None:
+        """Raise `PeerError` unless the node that accepted us is a valid `target`."""
+        ...
+
+    def refused_by(self, node: NodeId, refused: pb.Refused) -> None:
+        """Learn from being refused by `node`. Raises `MalformedMessage`."""
+        ...
+
+    def expected_incarnation(self, node: NodeId, /) -> int | None:
+        """The incarnation that `node` must have. 0 accepts any, and None refuses the node."""
+        ...
+
+    def reach(self) -> tuple[Term, Index]:
+        """The highest term and index that a correct member can have reached."""
+        ...
+
+    def on_disconnected(self, node: NodeId, /) -> None:
+        """The inbound connection of `node` has ended."""
+        ...
 
 
 class Transport(Protocol):

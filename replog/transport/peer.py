@@ -5,8 +5,9 @@ leave before the owner syncs. While the socket is blocked, messages accumulate i
 envelope; the number of envelopes follows the network's pace.
 
 The peer's task only opens connections and waits for them to end; writing wakes no task.
-Reconnection uses exponential backoff up to `BACKOFF_SECONDS_MAX`, so a returning peer is found
-within an election timeout. A peer that connects to us is redialled immediately.
+Reconnection uses exponential backoff up to `redial_seconds_max`, so a returning peer is found
+within an election timeout, before it could found a cluster of its own. A peer that connects to us
+is redialled immediately.
 
 A broken connection is reported to the owner (`on_lost`) once, not for each dropped message. Each
 attempt that fails or is overdue is reported too (`on_unreachable`), for fast failover.
@@ -36,7 +37,8 @@ from replog.text.loggers import named_logger
 from replog.transport.compact import encode_many, encode_one
 from replog.transport.counters import Counters
 from replog.transport.encode import encode_envelope
-from replog.transport.handshake import Identity, describe
+from replog.transport.handshake import describe
+from replog.transport.interface import Handshake
 from replog.transport.limits import (
     ENVELOPE_BYTES_TARGET,
     OUTBOX_UNCONNECTED_BYTES_MAX,
@@ -88,7 +90,7 @@ class Peer:
         self,
         node: NodeId,
         address: str,
-        identity: Identity,
+        identity: Handshake,
         *,
         limits: WireLimits,
         silence_seconds_max: float,
@@ -97,6 +99,7 @@ class Peer:
         certificates: Certificates | None,
         on_lost: Callable[[NodeId], None],
         on_unreachable: Callable[[NodeId], None],
+        redial_seconds_max: float = BACKOFF_SECONDS_MAX,
     ) -> None:
         self.node = node
         self.address = address
@@ -117,6 +120,7 @@ class Peer:
         self._certificates = certificates
         self._on_lost = on_lost
         self._on_unreachable = on_unreachable
+        self._redial_seconds_max = redial_seconds_max
         self._handshake_seconds = 0.0
         self._outbox = Outbox()
         self._frames: Frames | None = None
@@ -194,7 +198,7 @@ class Peer:
             await AsyncRetrying(
                 sleep=self._pause,
                 wait=wait_random_exponential(
-                    multiplier=BACKOFF_SECONDS_MIN, min=BACKOFF_SECONDS_MIN, max=BACKOFF_SECONDS_MAX
+                    multiplier=BACKOFF_SECONDS_MIN, min=BACKOFF_SECONDS_MIN, max=self._redial_seconds_max
                 ),
                 retry=retry_if_exception_type((ConnectionEnded, PeerError)),
             )(self._one_connection)

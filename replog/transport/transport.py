@@ -15,11 +15,10 @@ from replog.net.http1 import Request, Response
 from replog.replica.messages import Message
 from replog.security.audit import AuditLog
 from replog.transport.counters import Counters
-from replog.transport.handshake import Identity
 from replog.transport.inbound import InboundConnections
-from replog.transport.interface import DecodeFrames, PeerDown, PeerLost, Receive
+from replog.transport.interface import DecodeFrames, Handshake, PeerDown, PeerLost, Receive
 from replog.transport.limits import WireLimits
-from replog.transport.peer import Peer
+from replog.transport.peer import BACKOFF_SECONDS_MAX, Peer
 from replog.types import NodeId
 
 
@@ -28,7 +27,7 @@ class PeerTransport:
 
     def __init__(
         self,
-        identity: Identity,
+        identity: Handshake,
         *,
         decode_frames: DecodeFrames,
         limits: WireLimits,
@@ -36,6 +35,7 @@ class PeerTransport:
         silence_seconds_max: float,
         certificates: Certificates | None = None,
         audit: AuditLog | None = None,
+        redial_seconds_max: float = BACKOFF_SECONDS_MAX,
     ) -> None:
         """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected."""
         self.identity = identity
@@ -43,6 +43,7 @@ class PeerTransport:
         self._limits = limits
         self._outbox_bytes_max = outbox_bytes_max
         self._silence_seconds_max = silence_seconds_max
+        self._redial_seconds_max = redial_seconds_max
         self._certificates = certificates
         self._peers: dict[NodeId, Peer] = {}
         self._members: dict[NodeId, str] = {}
@@ -166,6 +167,7 @@ class PeerTransport:
             certificates=self._certificates,
             on_lost=self._report_lost,
             on_unreachable=self._report_down,
+            redial_seconds_max=self._redial_seconds_max,
         )
         peer.start()
         return peer

@@ -11,6 +11,7 @@ from replog import ClusterConfig, EntryKind, Node, NodeConfig, ReplogError, wal
 from replog.client.admin import AdminClient
 from replog.client.cluster_report import report_of
 from replog.cluster_version import NEWEST_VERSION
+from replog.compat.identity import Identity
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
@@ -21,7 +22,7 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.quorum_recovery import plan_lost_quorum_recovery
 from replog.storage.snapshots.format import decode_header, encode_header
-from replog.transport.handshake import Identity, describe
+from replog.transport.handshake import describe
 from tests.compat.format_1 import files_in
 from tests.integration.cluster_of_nodes import until
 

@@ -33,7 +33,7 @@ def joined_before_its_first_membership(seed: int) -> Simulator | None:
         simulator.seconds(0.00005)
         assert joining.replica is not None
         if joining.replica.applied_index:
-            return simulator if not joining.replica.core.membership_at(joining.replica.applied_index).voters else None
+            return simulator if not joining.replica.core.membership.voters else None
     raise AssertionError("n2 was sent nothing")
 
 
@@ -48,7 +48,10 @@ def test_no_snapshot_is_taken_before_a_membership_is_known() -> None:
     assert joining.replica is not None
     asked = AdminRequest("snapshot")
 
+    simulator.network.part([["n1"], ["n2"]])
     joining.take_snapshot(asked)
+    simulator.seconds(0.01)
+    simulator.network.heal()
     simulator.seconds(1)
 
     assert asked.outcome == "ok", "it is answered, with what there is: nothing"

@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from replog.node.metrics.backup import backup_metrics
 from replog.node.metrics.definitions import METRICS, Counts
 from replog.node.status import NodeStatus
+from replog.replica.admission.table import OF_HISTORY
 from replog.storage.repairs import RepairKind
 
 _SYNC_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
@@ -66,6 +67,19 @@ class NodeCollector(Collector):
         )
         info.add_metric([status.node_id, status.cluster_id, status.role], 1)
         yield info
+        history = GaugeMetricFamily(
+            "replog_history_info", "The id of the cluster's history as a label; always 1", labels=["history_id"]
+        )
+        history.add_metric([status.history_id], 1)
+        yield history
+        conflicts = GaugeMetricFamily(
+            "replog_history_conflicts",
+            "Nodes with incompatible data that this node has met in the last ten seconds, by kind of conflict",
+            labels=["kind"],
+        )
+        for rule in OF_HISTORY:
+            conflicts.add_metric([rule.name], sum(each.kind == rule.name for each in status.history_conflicts))
+        yield conflicts
         yield self._persist_durations()
         yield from self._more()
         for row in METRICS:

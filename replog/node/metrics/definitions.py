@@ -192,6 +192,12 @@ METRICS: tuple[Metric, ...] = (
         "1 while no member supplies corrupt entries that this node needs",
         lambda s, _: bool(s.corruption),
     ),
+    Metric(
+        "replog_fenced",
+        "gauge",
+        "1 if this node's history was superseded or is in conflict, until it is recovered or reset",
+        lambda s, _: bool(s.fenced),
+    ),
     Metric("replog_transport_connects", "counter", "Connections opened to peers", lambda _, c: c.connects),
     Metric(
         "replog_connections",

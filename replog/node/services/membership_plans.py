@@ -14,7 +14,7 @@ it at the current leader.
                        it is a learner        wait until it has caught up and is promoted
 
 A readmitted node's new directory has lost its votes and acknowledgements. That is safe for a
-learner, which is in no quorum (`replog.replica.guards.incarnations`).
+learner, which is in no quorum (`replog.replica.admission.directories`).
 """
 
 from __future__ import annotations

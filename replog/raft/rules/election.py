@@ -72,7 +72,7 @@ def is_promotable(state: State) -> bool:
     The exceptions are a sole voter, which cannot get them back, and founding members with empty
     logs, which must elect the first leader.
     """
-    if not state.is_elector or state.barred_by or (state.log.last_term, state.log.last_index) < state.lost_required:
+    if not state.is_elector or state.barred_by or (state.log.last_term, state.log.last_index) < state.required:
         return False
     waited = state.leaderless_ticks >= LAST_RESORT_TIMEOUTS * state.election_timeout
     return not state.may_have_lost_entries or state.promised == ANYTHING or state.is_only_voter or waited
@@ -232,7 +232,7 @@ def evaluate_vote(state: State, message: VoteRequest | PreVoteRequest, *, may_vo
     what this node has acknowledged and lost.
     """
     last = (message.last_term, message.last_index)
-    fits = may_vote and state.log.is_up_to_date(message.last_index, message.last_term) and last >= state.lost_required
+    fits = may_vote and state.log.is_up_to_date(message.last_index, message.last_term) and last >= state.required
     lacks = last < max(state.promised, state.lost)
     return fits and not lacks, fits and lacks
 

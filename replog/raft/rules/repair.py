@@ -19,6 +19,13 @@ def limit_votes(state: State, lost: EntryId, required: EntryId) -> None:
         state.promised = NOTHING  # the log is empty, but it is known how far it had reached
 
 
+def require_entry(state: State, entry: EntryId) -> None:
+    """See `RaftCore.require_entry`."""
+    state.commit_floor = max(state.commit_floor, entry)
+    if (state.log.last_term, state.log.last_index) < entry:
+        _stop_campaigning(state)
+
+
 def assume_promised(state: State, term: Term, index: Index) -> None:
     """See `RaftCore.assume_promised`."""
     assert index > state.log.last_index

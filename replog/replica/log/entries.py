@@ -36,6 +36,8 @@ class Entries:
         self._frame_codec = frame_codec
         self._clock = clock
         self._cache = EntryCache(config.cache_bytes)
+        self.begin_term: Callable[[Term], bytes] = lambda _term: b""
+        """Returns the payload of this node's first entry as the leader of a term."""
         self.is_corrupt: Callable[[Index], bool] = lambda _index: False
         """Called when an entry cannot be read. True: that is corruption, and will be repaired."""
 
@@ -74,8 +76,9 @@ class Entries:
 
     def _frames_of(self, entries: EntriesToWrite) -> EntryFrames:
         if entries.frames is None:
-            payload = encode_membership(entries.membership) if entries.membership is not None else b""
-            return self.encode(entries.first_index, entries.terms[0][1], entries.kind, [payload])
+            term = entries.terms[0][1]
+            payload = encode_membership(entries.membership) if entries.membership is not None else self.begin_term(term)
+            return self.encode(entries.first_index, term, entries.kind, [payload])
         frames: EntryFrames = entries.frames
         return frames.slice(entries.first_index, entries.last_index)
 

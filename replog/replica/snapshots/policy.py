@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import BinaryIO, Final
 
-from replog.cluster_version import VERSION_4
+from replog.cluster_version import VERSION_4, VERSION_5
 from replog.config import MIB, NodeConfig
 from replog.errors import LocalFailure, StateMachineFailed, StorageError, Unavailable
 from replog.raft.core import RaftCore
@@ -14,6 +14,7 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter
 from replog.replica.guards.quarantine import Quarantine
+from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.storage.interface import Storage
@@ -46,6 +47,7 @@ class Snapshots:
         application: Application,
         applier: Applier,
         quarantine: Quarantine,
+        timeline: LogTimeline,
         *,
         tick_seconds: float,
     ) -> None:
@@ -61,6 +63,7 @@ class Snapshots:
         self._application = application
         self._applier = applier
         self._quarantine = quarantine
+        self._timeline = timeline
         self.is_writing = False
         """A snapshot is being written."""
         self.is_replaying = False
@@ -209,6 +212,7 @@ class Snapshots:
             term=term,
             membership=self._applier.membership,
             cluster_version=self._application.cluster_version,
+            timeline=self._timeline.upto(index) if self._application.cluster_version >= VERSION_5 else None,
         )
         try:
             writer = self._writer(meta, is_full=is_full)

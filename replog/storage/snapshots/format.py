@@ -5,11 +5,13 @@
     | magic "RSNP" | version u16 = 2 | cluster version u16 | index u64 | term u64 |
     | body bytes u64 | body CRC-32 u32 | membership bytes u32 |
     | membership (canonical JSON, `replog.codec`) ... |
+    | from cluster version 5 on: a line feed, and the timeline (JSON, `replog.history`) ... |
     | CRC-32 of all preceding bytes u32 |
     | body ... |                                                     to the end of the file
 
-Numbers are little-endian. At cluster version 2 the header is written as version 1, with zero in
-place of the cluster version, so that the previous release can read it.
+Numbers are little-endian, and `membership bytes` includes the timeline. At cluster version 2 the
+header is written as version 1, with zero in place of the cluster version, so that the previous
+release can read it.
 
 The header is written last, over zeros, because it needs the body's size and checksum. An incomplete
 file therefore has no magic number. An incoming `.part` file has its header from the start, since
@@ -23,6 +25,7 @@ import struct
 import zlib
 from typing import Final, NamedTuple
 
+from replog import history
 from replog.cluster_version import VERSION_2, check_supported
 from replog.codec import decode_membership, encode_membership
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
@@ -92,12 +95,17 @@ def _parse(pattern: re.Pattern[str], name: str) -> tuple[Index, Term] | None:
 
 def header_bytes(meta: SnapshotMeta) -> int:
     """The size of this snapshot's header, which does not depend on the body."""
-    return HEADER_BYTES_MIN + len(encode_membership(meta.membership))
+    return HEADER_BYTES_MIN + len(_description(meta))
+
+
+def _description(meta: SnapshotMeta) -> bytes:
+    membership = encode_membership(meta.membership)
+    return membership if meta.timeline is None else b"\n".join((membership, history.encode(meta.timeline)))
 
 
 def encode_header(meta: SnapshotMeta, body_checksum: int) -> bytes:
     """The header; `meta.size_bytes` is the body's length."""
-    membership = encode_membership(meta.membership)
+    membership = _description(meta)
     versions = (_WITHOUT_CLUSTER_VERSION, 0) if meta.cluster_version == VERSION_2 else (VERSION, meta.cluster_version)
     fixed = _FIXED.pack(MAGIC, *versions, meta.index, meta.term, meta.size_bytes, body_checksum, len(membership))
     head = fixed + membership
@@ -145,9 +153,16 @@ def decode_header(data: bytes, path: str) -> SnapshotHeader:
     cluster_version = check_supported(cluster_version, path) if version == VERSION else VERSION_2
     if zero or not 1 <= index <= INDEX_MAX or term > TERM_MAX:
         raise SnapshotDamaged(f"{path}: index {index}, term {term} or the reserved field {zero} is out of range")
+    described, _, timeline = data[_FIXED.size : end].partition(b"\n")
     try:
-        membership = decode_membership(data[_FIXED.size : end])
+        meta = SnapshotMeta(
+            index=index,
+            term=term,
+            membership=decode_membership(described),
+            size_bytes=size,
+            cluster_version=cluster_version,
+            timeline=history.decode(timeline, history.Timeline) if timeline else None,
+        )
     except MalformedMessage as error:
         raise SnapshotDamaged(f"{path}: {error}") from None
-    meta = SnapshotMeta(index=index, term=term, membership=membership, size_bytes=size, cluster_version=cluster_version)
     return SnapshotHeader(meta, body_checksum, end + _CHECK.size)

@@ -21,6 +21,7 @@ from replog.errors import (
     SnapshotDamaged,
     StorageFailed,
 )
+from replog.history import NO_RECORD, HistoryRecord
 from replog.storage.batches import join
 from replog.storage.hard_state import KEYS_MAX
 from replog.storage.interface import AppliedMark, Recovered, Write
@@ -61,6 +62,7 @@ class MemoryDisk:
     run: Run = NO_RUN
     met: dict[NodeId, PeerRun] = field(default_factory=dict)
     applied: AppliedMark | None = None
+    history: HistoryRecord = NO_RECORD
 
     @property
     def last_index(self) -> Index:
@@ -142,6 +144,7 @@ class MemoryStorage:
             run=disk.run,
             met=tuple(disk.met.values()),
             applied=applied,
+            history=disk.history,
         )
 
     @property
@@ -168,12 +171,17 @@ class MemoryStorage:
         disk = self.disk
         if write.hard_state is not None:
             disk.hard_state = write.hard_state
-        disk.epoch = max(disk.epoch, write.epoch)
+        disk.history = write.history or disk.history
+        disk.epoch = max(disk.epoch, write.epoch, disk.history.epoch)
         disk.met |= {one.node: one for one in write.met}
         disk.applied = write.applied or disk.applied
         if write.is_restored:
             disk.applied = None
             disk.incarnation += 1
+            self.recovered = replace(self.recovered, incarnation=disk.incarnation)
+        if (reclaimed := write.reclaimed) is not None:
+            disk.incarnation, disk.run, disk.applied = reclaimed.incarnation, reclaimed.run, None
+            disk.hard_state, disk.maybe_promised = HardState(term=reclaimed.term), reclaimed.maybe_promised
             self.recovered = replace(self.recovered, incarnation=disk.incarnation)
         if write.install is not None:
             self._install(write.install)

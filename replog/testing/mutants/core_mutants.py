@@ -11,6 +11,7 @@ from replog.testing.mutants.core_scenarios import (
     old_leader_with_the_longest_log_campaigns,
     one_acknowledgement_comes_before_the_leaders_own_sync,
     probe_lands_in_old_entries,
+    two_candidates_ask_one_voter,
     vote_arrives_in_the_candidates_next_term,
 )
 from replog.testing.mutants.kills import Scenario, Seed
@@ -50,7 +51,7 @@ CORE: tuple[Mutant, ...] = (
                 "True",
             ),
         ),
-        kills=(Seed(profile="crash-loop", seed=1, breaks=("S1", "S8")),),
+        kills=(Scenario(two_candidates_ask_one_voter, ("S1", "S8")),),
     ),
     Mutant(
         name="vote not kept",

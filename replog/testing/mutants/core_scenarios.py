@@ -88,6 +88,17 @@ def vote_arrives_in_the_candidates_next_term() -> None:
     )
 
 
+def two_candidates_ask_one_voter() -> None:
+    """Nodes 1 and 3 campaign in the same term, and only node 2 hears both."""
+    play(
+        """
+        nodes 1 2 3 pre_vote=false check_quorum=false;
+        campaign 1; ready 1; campaign 3; ready 3; drop 1->3; drop 3->1;
+        deliver 1->2; ready 2; deliver 3->2; ready 2; deliver 2->1; deliver 2->3
+        """
+    )
+
+
 def old_leader_with_the_longest_log_campaigns() -> None:
     """The old leader has the longest log, but the others have committed an entry of a newer term.
 

@@ -49,6 +49,8 @@ OWNER: tuple[Mutant, ...] = (
                 "min(peer.match_index, status.committed_index)",
                 "status.committed_index",
             ),
+            # The old leader would ignore them until it has the new one's claim.
+            Edit("replog.replica.admission.admission", "Admission._understands", "return ", "return False and "),
         ),
         kills=(Scenario(replaced_leader_returns_during_a_slow_sync, ("S5",)),),
     ),

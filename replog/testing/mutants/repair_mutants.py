@@ -19,6 +19,10 @@ from replog.testing.simulator.liveness import settle
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
 
+WITHOUT_COMMIT_FLOOR: Final = Edit(
+    "replog.raft.rules.repair", "require_entry", "max(state.commit_floor, entry)", "NOTHING"
+)
+"""The floor would hide these bugs wherever a node still knows that the entry was committed."""
 _HAS_LED: Final = "CorruptionRepair._has_led_last_term"
 _LAST_RESORT_SECONDS: Final = 4.0
 _NOTE_SECONDS: Final = 10.5
@@ -178,31 +182,46 @@ REPAIR: tuple[Mutant, ...] = (
     Mutant(
         name="split log votes freely",
         breaks="a node that lacks entries that it has acknowledged votes for a candidate without them",
-        edits=(Edit(rebuild.__name__, "Rebuild._limit_votes", "    core = self._core\n", "    return\n"),),
+        edits=(
+            WITHOUT_COMMIT_FLOOR,
+            Edit(rebuild.__name__, "Rebuild._limit_votes", "    core = self._core\n", "    return\n"),
+        ),
         kills=(Scenario(only_good_copy_is_down, ("S4",)),),
     ),
     Mutant(
         name="unanimous vote gives up corrupt entries",
         breaks="nodes that have all lost a committed entry elect a leader without it",
-        edits=(Edit(rebuild.__name__, "Rebuild._limit_votes", "self._is_covered_by_others()", "True"),),
+        edits=(
+            WITHOUT_COMMIT_FLOOR,
+            Edit(rebuild.__name__, "Rebuild._limit_votes", "self._is_covered_by_others()", "True"),
+        ),
         kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
     ),
     Mutant(
         name="damaged peer counts as a witness",
         breaks="a peer that has lost an entry too is taken as proof that it was never committed",
-        edits=(Edit(rebuild.__name__, "Rebuild._is_covered_by_others", " if not reply.is_damaged", ""),),
+        edits=(
+            WITHOUT_COMMIT_FLOOR,
+            Edit(rebuild.__name__, "Rebuild._is_covered_by_others", " if not reply.is_damaged", ""),
+        ),
         kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
     ),
     Mutant(
         name="corrupt entry counts as a torn write",
         breaks="durable entries are given up like a torn tail once no peer has them",
-        edits=(Edit(rebuild.__name__, "Rebuild._limit_votes", "required = certain if", "required = _NOTHING if"),),
+        edits=(
+            WITHOUT_COMMIT_FLOOR,
+            Edit(rebuild.__name__, "Rebuild._limit_votes", "required = certain if", "required = _NOTHING if"),
+        ),
         kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
     ),
     Mutant(
         name="salvage is closed early",
         breaks="the entries after a corrupt one are given up before the log has them again",
-        edits=(Edit(rebuild.__name__, "Rebuild._close_superseded", "salvage.plan.possible", "salvage.plan.base"),),
+        edits=(
+            WITHOUT_COMMIT_FLOOR,
+            Edit(rebuild.__name__, "Rebuild._close_superseded", "salvage.plan.possible", "salvage.plan.base"),
+        ),
         kills=(Scenario(only_good_copy_is_down, ("S4",)),),
     ),
     Mutant(
@@ -224,13 +243,19 @@ REPAIR: tuple[Mutant, ...] = (
     Mutant(
         name="damaged leader bounds lost entries",
         breaks="a former leader's log counts as the end of its term, although it has lost entries too",
-        edits=(Edit(coordinator.__name__, _HAS_LED, " and not core.may_have_lost_entries", ""),),
+        edits=(
+            WITHOUT_COMMIT_FLOOR,
+            Edit(coordinator.__name__, _HAS_LED, " and not core.may_have_lost_entries", ""),
+        ),
         kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
     ),
     Mutant(
         name="follower bounds lost entries",
         breaks="a follower's intact log counts as the end of its term",
-        edits=(Edit(coordinator.__name__, _HAS_LED, "0 < led_term == core.last_entry.term and ", ""),),
+        edits=(
+            WITHOUT_COMMIT_FLOOR,
+            Edit(coordinator.__name__, _HAS_LED, "0 < led_term == core.last_entry.term and ", ""),
+        ),
         kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
     ),
     Mutant(

@@ -410,11 +410,11 @@ class SimulatedNode:
             return
         meeting = (message.source, incarnation)
         if meeting not in self._met:
-            expected = replica.incarnations.expected(message.source)
+            expected = replica.admission.directories.expected(message.source)
             if expected and expected != incarnation:
                 self.world.coverage.add("refused incarnations")
                 return
-            replica.incarnations.seen(message.source, incarnation)
+            replica.admission.directories.seen[message.source] = incarnation
             if (source := self.world.nodes.get(message.source)) is not None:
                 replica.peer_settings.seen(message.source, source.config.cluster)
             if sender is not None:

@@ -19,11 +19,12 @@ import sys
 import time
 from typing import BinaryIO
 
+from replog.replica.guards.incarnations import Incarnations
+
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import SnapshotDamaged
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
-from replog.replica.guards.incarnations import Incarnations
 from replog.server.config_file import Configuration, load
 from replog.server.process import run
 from replog.statemachine import StateMachine

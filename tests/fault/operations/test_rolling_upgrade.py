@@ -27,6 +27,7 @@ from tests.fault.conftest import MakeCluster
 FORMAT_1: Final = "37cadf2"
 FORMAT_2: Final = "62e0f62"
 FORMAT_3: Final = "927b6a93"
+FORMAT_4: Final = "ef75da4a"
 OLDEST: Final = "df1c4bf953ce"
 """The oldest commit from which one can upgrade node by node.
 
@@ -82,15 +83,15 @@ async def restart(cluster: LocalCluster, name: str, command: tuple[str, ...]) ->
     await cluster.wait_serving(name)
 
 
-async def versions(cluster: LocalCluster) -> set[int]:
+async def versions(cluster: LocalCluster, key: str = "cluster_version") -> set[int]:
     found = set()
     for local in cluster.nodes.values():
         async with AdminClient(local.address, timeout=60) as admin:
-            found.add((await admin.status())["cluster_version"])
+            found.add((await admin.status())[key])
     return found
 
 
-@pytest.mark.parametrize("commit", [FORMAT_3, FORMAT_2, OLDEST])
+@pytest.mark.parametrize("commit", [FORMAT_4, FORMAT_3, FORMAT_2, OLDEST])
 async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, old_cli = make_cluster(), old_program(commit, tmp_path)
     new, old = cluster.command, (*old_cli, "serve")
@@ -101,7 +102,8 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
     first, second, _ = sorted(cluster.nodes, key=lambda name: name == leader)
     # In the first round a new node leads old ones, and is then rolled back.
     trial = [(first, new), (first, old)] if commit != OLDEST else []
-    version, refusal = (3, "newer than this release supports") if commit == FORMAT_3 else (2, "nothing is damaged")
+    version = {FORMAT_4: 4, FORMAT_3: 3}.get(commit, 2)
+    refusal = "newer than this release supports" if version > 2 else "nothing is damaged"
 
     async with Writers(cluster.client, clients=2) as writers:
         await writers.wait_acknowledged(100)
@@ -118,6 +120,8 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
             while await versions(cluster) != {NEWEST_VERSION}:
                 await asyncio.sleep(0.05)
         await writers.wait_acknowledged(200)
+        (history_id,) = await versions(cluster, "history_id")
+        assert history_id
 
     record = writers.record
     assert not record.unknown

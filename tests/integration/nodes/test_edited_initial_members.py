@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from replog.compat.identity import Identity
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, PeerRefused
 from replog.node.host import _advertised
 from replog.replica.start import base_membership
-from replog.transport.handshake import Identity
 from replog.types import Member, Membership
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
 

@@ -8,11 +8,11 @@ import time
 
 import pytest
 
+from replog.compat.identity import DurableHistory
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError
 from replog.raft.messages import AppendEntries
 from replog.server.local_files import free_ports
-from replog.storage.process_runs import DurableHistory
 from replog.transport import WireLimits
 from tests.integration.services.transport_nodes import (
     CODEC,

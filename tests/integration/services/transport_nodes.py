@@ -11,6 +11,7 @@ from io import BufferedRWPair
 from threading import Thread
 from typing import Any
 
+from replog.compat.identity import Identity
 from replog.config import ClusterConfig
 from replog.net.certificates import Certificates
 from replog.net.frames import LENGTH
@@ -21,7 +22,7 @@ from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.transport import Identity, PeerTransport, WireLimits
+from replog.transport import PeerTransport, WireLimits
 from replog.types import EntryKind, Index
 
 CLUSTER = ClusterConfig(cluster_id="test")

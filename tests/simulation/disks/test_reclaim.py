@@ -8,6 +8,7 @@ import pytest
 
 from replog.raft.rules.membership import AddLearner
 from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.repair_mutants import WITHOUT_COMMIT_FLOOR
 from replog.testing.shell import run
 from tests.simulation.disks.support import cluster_of, image_of, lose_hard_state, repairs, until, virtual, whole, wipe
 from tests.simulation.repair.scene import scene_with
@@ -138,6 +139,7 @@ async def rolled_back_majority():
         cluster.cut(leader)
         await asyncio.sleep(LONG_ENOUGH)
         assert not cluster.leaders(), "unsafe: a leader lacks an acknowledged write"
+        assert not any(node.status().fenced for node in cluster.nodes.values()), "unsafe: there was such a leader"
 
         cluster.heal()
         await whole(cluster)
@@ -193,15 +195,15 @@ async def forgotten_term():
 
 
 def _reclaim(method, old, new):
-    return Edit("replog.replica.guards.reclaim", f"Reclaim.{method}", old, new)
+    return Edit("replog.replica.admission.readmission", f"Readmission.{method}", old, new)
 
 
 MUTANTS = {
     rolled_back_majority: Edit("replog.raft.rules.repair", "assume_promised", "state.promised = (term, index)", "pass"),
-    third_member_wiped: _reclaim("due", "self._silent() or ", ""),
-    third_member_without_the_end_of_its_log: _reclaim("heard", "== members[node].incarnation", ""),
+    third_member_wiped: _reclaim("resumption", " and not self._silent()", ""),
+    third_member_without_the_end_of_its_log: _reclaim("_of_this_log", "== members[node].incarnation", ""),
     applied_entries_on_no_disk: Edit("replog.storage.lost_hard_state", "replace_hard_state", "is_end_readable and", ""),
-    forgotten_term: _reclaim("due", " + TERMS_SKIPPED", " + 1"),
+    forgotten_term: _reclaim("resumption", " + TERMS_SKIPPED", " + 1"),
 }
 
 
@@ -212,6 +214,6 @@ def test_they_stay_safe(scenario):
 
 @pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_the_scenario_finds_its_mutant(scenario):
-    mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario],), kills=())
+    mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario], WITHOUT_COMMIT_FLOOR), kills=())
     with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
         run(scenario(), seed=1)

@@ -178,13 +178,13 @@ RULES = {
         "stored = replace(stored, incarnation=member.incarnation)\n    path = join(directory, 'hard_state')",
     ),
     the_member_stays_while_its_address_leads_to_a_second_process: Edit(
-        "replog.replica.guards.readmission", "Readmission._is_outdated", "self._is_connected(node)", "False"
+        "replog.replica.admission.readmission", "Readmission._is_outdated", "self._is_connected(node)", "False"
     ),
     a_member_that_missed_a_readmission_follows_the_readmitted_leader: Edit(
-        "replog.replica.guards.incarnations", "Incarnations.presented", "if is_same_cluster and", "if False and"
+        "replog.replica.admission.directories", "Directories.presented", "if peer.recorded_at > newest", "if False"
     ),
     a_second_cluster_neither_admits_nor_leads_a_survivor: Edit(
-        "replog.replica.guards.incarnations", "Incarnations.presented", "if is_same_cluster and", "if"
+        "replog.replica.admission.admission", "Admission._compare", "table.OF_HISTORY", "()"
     ),
 }
 

@@ -141,7 +141,7 @@ def test_an_old_member_with_the_same_name_and_address_is_kept_out(was_restored):
             await asyncio.sleep(5)
 
             assert scene.cluster.nodes[old].state_machine.revision == before
-            assert ("incarnation" if was_restored else "restored_from") in refusal(scene, scene.leader, old)
+            assert ("history" if was_restored else "restored_from") in refusal(scene, scene.leader, old)
             await restore(scene, history, old)  # its name was not bound to the old directory
             await converged(scene)
 
@@ -305,7 +305,7 @@ GUARDS = {
         TimeoutError,
     ),
     "the origin is not compared": (
-        Edit("replog.transport.handshake", "Identity.validate_hello", "origin != self.origin() and", "False and"),
+        Edit("replog.replica.admission.admission", "Admission.claim", "core.membership.origin", '""'),
         test_a_node_that_is_restored_to_another_point_is_refused,
         TimeoutError,
     ),

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replog.codec import encode_membership
+from replog.compat.identity import DurableHistory, Identity
 from replog.config import ClusterConfig
 from replog.errors import MalformedMessage
 from replog.raft.messages import (
@@ -38,10 +39,8 @@ from replog.replica.messages import (
 )
 from replog.rpc import raft_pb2 as pb
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.process_runs import DurableHistory
 from replog.transport.decode import Gateway
 from replog.transport.encode import encode_envelope, encode_message, size_of
-from replog.transport.handshake import Identity
 from replog.transport.limits import WireLimits
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryKind, Index, Member, Membership, SnapshotMeta, Term
 

@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from replog.compat.identity import Identity
 from replog.errors import MalformedMessage, PeerRefused
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions
-from replog.transport.handshake import Identity, describe
+from replog.transport.handshake import describe
 
 
 def identity(node_id: str, **fields: Any) -> Identity:

@@ -4,11 +4,19 @@ the others; without sockets and in exact ticks.
 
 from __future__ import annotations
 
+import pytest
+from msgspec.structs import replace
+
 from replog.errors import NodeStopped
 from replog.raft import Role
+from replog.raft.messages import AppendEntries
+from replog.replica.admission.admission import BOOTSTRAP_TIMEOUTS
+from replog.replica.admission.table import superseded
 from replog.replica.effects import Observe, Persist
 from replog.replica.events import Fenced
-from replog.replica.guards.bootstrap import BOOTSTRAP_TIMEOUTS
+from replog.replica.messages import ClaimMessage
+from replog.storage.entry_frames import EntryFrameCodec
+from replog.types import EntryKind
 from tests.unit.replica.harness import LocalCluster
 
 PATIENCE_TICKS = BOOTSTRAP_TIMEOUTS * 20
@@ -25,7 +33,7 @@ def without(cluster: LocalCluster, name: str) -> None:
 def test_a_higher_epoch_is_durable_first_and_then_everybody_is_sent_away_and_nothing_leaves() -> None:
     cluster = LocalCluster()
     leader = cluster.elect()
-    leader.replica.epoch_guard.epoch_seen("n2", 3)
+    leader.replica.admission.raise_fence(superseded(0, 3))
     leader.effects.clear()
     leader.inputs.payloads, leader.inputs.waiters = [b"x"], ["proposal"]
     leader.inputs.reads = ["read"]
@@ -53,11 +61,11 @@ def test_a_node_that_is_shut_out_neither_votes_nor_acknowledges_nor_campaigns_in
     cluster = LocalCluster()
     cluster.elect()
     for name in ("n2", "n3"):
-        cluster[name].replica.epoch_guard.epoch_seen("n1", 1)
+        cluster[name].replica.admission.raise_fence(superseded(0, 1))
     cluster.stabilize()
     for name in ("n2", "n3"):
         cluster[name].start()
-        assert cluster[name].replica.epoch_guard.epoch == 1
+        assert cluster[name].replica.admission.fence.epoch == 1
 
     waiter = cluster.propose("n1", b"x")[0]
     cluster.tick(15)
@@ -69,14 +77,49 @@ def test_a_node_that_is_shut_out_neither_votes_nor_acknowledges_nor_campaigns_in
     assert all(b"x" not in cluster[name].machine.commands for name in ("n2", "n3"))
 
 
-def test_an_epoch_is_believed_of_members_only_and_only_if_it_is_higher() -> None:
+# -- leaders -------------------------------------------------------------------------------------
+
+
+def of_version_5() -> LocalCluster:
     cluster = LocalCluster()
-    guard = cluster.elect().replica.epoch_guard
+    for name, node in cluster.nodes.items():
+        for other in cluster.nodes.keys() - {name}:
+            node.replica.announcer.version_seen(other, 5)
+    return cluster
 
-    guard.epoch_seen("n9", 7)
-    guard.epoch_seen("n2", 0)
 
-    assert (guard.met, guard.epoch, guard.reason()) == (0, 0, "")
+def test_a_new_leader_presents_its_claim_before_its_first_append() -> None:
+    cluster, sent = of_version_5(), []
+    cluster.passes = lambda message: not sent.append(message)
+    cluster.elect()
+    kinds = [type(each) for each in sent if (each.source, each.target) == ("n1", "n2")]
+    assert kinds[kinds.index(AppendEntries) - 1] is ClaimMessage
+
+
+def test_a_follower_ignores_a_leader_until_it_has_its_claim_and_asks_for_it() -> None:
+    cluster = of_version_5()
+    cluster.passes = lambda message: not (type(message) is ClaimMessage and message.target == "n3")
+    cluster.elect()
+    cluster.tick(5)
+    assert (cluster["n3"].replica.core.last_index, cluster["n3"].replica.core.leader) == (0, None)
+    cluster.passes = lambda _: True
+    cluster.tick(10)
+    assert cluster["n3"].replica.core.last_index == cluster["n1"].replica.core.last_index
+
+
+@pytest.mark.parametrize(("payload", "is_fenced"), [(b"first", False), (b"other", True)])
+def test_a_leader_that_resumes_from_an_image_cannot_rewrite_its_term(payload, is_fenced) -> None:
+    cluster, sent = of_version_5(), []
+    cluster.elect()
+    cluster.passes = lambda message: not sent.append(message)
+    cluster.propose("n1", b"first")
+    cluster.tick(2)
+    first = next(each for each in sent if type(each) is AppendEntries and each.target == "n2" and each.entries)
+    codec = EntryFrameCodec.of(cluster["n2"].cluster)
+    again = codec.encode(first.prev_index + 1, first.term, EntryKind.COMMAND, [payload])
+    cluster["n2"].inputs.messages = [replace(first, frames=again)]
+    replies = cluster["n2"].turn()
+    assert (cluster["n2"].disk.history.fence is not None, not replies) == (is_fenced, is_fenced)
 
 
 # -- bootstrap -----------------------------------------------------------------------------------
@@ -88,22 +131,22 @@ def test_initial_members_wait_for_whoever_is_missing_and_then_begin_without_it()
 
     cluster.tick(PATIENCE_TICKS - 1, only=["n1", "n2"])
     assert [node.replica.core.term for node in cluster.nodes.values()] == [0, 0, 0]
-    assert "waiting for all of initial_members" in cluster["n1"].replica.bootstrap.reason()
+    assert "waiting for all of initial_members" in cluster["n1"].replica.admission.bootstrap_pending()
     cluster.tick(30, only=["n1", "n2"])
 
     assert sum(cluster[name].replica.core.is_leader for name in ("n1", "n2")) == 1
-    assert not cluster["n1"].replica.bootstrap.reason()
+    assert not cluster["n1"].replica.admission.bootstrap_pending()
 
 
 def test_who_has_met_a_log_founds_nothing_however_long_it_waits() -> None:
     cluster = LocalCluster()
     without(cluster, "n3")
-    cluster["n1"].replica.bootstrap.log_seen("n3")
+    cluster["n1"].replica.admission.cluster_seen("n3")
 
     cluster.tick(10 * PATIENCE_TICKS, only=["n1", "n2"])
 
     assert not any(cluster[name].replica.core.is_leader for name in ("n1", "n2"))
-    assert "n3 of the same cluster has a log" in cluster["n1"].replica.bootstrap.reason()
+    assert "n3 of the same cluster has a log" in cluster["n1"].replica.admission.bootstrap_pending()
 
 
 def test_a_log_that_is_met_later_means_nothing_to_a_node_that_has_one() -> None:
@@ -111,6 +154,6 @@ def test_a_log_that_is_met_later_means_nothing_to_a_node_that_has_one() -> None:
     cluster.elect()
     cluster.stabilize()
 
-    cluster["n2"].replica.bootstrap.log_seen("n1")
+    cluster["n2"].replica.admission.cluster_seen("n1")
 
-    assert cluster["n2"].replica.bootstrap.reason() == ""
+    assert cluster["n2"].replica.admission.bootstrap_pending() == ""

@@ -1,0 +1,508 @@
+"""`Admission`: applies `replog.replica.admission.table` to peers' claims, and acts on the result.
+
+A handshake can happen at any time, so it only notes what is due. The next turn makes that durable
+and tells the core, before it processes any message.
+
+Beside the table, three rules keep a cluster to one history:
+
+- **A leader is verified.** A node processes a leader's messages only after it has accepted that
+  leader's claim for the term. Handshakes alone would miss a log that has changed since.
+- **A committed entry is required.** A node that knows of one neither votes for a log that ends
+  before it, nor campaigns with one. Such a log could win only if disks had lost data.
+- **Founding is the exception.** An empty node that has met a node with data requires a log of any
+  length in the same way. Otherwise it cannot tell a first start from a lost disk. So its vote
+  counts only in a unanimous election, until the initial members have had `BOOTSTRAP_TIMEOUTS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from hashlib import blake2b
+from typing import Final
+
+from msgspec.structs import replace as replace_fields
+
+from replog import history
+from replog.cluster_version import VERSION_5
+from replog.config import ClusterConfig, NodeConfig
+from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp, TermStart
+from replog.raft.core import RaftCore
+from replog.raft.messages import AppendEntries, Heartbeat, TimeoutNow
+from replog.replica.admission import table
+from replog.replica.admission.directories import Directories
+from replog.replica.admission.readmission import Readmission
+from replog.replica.admission.table import Meeting, Refusal, Relation, Rule
+from replog.replica.announcer import Announcer
+from replog.replica.claims import Claim
+from replog.replica.effects import Effect, Persist, Send
+from replog.replica.log.entries import Entries
+from replog.replica.log.timeline import LogTimeline
+from replog.replica.messages import ClaimMessage, Message, SnapshotChunk
+from replog.replica.unreadable import EntriesUnreadable
+from replog.storage.interface import Reclaimed, Storage, Write
+from replog.types import EntryId, Membership, NodeId, Term
+
+BOOTSTRAP_TIMEOUTS: Final = 3
+"""How long an initial member waits for all others, in maximum election timeouts."""
+_NOTE_MS: Final = 10_000
+"""How often the hard state records the end of a growing log, and the last committed entry."""
+_CONFLICT_MS: Final = 10_000
+"""A conflict is reported for this long after the last contact with its node."""
+_NODES_MAX: Final = 100
+"""Limits what is remembered of nodes that need not be members."""
+_ANY_LOG: Final = EntryId(1, 1)
+
+
+class Admission:
+    """One node's answer to the question whose data a peer has. It does no I/O."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        config: NodeConfig,
+        core: RaftCore,
+        storage: Storage,
+        timeline: LogTimeline,
+        announcer: Announcer,
+        memberships: Iterable[Membership],
+        draw_entropy: Callable[[], int],
+    ) -> None:
+        """`memberships`: those that are on the disk, oldest first."""
+        found = storage.recovered
+        self.directories = Directories(core, config.node_id, found, memberships)
+        self.readmission = Readmission(cluster, config, core, found, self.directories, announcer.is_connected)
+        self._cluster = cluster
+        self._node_id = config.node_id
+        self._core = core
+        self._storage = storage
+        self._timeline = timeline
+        self._announcer = announcer
+        self._draw_entropy = draw_entropy
+        self._run = found.run
+        self._now_ticks = 0
+        self._founding_tick = BOOTSTRAP_TIMEOUTS * cluster.election_timeout_ticks_max
+
+        record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
+        self._saved = record
+        self._bound = record.history
+        self._followed = record.history
+        """The history of the last leader. A log that is still catching up may end in its parent."""
+        self._offered: History | None = None
+        """A history that an accepted peer is bound to, in case this node has lost its own."""
+        self._known_commit = max(record.committed, found.salvaged_commit)
+        self._witness: Claim | None = None
+        """A claim with a committed entry that this log lacks, until the next turn."""
+        self._holders: set[NodeId] = {record.listed_by} if record.listed_by else set()
+        """Nodes that had data while this one had none."""
+        self._listed_by = record.listed_by
+        self._conflicts: dict[NodeId, tuple[int, str, str]] = {}
+        """By node: the tick of the last contact, the rule, and the difference."""
+
+        self.fence: Fence | None = record.fence
+        if found.epoch > self.epoch:
+            self.fence = table.superseded(self.epoch, found.epoch)
+        self.is_rolled_back = False
+        """A member has shown that this directory went back in time in this incarnation."""
+        self._is_renumbered = False
+        self.verified_term: Term = -1
+        """The latest term whose leader has passed the table."""
+        self._verified_leader = ""
+        self.refused: set[NodeId] = set()
+        """Peers that were refused after their handshake. Their messages are dropped."""
+        self.must_reconnect = False
+        self.generation = 0
+        """Rises whenever the open connections no longer reflect a decision."""
+        self.recipients: set[NodeId] = set()
+        """The peers to which a claim is due."""
+        self._asked = "", 0
+        self._noted_end = found.last_index
+        self._note_tick = 0
+        self._is_end_due = False
+        self.has_notes = False
+        """Whether the next write must carry the metadata of `add_notes`."""
+        self.is_due = True
+        """Whether the next turn must begin with `settle`."""
+
+    # -- this node --------------------------------------------------------------------------------
+
+    @property
+    def incarnation(self) -> int:
+        return self._storage.recovered.incarnation
+
+    @property
+    def epoch(self) -> int:
+        return max(self._core.membership.epoch, self._followed.epoch if self._followed is not None else 0)
+
+    @property
+    def history(self) -> History | None:
+        """None until a leader has minted it, also after a recovery or a restore."""
+        candidates = (self._bound, self._timeline.current().history, self._followed)
+        return next((each for each in candidates if each is not None and each.epoch == self.epoch), None)
+
+    def ancestry(self) -> tuple[str, ...]:
+        """The ids of the latest histories that have led to this one, and then its own."""
+        histories = [*(each for _, each in self._timeline.current().histories), *filter(None, [self.history])]
+        return tuple(dict.fromkeys(name for each in histories for name in (each.parent, each.id) if name))
+
+    @property
+    def _has_data(self) -> bool:
+        return bool(self._timeline.last_index or self._storage.recovered.salvaged_upto or self._bound)
+
+    @property
+    def knows_cluster(self) -> bool:
+        """Whether this node has or had data, or has met a node that does. It must not found."""
+        return self._has_data or bool(self._holders)
+
+    def _committed(self) -> Stamp:
+        return max(self._known_commit, self._timeline.current().stamp(self._timeline.committed_index))
+
+    def claim(self, target: NodeId) -> Claim:
+        """What this node tells `target` now."""
+        core, found, timeline = self._core, self._storage.recovered, self._timeline.current()
+        return Claim(
+            node=self._node_id,
+            incarnation=found.incarnation,
+            run=self._run,
+            version_max=self._announcer.supported_version(),
+            term=core.term,
+            is_leader=core.is_leader and self._timeline.last_term == core.term,
+            is_blank=not timeline.last_index and self._bound is None,
+            has_data=self._has_data or bool(self._listed_by),
+            history=self.history,
+            is_bound=self._bound is not None,
+            epoch=self.epoch,
+            origin=core.membership.origin,
+            fence=self.fence,
+            timeline=timeline,
+            committed=self._committed(),
+            written=timeline.stamp(self._timeline.written_index),
+            promised_index=max(core.last_index, found.maybe_promised, found.salvaged_upto),
+            recorded_at=self.directories.recorded_at(),
+            known=tuple(self.directories.known),
+            records=self.directories.recorded(target),
+            testimony=self.readmission.testify(target) if self.fence is None else None,
+        )
+
+    def begin_term(self, term: Term) -> bytes:
+        """The payload of this node's first entry as a leader. It mints the history if necessary."""
+        if term >= self.verified_term:
+            self.verified_term, self._verified_leader = term, self._node_id
+        if self._announcer.supported_version() < VERSION_5:
+            return b""
+        seed = (self._node_id, self.incarnation, self._run, self._core.process_run, term, self._draw_entropy())
+        random = blake2b(repr(seed).encode(), digest_size=24).digest()
+        current = self.history or self._offered or self._mint(random[:16].hex())
+        self._followed = current
+        self.recipients.update(filter(self._understands, self._core.peers))
+        return history.encode(TermStart(nonce=int.from_bytes(random[16:], "little") >> 1, history=current))
+
+    def _mint(self, random_id: str) -> History:
+        parent, directories = self._timeline.current().history, self.directories
+        voters = self._core.membership.voters if self._timeline.last_index <= 1 and not self.epoch else ()
+        founders = tuple(filter(None, (directories.expected(node) or directories.seen.get(node) for node in voters)))
+        return History(id=random_id, parent=parent.id if parent else "", epoch=self.epoch, founders=founders)
+
+    # -- handshakes -------------------------------------------------------------------------------
+
+    def decide(self, peer: Claim, *, is_dialled: bool) -> Refusal | None:
+        """Why no connection with `peer` is allowed. `is_dialled`: it answers at its address."""
+        meeting = self._meet(peer, is_dialled=is_dialled)
+        rule = self._compare(meeting)
+        if rule is None:
+            meeting = self._note_directory(meeting, has_accepted=is_dialled)
+            rule = table.first_match(table.OF_DIRECTORY, meeting)
+        if rule is None:
+            self.directories.accepted(peer)
+            self.has_notes |= bool(self.directories.unsaved_runs)
+            self._accept(peer)
+            return None
+        if rule.name == "incarnation" and is_dialled and peer.version_max >= meeting.required_version:
+            self.readmission.answered(peer.node, peer.incarnation)
+        return rule.refusal(meeting)
+
+    def overhear(self, peer: Claim, *, is_dialled: bool) -> None:
+        """Learn from a node of the same cluster id, although there will be no connection."""
+        self._compare(self._meet(peer, is_dialled=is_dialled))
+
+    def refused_by(self, peer: Claim, field: str) -> bool:
+        """Learn from being refused for `field`. Returns whether this node may have been removed."""
+        meeting = self._meet(peer, is_dialled=True)
+        if self._compare(meeting) is not None:
+            return False
+        expected = self._note_directory(meeting, has_accepted=False).expected
+        # A sole voter keeps its incarnation: no other node could lead, so they follow its log.
+        may_renumber = not self._is_renumbered and self._core.membership.all_voters != {self._node_id}
+        if field in ("run", "acknowledged") and expected == peer.incarnation and may_renumber:
+            self.is_rolled_back = self.is_due = True
+        # A wiped node is refused for its incarnation too, but its own membership does not have it.
+        is_replaced = field == "incarnation" and self.directories.expected(self._node_id) == self.incarnation
+        return (field == "source" or is_replaced) and expected in (0, peer.incarnation)
+
+    def cluster_seen(self, node: NodeId) -> None:
+        """`node` has or had data, so the cluster exists already."""
+        if not self._has_data and node not in self._holders and len(self._holders) < _NODES_MAX:
+            self._holders.add(node)
+            self.is_due = True
+
+    def _meet(self, peer: Claim, *, is_dialled: bool) -> Meeting:
+        core, node = self._core, peer.node
+        return Meeting(
+            own=self.claim(node),
+            peer=peer,
+            is_member=node in core.membership.members,
+            is_dialled=is_dialled,
+            expected=self.directories.expected(node),
+            required_version=self._announcer.required_version(),
+            last_run=self.directories.last_run(node, peer.incarnation),
+            acknowledged=next((each.match_index for each in core.status().peers if each.node == node), 0),
+        )
+
+    def _compare(self, meeting: Meeting) -> Rule | None:
+        """Apply the rules of history, and learn what the claim proves."""
+        own, peer = meeting.own, meeting.peer
+        if peer.has_data:
+            self.cluster_seen(peer.node)
+        is_listed = peer.is_bound and peer.records not in (0, own.incarnation) and own.version_max >= VERSION_5
+        if is_listed and not own.has_data:
+            self._listed_by, self.is_due = peer.node, True
+
+        rule = table.first_match(table.OF_HISTORY, meeting)
+        self._conflicts.pop(peer.node, None)
+        if rule is None:
+            is_lacking = meeting.relation is Relation.SAME and own.timeline.find(peer.committed) is not Presence.HELD
+            if is_lacking and peer.committed > max(own.committed, (self._witness or own).committed):
+                self._witness, self.is_due = peer, True
+            return None
+        if len(self._conflicts) < _NODES_MAX and (rule.name != "fenced" or peer.fence):
+            field, found, expected = rule.refusal(meeting)
+            self._conflicts[peer.node] = self._now_ticks, rule.name, f"{field}: found {found!r}, expected {expected!r}"
+        if (fence := rule.fence(meeting)) is not None:
+            self.raise_fence(fence)
+        return rule
+
+    def raise_fence(self, fence: Fence) -> None:
+        """Stop serving immediately. The next turn makes that durable."""
+        if self.fence is None:
+            self.fence = fence
+            self.is_due = self.must_reconnect = True
+
+    def _note_directory(self, meeting: Meeting, *, has_accepted: bool) -> Meeting:
+        peer, is_same = meeting.peer, meeting.relation is Relation.SAME
+        self.readmission.heard(peer)
+        self.is_due |= peer.testimony is not None
+        # A node of an earlier restore of the same backup refuses this one. Until it has accepted
+        # it, a leader must not record its incarnation in place of the real member's.
+        is_credible = has_accepted or is_same or meeting.expected or not meeting.own.origin
+        if is_credible and (meeting.expected is not None or peer.recorded_at.index):
+            self.directories.presented(peer, is_same_history=is_same)
+        expected = self.directories.expected(peer.node)
+        return meeting if expected == meeting.expected else replace(meeting, expected=expected)
+
+    def _accept(self, peer: Claim) -> None:
+        is_lost = self.history is None and self._announcer.required_version() >= VERSION_5
+        if peer.is_bound and is_lost and not self._timeline.current().history and self._timeline.last_index:
+            self._offered = peer.history
+        self.refused.discard(peer.node)
+        if not peer.is_leader or peer.term < self._core.term:
+            return
+        if peer.term == self.verified_term and peer.node != self._verified_leader:
+            self.refused.add(peer.node)  # of another history, which this log cannot show yet
+            return
+        self.verified_term, self._verified_leader = peer.term, peer.node
+        if self._bound is None:
+            self._followed = peer.history
+            if peer.is_bound:
+                self._bound = peer.history
+                self.has_notes = self.is_due = True
+
+    # -- messages ---------------------------------------------------------------------------------
+
+    def admits(self, message: Message) -> bool:
+        """Whether to process `message`. Only ask if its term is not `verified_term`."""
+        source = message.source
+        is_from_leader = isinstance(message, AppendEntries | Heartbeat | TimeoutNow) or (
+            isinstance(message, SnapshotChunk) and not message.requested
+        )
+        if source in self.refused:
+            return False
+        if not is_from_leader or message.term < self._core.term:
+            return True  # the core answers a deposed leader with its term
+        if not self._understands(source):
+            self.verified_term, self._verified_leader = message.term, source
+            return True
+        if self._asked != (source, self._now_ticks):  # a leader answers a claim with its own
+            self._asked = source, self._now_ticks
+            self.recipients.add(source)
+        return False
+
+    def verify_again(self) -> None:
+        """Compare the leader's claim anew, because this node has learned more from elsewhere."""
+        if not self._core.is_leader:
+            self.verified_term = -1
+
+    def receive(self, message: ClaimMessage) -> None:
+        """Process a claim on an open connection."""
+        source = message.source
+        if self._compare(self._meet(message.claim, is_dialled=False)) is not None:
+            self.refused = {source, *(self.refused if len(self.refused) < _NODES_MAX else ())}
+            self.must_reconnect = self.is_due = True
+        else:
+            self._accept(message.claim)
+            if self._core.is_leader and not message.claim.is_leader:
+                self.recipients.add(source)
+
+    def send_claims(self) -> Send:
+        """The claims that are due. The term must be durable."""
+        recipients, self.recipients = sorted(self.recipients), set()
+        source, term = self._node_id, self._core.term
+        return Send(
+            [ClaimMessage(source=source, target=node, term=term, claim=self.claim(node)) for node in recipients]
+        )
+
+    def check_overlap(self, message: AppendEntries, entries: Entries) -> None:
+        """Fence this node if its leader sends other entries than it did before, in the same term.
+
+        The leader has then resumed from an image of its memory, with the same nonce.
+        """
+        if message.entries is None or message.term != self._timeline.last_term:
+            return
+        start = self._timeline.current().starts[-1].index
+        first = max(message.entries.first_index, start, self._core.first_index)
+        last = min(message.entries.last_index, self._timeline.last_index)
+        with suppress(EntriesUnreadable):
+            for held in entries.fetch(first, last, message.frames.size_bytes):
+                if held.payloads != message.frames.slice(held.first_index, held.last_index).payloads:
+                    self.raise_fence(table.fork(self._node_id, message.source))
+
+    def _understands(self, node: NodeId) -> bool:
+        return self._announcer.knows_version(node, VERSION_5) and self._announcer.supported_version() >= VERSION_5
+
+    # -- turns ------------------------------------------------------------------------------------
+
+    def tick(self, now_ticks: int, cluster_version: int) -> None:
+        """`now_ticks` counts from the node's start. `cluster_version` is the applied one."""
+        core, cluster = self._core, self._cluster
+        self._now_ticks = now_ticks
+        if core.waits_for_initial_members and now_ticks >= self._founding_tick and not self.knows_cluster:
+            core.bootstrap()
+        if self.refused and not self.must_reconnect and (core.is_cut_off or core.is_leader):
+            self.refused = set()
+            self.verify_again()
+        if self._bound is None and cluster_version >= VERSION_5:
+            committed = self._timeline.upto(self._timeline.committed_index).history
+            if committed is not None and committed.epoch == self.epoch:
+                self._bound = self._followed = committed
+                self.is_due = True
+        if now_ticks >= self._note_tick and core.persisted_index > self._noted_end:
+            self._note_tick = now_ticks + _NOTE_MS // cluster.tick_ms
+            self._noted_end = core.persisted_index
+            self._is_end_due = self.has_notes = True
+
+    def settle(self) -> Iterator[Effect]:
+        """Put into force what claims have shown. A fence is durable on return."""
+        core, saved = self._core, self._saved
+        self.is_due = False
+        witness, self._witness = self._witness, None
+        if witness is not None:
+            self._known_commit = witness.committed
+            core.learn_term(witness.term)  # a leader of an earlier term may lack the entry
+            if (witness.node, witness.term) != (self._verified_leader, self.verified_term):
+                self.verify_again()
+        floor = EntryId(self._known_commit.term, self._known_commit.index)
+        core.require_entry(max(floor, _ANY_LOG) if self.knows_cluster else floor)
+
+        record = self._record()
+        if record.history != saved.history:
+            self.recipients.update(filter(self._understands, core.peers))
+        if self.fence is not None:
+            if self.fence.epoch > self._storage.recovered.epoch:
+                yield Persist(Write(epoch=self.fence.epoch))
+            elif record.fence != saved.fence:
+                self._saved = record
+                yield Persist(Write(history=record))
+        elif replace(record, committed=saved.committed) != saved or self._known_commit > saved.committed:
+            self.has_notes = True
+
+    def _record(self) -> HistoryRecord:
+        fence = self.fence if self.fence is not None and not self.fence.epoch else None  # that has its own field
+        if self._bound is None and fence is None and not self._listed_by:
+            return NO_RECORD  # an earlier release may still have to open the directory
+        committed = self._committed() if self._bound is not None else NO_STAMP
+        return HistoryRecord(
+            epoch=self.epoch, history=self._bound, committed=committed, fence=fence, listed_by=self._listed_by
+        )
+
+    def add_notes(self, write: Write) -> Write:
+        """Add to `write` what reveals a later loss of data.
+
+        It is thus durable before the votes and acknowledgements that follow that write.
+        """
+        met, self.directories.unsaved_runs = tuple(self.directories.unsaved_runs.values()), {}
+        is_end_due, self._is_end_due, self.has_notes = self._is_end_due, False, False
+        self._saved = record = self._record()
+        return replace_fields(
+            write,
+            met=met,
+            history=record if record != NO_RECORD else None,
+            record_durable_index=is_end_due,
+            led_term=self._core.term if self._core.is_leader else 0,
+        )
+
+    def renumber(self) -> Iterator[Effect]:
+        """Take a new incarnation, because this directory was rolled back."""
+        yield Persist(Write(is_restored=True))
+        self.is_rolled_back, self._is_renumbered = False, True
+        self._core.step_down()
+        self._changed_incarnation()
+
+    def resumption(self) -> Reclaimed | None:
+        """The hard state with which this node may resume its recorded incarnation now, if any."""
+        return self.readmission.resumption(self._run)
+
+    def resume(self, reclaimed: Reclaimed) -> Iterator[Effect]:
+        yield Persist(Write(reclaimed=reclaimed))
+        self.readmission.resumed()
+        self._run = reclaimed.run
+        self._core.assume_promised(reclaimed.term, reclaimed.maybe_promised)
+        self._changed_incarnation()
+
+    def _changed_incarnation(self) -> None:
+        self.directories.seen[self._node_id] = self.incarnation
+        self.must_reconnect = True
+
+    # -- status -----------------------------------------------------------------------------------
+
+    @property
+    def fenced(self) -> str:
+        """A message with the cause and remedy if this node is fenced; otherwise empty."""
+        return f"fenced: {self.fence.reason}" if self.fence is not None else ""
+
+    def conflicts(self) -> dict[NodeId, tuple[str, str]]:
+        """The nodes whose data conflicts with this node's, with the rule and the difference."""
+        oldest = self._now_ticks - _CONFLICT_MS // self._cluster.tick_ms
+        self._conflicts = {node: each for node, each in self._conflicts.items() if each[0] >= oldest}
+        return {node: (rule, text) for node, (_, rule, text) in sorted(self._conflicts.items())}
+
+    def bootstrap_pending(self) -> str:
+        """A message if the rules of founding are what prevents an election; otherwise empty."""
+        if not self._core.waits_for_initial_members or self._core.last_index:
+            return ""
+        if self._holders:
+            return (
+                f"this data directory is empty, but {', '.join(sorted(self._holders))} of the same cluster has a log: "
+                "if it was wiped, a leader must readmit it; if a majority was wiped, see `replog recover`; "
+                "to found a new cluster, stop all nodes and run `replog reset` on each"
+            )
+        return "this data directory is empty: waiting for all of initial_members to confirm that the cluster is new"
+
+    def missing_commit(self) -> str:
+        """A message if a committed entry that this log lacks may prevent an election."""
+        entry = self._known_commit
+        if self._core.last_entry >= (entry.term, entry.index):
+            return ""
+        return (
+            f"entry {entry.index} is committed, and this log lacks it: waiting for a member that has it; "
+            "if none has, see `replog recover`"
+        )

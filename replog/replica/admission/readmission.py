@@ -1,0 +1,232 @@
+"""Takes back a member whose directory is empty, was restored, or has lost its hard state.
+
+**With a leader**, that leader records the new incarnation and demotes the member in one change.
+That is safe, because a learner is in no quorum. It acts when the new directory has answered at the
+member's recorded address for an election timeout, and the recorded directory is not connected. So
+of two live processes with one id, the member stays the member.
+
+**Without a leader**, the node resumes its recorded incarnation, once the other members have
+testified to bounds on what it may have promised. That needs either of these:
+
+- The members that have lost nothing include one of every quorum, as one of two voters does. They
+  then have every committed entry. All other members must be voters that have new directories too.
+- The node has lost only its hard state (`replog.storage.lost_hard_state`), and every member has
+  its recorded directory or is in the same position.
+
+All must name the same members, so that none is overlooked. The bounds are:
+
+- *Votes and terms.* A vote matters only to its candidate, which persisted that term first. If the
+  candidate still has it, it has testified to it. If not, its process has ended. So the node
+  continues above all terms. It skips `TERMS_SKIPPED` more, for a term that is known only to an
+  unread message, or to a voter whose addition is in no member's log.
+- *Acknowledgements.* Its vote is conditional until a new leader has brought it past the end of
+  every member's log (`replog.raft.rules.election`). The first leader thus has every committed entry
+  that is on any disk.
+- *Leases.* No member leads, and a later leader has no promise from the earlier process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from replog.config import ClusterConfig, NodeConfig
+from replog.errors import MembershipRefused, NotLeader, TryLater
+from replog.raft.core import RaftCore
+from replog.raft.rules.membership import AddLearner
+from replog.replica.admission.directories import Directories
+from replog.replica.claims import Claim, Testimony
+from replog.storage.interface import Reclaimed, Recovered
+from replog.storage.lost_hard_state import TERMS_SKIPPED
+from replog.storage.process_runs import Run
+from replog.types import INDEX_MAX, NodeId
+
+_ANSWER_MS_MAX: Final = 3_000
+"""An answer is outdated after this long. A refused peer is redialled at least once per second."""
+_LEADERLESS_TIMEOUTS: Final = 3
+"""The members get this many maximum election timeouts to elect a leader that readmits the node."""
+
+
+@dataclass(slots=True)
+class _Applicant:
+    """A directory that answers in place of the recorded one, and the ticks between which it did."""
+
+    incarnation: int
+    first_tick: int
+    last_tick: int
+
+
+class _Witness(NamedTuple):
+    tick: int
+    records: int
+    """The incarnation by which it knows this node."""
+    testimony: Testimony
+
+
+class Readmission:
+    """Both sides: the members that take a node back, and the node that returns."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        config: NodeConfig,
+        core: RaftCore,
+        found: Recovered,
+        directories: Directories,
+        is_connected: Callable[[NodeId], bool],
+    ) -> None:
+        """`is_connected`: whether a member's recorded directory has a connection to this node."""
+        self._is_enabled = config.auto_readmit
+        self._node_id = config.node_id
+        self._core = core
+        self._directories = directories
+        self._is_connected = is_connected
+        self._former = found.reclaimable if config.auto_readmit else 0
+        self._patience_ticks = cluster.election_timeout_ticks_min
+        self._leaderless_ticks_min = _LEADERLESS_TIMEOUTS * cluster.election_timeout_ticks_max
+        self._answer_ticks_max = max(1, _ANSWER_MS_MAX // cluster.tick_ms)
+        self._applicants: dict[NodeId, _Applicant] = {}
+        """Every node tracks them, so that a new leader need not start over."""
+        self._witnesses: dict[NodeId, _Witness] = {}
+        self._has_resumed = False
+        self._now_ticks = 0
+
+    def tick(self, now_ticks: int) -> NodeId | None:
+        """As the leader, readmit a member that is due, and return its id."""
+        self._now_ticks = now_ticks
+        if self._witnesses:
+            oldest = now_ticks - self._answer_ticks_max
+            self._witnesses = {node: each for node, each in self._witnesses.items() if each.tick >= oldest}
+        for node, applicant in sorted(self._applicants.items()):
+            if self._is_outdated(node, applicant):
+                del self._applicants[node]
+            elif applicant.last_tick - applicant.first_tick >= self._patience_ticks and self._admit(node, applicant):
+                return node
+        return None
+
+    # -- the members ------------------------------------------------------------------------------
+
+    def answered(self, node: NodeId, incarnation: int) -> None:
+        """An admissible directory other than the recorded one answered at the address of `node`."""
+        applicant = self._applicants.get(node)
+        if applicant is not None and applicant.incarnation == incarnation:
+            applicant.last_tick = self._now_ticks
+        elif self._is_enabled and incarnation:
+            self._applicants[node] = _Applicant(incarnation, self._now_ticks, self._now_ticks)
+
+    def _is_outdated(self, node: NodeId, applicant: _Applicant) -> bool:
+        member = self._core.membership.members.get(node)
+        return (
+            member is None
+            or member.incarnation in (0, applicant.incarnation)
+            or self._is_connected(node)
+            or self._now_ticks - applicant.last_tick > self._answer_ticks_max
+        )
+
+    def _admit(self, node: NodeId, applicant: _Applicant) -> bool:
+        """The core refuses unless a majority of the remaining voters is reachable."""
+        core = self._core
+        if not core.is_leader:
+            return False
+        stays = core.membership.members[node].stays_learner
+        try:
+            core.change_membership([AddLearner(node=node, incarnation=applicant.incarnation, stays=stays)])
+        except (MembershipRefused, TryLater, NotLeader):
+            return False
+        return True
+
+    def testify(self, node: NodeId) -> Testimony | None:
+        """What to tell `node`, in case its directory is not the recorded one."""
+        core, directories = self._core, self._directories
+        if not self._is_enabled or core.leaderless_ticks < self._leaderless_ticks_min or self._is_connected(node):
+            return None
+        if core.lost_index == INDEX_MAX:
+            return None  # the end of its log is unknown
+        membership, incarnation = core.membership, directories.seen[self._node_id]
+        is_intact = directories.expected(self._node_id) == incarnation and not core.may_have_lost_entries
+        run = directories.last_run(node, directories.recorded(node))
+        return Testimony(
+            incarnation=self._former if self._has_lost_hard_state else incarnation,
+            term=core.term,
+            next_index=max(core.last_index + 1, core.lost_index),
+            run=run.number if run is not None else 0,
+            members=tuple(sorted(membership.members)),
+            voters=membership.voters if is_intact and not membership.is_joint else (),
+            replaced=tuple((node, each.incarnation) for node, each in sorted(self._applicants.items())),
+        )
+
+    # -- the node that returns --------------------------------------------------------------------
+
+    @property
+    def _has_lost_hard_state(self) -> bool:
+        """Whether that is all that it has lost, and its log records the former incarnation."""
+        member = self._core.membership.members.get(self._node_id) if self._former else None
+        return member is not None and member.incarnation == self._former
+
+    def heard(self, peer: Claim) -> None:
+        """Note the testimony of a node that is not of another history."""
+        is_replaced = peer.records not in (0, self._directories.seen[self._node_id])
+        if is_replaced and peer.testimony is not None and self._is_enabled and not self._has_resumed:
+            self._witnesses[peer.node] = _Witness(self._now_ticks, peer.records, peer.testimony)
+        else:
+            self._witnesses.pop(peer.node, None)
+
+    def resumption(self, run: Run) -> Reclaimed | None:
+        """The new hard state, if this node may resume its incarnation. `run` is the current one."""
+        if not self._witnesses:
+            return None
+        core = self._core
+        witnesses = self._of_every_quorum()
+        end = core.last_index
+        if not witnesses and self._has_lost_hard_state and not self._silent():
+            witnesses, end = list(self._of_this_log().values()), max(end, core.lost_index)
+        if not witnesses or end == INDEX_MAX:
+            return None
+        testimonies = [each.testimony for each in witnesses]
+        return Reclaimed(
+            incarnation=witnesses[0].records,
+            term=max(core.term, *(each.term for each in testimonies)) + TERMS_SKIPPED,
+            maybe_promised=max(end + 1, *(each.next_index for each in testimonies)),
+            run=Run(max(run.number, *(each.run for each in testimonies)) + 1, run.keys[:1]),
+        )
+
+    def resumed(self) -> None:
+        """The result of `resumption` is durable."""
+        self._former, self._has_resumed, self._witnesses = 0, True, {}
+
+    def _of_every_quorum(self) -> list[_Witness]:
+        """The intact members, if they have every committed entry but cannot elect a leader."""
+        intact = {node: each for node, each in self._witnesses.items() if each.testimony.voters}
+        views = {(w.records, w.testimony.members, w.testimony.voters, w.testimony.replaced) for w in intact.values()}
+        if len(views) != 1:
+            return []
+        ((_, members, voters, replaced),) = views
+        lost = dict(replaced)
+        is_complete = set(members) == {*intact, *lost} and lost.keys() <= set(voters)
+        is_this_directory = lost.get(self._node_id) == self._directories.seen[self._node_id]
+        return list(intact.values()) if is_complete and is_this_directory and 2 * len(lost) == len(voters) else []
+
+    def _of_this_log(self) -> dict[NodeId, _Witness]:
+        """The members that agree with this node's log on who the members are."""
+        members = self._core.membership.members
+        return {
+            node: each
+            for node, each in self._witnesses.items()
+            if each.records == self._former
+            and each.testimony.members == tuple(sorted(members))
+            and node in members
+            and each.testimony.incarnation == members[node].incarnation
+        }
+
+    def _silent(self) -> list[NodeId]:
+        return sorted(self._core.membership.members.keys() - self._of_this_log().keys() - {self._node_id})
+
+    def problem(self) -> str:
+        """Names the members whose testimonies are overdue; empty if there are none."""
+        is_overdue = self._core.leaderless_ticks >= self._leaderless_ticks_min + self._answer_ticks_max
+        silent = ", ".join(self._silent()) if self._former and is_overdue and self._has_lost_hard_state else ""
+        return silent and (
+            f"cannot replace the lost hard state without a leader or every member: waiting for {silent}; "
+            "if a log is lost too, see `replog recover`"
+        )

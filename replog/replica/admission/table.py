@@ -1,0 +1,294 @@
+"""The rules of admission, as a pure function of two claims. The first row that applies decides.
+
+============  ========================================================  ======================
+rule          the peer                                                  this node
+============  ========================================================  ======================
+superseded    is a member, and was recovered without this node          is fenced
+usurper       is of an older cluster that has this node as a member,    is fenced
+              and this node has founded another with an empty disk
+foreign       is of another history                                     refuses it
+fence_spread  is of this history, and has found it in conflict          is fenced
+fenced        is fenced otherwise, or this node is                      refuses it
+fork          has another log, with writes that this one lacks          is fenced
+empty_fork    has another log, without such writes                      refuses it
+stranger      is no member                                              refuses it
+incarnation   has another directory than the recorded one               refuses it
+version       lacks the cluster version                                 refuses it
+run           lacks a process start that this node has seen             refuses it
+acknowledged  lacks entries that it has acknowledged to this leader     refuses it
+============  ========================================================  ======================
+
+A peer that is refused by one of the last two takes a new incarnation, and one with a new
+incarnation is readmitted as a learner (`replog.replica.admission.readmission`).
+
+No row fences a node unless a disk was lost or went back in time, or an operator recovered the
+cluster. Each must hold for an outdated claim too, since the peer has continued meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from replog.history import Fence, Presence
+from replog.replica.claims import Claim
+from replog.storage.process_runs import Run
+from replog.types import Index
+
+ORIGIN: Final = "restored_from"
+NOT_RESTORED: Final = "(nothing)"
+A_MEMBER: Final = "a member of the cluster"
+"""The refused node compares these texts, so they are part of the protocol."""
+_CHOOSE: Final = (
+    "no data was changed; stop all nodes, run `replog recover` on the one whose writes you keep, "
+    "and `replog reset` on the others"
+)
+
+
+class Relation(Enum):
+    """How the histories of two nodes relate."""
+
+    NONE = "one of them has none yet"
+    SAME = "same"
+    PRESUMED = "one has no final id, as before cluster version 5, and nothing shows a difference"
+    FOREIGN = "foreign"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Meeting:
+    """The two claims, and what this node remembers of the peer."""
+
+    own: Claim
+    peer: Claim
+    is_member: bool = True
+    is_dialled: bool = False
+    """The peer has answered at its recorded address."""
+    expected: int | None = 0
+    """The incarnation that the peer must have. 0 accepts any, and None refuses the node."""
+    required_version: int = 0
+    last_run: Run | None = None
+    """The latest known run of the peer's directory."""
+    acknowledged: Index = 0
+    """How far the peer has acknowledged the log, if this node leads."""
+
+    @cached_property
+    def relation(self) -> Relation:
+        own, peer = self.own, self.peer
+        if own.is_blank or peer.is_blank:
+            return Relation.NONE
+        if own.history and peer.history and own.history.id == peer.history.id:
+            return Relation.SAME
+        is_foreign = (
+            (own.is_bound and peer.is_bound)
+            or (own.epoch, own.origin) != (peer.epoch, peer.origin)
+            or (own.known and peer.known and set(own.known).isdisjoint(peer.known))
+            or (own.history and peer.history and (self.is_forked or _outdates(own, peer) or _outdates(peer, own)))
+        )
+        return Relation.FOREIGN if is_foreign else Relation.PRESUMED
+
+    @cached_property
+    def is_forked(self) -> bool:
+        """Whether the two logs differ in a way that Raft rules out while disks keep their data."""
+        own, peer = self.own, self.peer
+        theirs = peer.timeline.stamp(peer.timeline.last_index)
+        # Only this node's own log is known to be current. It has resumed from an image of itself.
+        is_overtaken = own.is_leader and theirs.term == own.term and theirs.index > own.timeline.last_index
+        has_two_leaders = any(own.timeline.find(start) is Presence.CLASH for start in peer.timeline.starts)
+        return is_overtaken or has_two_leaders or _contradicts(own, peer) or _contradicts(peer, own)
+
+    @property
+    def lacks_writes(self) -> bool:
+        """Whether the peer may have acknowledged a client's write that this node lacks."""
+        return _lacks_writes(self.own, self.peer)
+
+
+def _outdates(one: Claim, other: Claim) -> bool:
+    """Whether `one` leads so late a term that it would have the final id of `other`, if related."""
+    return other.is_bound and one.is_leader and one.term >= other.term
+
+
+def _contradicts(one: Claim, other: Claim) -> bool:
+    """Whether the log of `one` must have the entry that `other` knows as committed, and cannot."""
+    entry, own = other.committed, one.committed
+    found = one.timeline.find(entry)
+    is_in_committed_part = entry.index <= own.index and one.timeline.find(own) is Presence.HELD
+    is_complete = one.is_leader and one.term >= other.term  # Leader Completeness (paper 5.4.3)
+    return found is Presence.CLASH or (found is Presence.REPLACED and (is_in_committed_part or is_complete))
+
+
+def _lacks_writes(one: Claim, other: Claim) -> bool:
+    if other.timeline.find(other.committed) is not Presence.HELD:
+        return True  # it knows of more than it has
+    return one.timeline.find(other.written) is not Presence.HELD
+
+
+class Refusal(NamedTuple):
+    """The handshake's `field` is `found`, and must be `expected`."""
+
+    field: str
+    found: object
+    expected: object
+
+
+class Rule(NamedTuple):
+    name: str
+    applies: Callable[[Meeting], object]
+    refusal: Callable[[Meeting], Refusal]
+    fence: Callable[[Meeting], Fence | None] = lambda _meeting: None
+
+
+# -- histories -----------------------------------------------------------------------------------
+
+
+def _is_superseded(m: Meeting) -> bool:
+    """The peer must have a member's directory, or a copy of this history at a member's address.
+
+    So neither a mix-up of addresses nor a copy that runs beside this cluster fences a node. Nor
+    does a restore, which changes the origin.
+    """
+    own, peer = m.own, m.peer
+    is_recovered = m.relation is Relation.FOREIGN and peer.epoch > own.epoch and peer.origin == own.origin
+    is_child = own.history is not None and peer.history is not None and peer.history.parent == own.history.id
+    return is_recovered and m.is_member and (m.expected in (0, peer.incarnation) or (is_child and m.is_dialled))
+
+
+def superseded(epoch: int, by: int) -> Fence:
+    reason = (
+        f"this data directory is from epoch {epoch} of the cluster, which was recovered as epoch {by}; "
+        "wipe it (`replog reset`), start it without initial_members and add it as a learner"
+    )
+    return Fence(kind="superseded", reason=reason, epoch=by)
+
+
+def _is_usurper(m: Meeting) -> bool:
+    """If each knows the other by another incarnation, two clusters merely share their names."""
+    own, peer = m.own, m.peer
+    is_founder = own.history is not None and own.incarnation in own.history.founders
+    is_listed = peer.fence is None and peer.records not in (0, own.incarnation)
+    is_other = m.relation is Relation.FOREIGN or (m.relation is Relation.PRESUMED and peer.is_bound)
+    return is_other and is_founder and is_listed and own.records in (0, peer.incarnation)
+
+
+def _usurper(m: Meeting) -> Fence:
+    reason = (
+        f"{m.own.node} founded history {_name(m.own)} with an empty data directory, but {m.peer.node} knows it as a "
+        f"member of history {_name(m.peer)}; no data was changed. To return to that cluster, run `replog reset` here; "
+        "to keep this one, `replog recover`"
+    )
+    return Fence(kind="usurper", reason=reason)
+
+
+def _difference(m: Meeting) -> Refusal:
+    own, peer = m.own, m.peer
+    if peer.origin != own.origin:
+        return Refusal(ORIGIN, peer.origin or NOT_RESTORED, own.origin or NOT_RESTORED)
+    if peer.epoch != own.epoch:
+        return Refusal("epoch", peer.epoch, own.epoch)
+    return Refusal("history", _name(peer), _name(own))
+
+
+def _name(claim: Claim) -> str:
+    return claim.history.id if claim.history is not None else "(without an id)"
+
+
+def _fenced(m: Meeting) -> Refusal:
+    node, fence = (m.peer.node, m.peer.fence) if m.peer.fence else (m.own.node, m.own.fence)
+    assert fence is not None
+    return Refusal("fence", f"{node} is fenced ({fence.kind})", "none")
+
+
+def _is_fork(m: Meeting) -> bool:
+    return m.relation is not Relation.NONE and m.is_forked
+
+
+def _must_yield(m: Meeting) -> bool:
+    """Of two branches without writes of their own, the shorter one yields."""
+    is_shorter = m.own.committed.index <= m.peer.committed.index
+    return _is_fork(m) and (m.lacks_writes or (is_shorter and not _lacks_writes(m.peer, m.own)))
+
+
+def _branches(m: Meeting) -> Refusal:
+    theirs, ours = m.peer.committed, m.own.committed
+    return Refusal("log", f"index {theirs.index}, term {theirs.term}", f"index {ours.index}, term {ours.term}")
+
+
+def fork(one: str, other: str) -> Fence:
+    reason = f"the logs of {one} and {other} have diverged, because a disk went back in time or lost its end; {_CHOOSE}"
+    return Fence(kind="fork", reason=reason)
+
+
+def _fork(m: Meeting) -> Fence:
+    own, peer = m.own, m.peer
+    if _lacks_writes(peer, own):
+        return fork(*(f"{each.node} (committed up to index {each.committed.index})" for each in (own, peer)))
+    reason = (
+        f"the log of {own.node} has diverged from that of {peer.node}, because a disk went back in time or lost its "
+        f"end; {peer.node} has all of its writes, so run `replog reset` here"
+    )
+    return Fence(kind="fork", reason=reason, spreads=False)
+
+
+OF_HISTORY: Final = (
+    Rule("superseded", _is_superseded, _difference, lambda m: superseded(m.own.epoch, m.peer.epoch)),
+    Rule("usurper", _is_usurper, _difference, _usurper),
+    Rule("foreign", lambda m: m.relation is Relation.FOREIGN, _difference),
+    Rule(
+        "fence_spread",
+        lambda m: m.relation is Relation.SAME and m.peer.fence and m.peer.fence.spreads,
+        _fenced,
+        lambda m: m.peer.fence,
+    ),
+    Rule("fenced", lambda m: m.own.fence or m.peer.fence, _fenced),
+    Rule("fork", _must_yield, _branches, _fork),
+    Rule("empty_fork", _is_fork, _branches),
+)
+"""These apply to every claim, also to one that comes with a refusal or on an open connection."""
+
+
+# -- directories ---------------------------------------------------------------------------------
+
+
+def _version(m: Meeting) -> Refusal:
+    # The remedy is in the value, because an older release prints nothing else.
+    remedy = "upgrade replog on the node that lacks it, or raise its cluster_version_max"
+    return Refusal("cluster_version", m.peer.version_max, f"{m.required_version} or newer: {remedy}")
+
+
+def _runs(m: Meeting) -> Refusal:
+    assert m.last_run is not None
+    found, last = (f"{run.number}-{run.keys[0]:08x}" if run.keys else run.number for run in (m.peer.run, m.last_run))
+    return Refusal("run", found, f"{last} or one that follows it")
+
+
+def _has_forgotten(m: Meeting) -> bool:
+    """A follower in a higher term is exempt, since it may have truncated them legitimately."""
+    own, peer = m.own, m.peer
+    has_restarted = m.last_run is None or peer.run.number != m.last_run.number
+    return has_restarted and m.acknowledged > 0 and (peer.term, peer.promised_index) < (own.term, m.acknowledged)
+
+
+def _acknowledgements(m: Meeting) -> Refusal:
+    found = f"index {m.peer.promised_index}, term {m.peer.term}"
+    return Refusal("acknowledged", found, f"index {m.acknowledged}, term {m.own.term}")
+
+
+OF_DIRECTORY: Final = (
+    Rule("stranger", lambda m: m.expected is None, lambda m: Refusal("source", m.peer.node, A_MEMBER)),
+    Rule(
+        "incarnation",
+        lambda m: m.expected not in (0, m.peer.incarnation),
+        lambda m: Refusal("incarnation", m.peer.incarnation, m.expected),
+    ),
+    Rule("version", lambda m: m.peer.version_max < m.required_version, _version),
+    Rule("run", lambda m: m.last_run is not None and not m.peer.run.follows(m.last_run), _runs),
+    Rule("acknowledged", _has_forgotten, _acknowledgements),
+)
+"""These follow them when a connection is opened."""
+
+
+def first_match(rules: Sequence[Rule], meeting: Meeting) -> Rule | None:
+    """The rule that refuses the peer; None if it is accepted."""
+    return next((rule for rule in rules if rule.applies(meeting)), None)

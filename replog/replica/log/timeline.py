@@ -1,0 +1,76 @@
+"""Keeps the `Timeline` of this node's log up to date."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from replog import history
+from replog.errors import MalformedMessage
+from replog.history import STARTS_MAX, Stamp, TermStart, Timeline
+from replog.storage.interface import Storage, Write
+from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, Term
+
+_COMMAND: Final = int(EntryKind.COMMAND)
+
+
+class LogTimeline:
+    """The log as of the last `Ready`.
+
+    A handshake can happen in the middle of a turn, when the core is ahead of that. So claims are
+    made from this view alone, whose parts always agree.
+    """
+
+    def __init__(self, storage: Storage) -> None:
+        found = storage.recovered
+        self._timeline = Timeline()
+        self.last_term: Term = 0
+        snapshot = found.snapshot
+        if snapshot is not None and (snapshot.timeline is not None or snapshot.index < found.first_index):
+            self._install(snapshot)
+        for index, term in found.terms[-STARTS_MAX:]:
+            if term > self.last_term:
+                self._begin_term(storage.read_frames(index, index, 1), index, term)
+        self.last_index: Index = found.last_index
+        self.committed_index: Index = 0
+        self.written_index: Index = found.last_index
+        """No later entry is a client's command."""
+
+    def upto(self, index: Index) -> Timeline:
+        return self._timeline.upto(index)
+
+    def current(self) -> Timeline:
+        return replace(self._timeline, last_index=self.last_index)
+
+    def follow(self, write: Write) -> None:
+        """Call it for each write of a `Ready`, before its entries are sent."""
+        if write.install is not None:
+            self._install(write.install)
+            self.last_index = self.committed_index = self.written_index = write.install.index
+        if write.discard_from is not None:
+            self.last_index = write.discard_from - 1
+            self.written_index = min(self.written_index, self.last_index)
+            self._timeline = self._timeline.upto(self.last_index)
+            self.last_term = self._timeline.stamp(self.last_index).term
+        for frames in write.frames:
+            for index, term in frames.terms:
+                if term > self.last_term:
+                    self._begin_term(frames, index, term)
+            self.last_index = frames.last_index
+            if _COMMAND in frames.kinds:
+                self.written_index = frames.last_index
+
+    def _install(self, meta: SnapshotMeta) -> None:
+        timeline = meta.timeline or Timeline()
+        if timeline.stamp(meta.index).term != meta.term:  # before cluster version 5
+            timeline = timeline.with_term(Stamp(meta.index, meta.term), None)
+        self._timeline, self.last_term = timeline, meta.term
+
+    def _begin_term(self, frames: EntryFrames, index: Index, term: Term) -> None:
+        at, start = index - frames.first_index, TermStart()
+        if frames.kinds[at] == EntryKind.NO_OP:
+            with suppress(MalformedMessage):
+                start = history.decode(frames.payloads[at], TermStart)
+        self._timeline = self._timeline.with_term(Stamp(index, term, start.nonce), start.history)
+        self.last_term = term

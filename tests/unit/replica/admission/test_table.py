@@ -1,0 +1,110 @@
+"""Each row of the admission table, and the cases next to it that it must leave alone."""
+
+from dataclasses import replace
+
+import pytest
+
+from replog.history import Fence, History, Stamp, Timeline
+from replog.replica.admission.table import OF_DIRECTORY, OF_HISTORY, Meeting, first_match
+from replog.replica.claims import Claim
+from replog.storage.process_runs import Run
+
+OURS, OTHER = History(id="a" * 32, founders=(1,)), History(id="b" * 32, founders=(2,))
+FIRST = Stamp(1, 1, 11)
+
+
+def log(*starts, last=10, committed=10, written=5):
+    timeline = Timeline(starts=(FIRST, *starts), last_index=last)
+    stamps = {"committed": timeline.stamp(committed), "written": timeline.stamp(written)}
+    return {"timeline": timeline, "term": timeline.starts[-1].term, "promised_index": last, **stamps}
+
+
+def node(name, **fields):
+    defaults = {"incarnation": "ab".index(name) + 1, "version_max": 5, "has_data": True, "known": (1, 2)}
+    return Claim(node=name, **{"history": OURS, "is_bound": True, **defaults, **log(), **fields})
+
+
+def meeting(own=None, peer=None, **context):
+    return Meeting(own=node("a", **own or {}), peer=node("b", **peer or {}), **{"expected": 2, **context})
+
+
+BLANK = {"is_blank": True, "history": None, "is_bound": False, "timeline": Timeline(), "committed": Stamp()}
+FOREIGN = {"history": OTHER}
+RECOVERED = {"history": replace(OTHER, epoch=1, founders=()), "epoch": 1}
+CHILD = {"history": replace(OTHER, epoch=1, parent=OURS.id), "epoch": 1}
+UNBOUND = {"history": None, "is_bound": False}
+TENTATIVE = log(committed=0) | {"history": replace(OTHER, founders=(1, 2)), "is_bound": False}
+SECOND, RIVAL, TWIN = Stamp(6, 2, 22), Stamp(8, 3, 33), Stamp(6, 2, 23)
+LEADING = {"is_leader": True}
+
+CASES = {
+    "equal logs": (meeting(), None),
+    "an empty peer": (meeting(peer=BLANK), None),
+    "an empty node": (meeting(own=BLANK, peer=RECOVERED), None),
+    "a lagging peer": (meeting(own=log(SECOND), peer=log(last=3, committed=2, written=3)), None),
+    "an uncommitted tail": (meeting(own=log(SECOND), peer=log(last=20, committed=5, written=20)), None),
+    "an uncommitted tail of a higher term": (meeting(own=log(SECOND), peer=log(RIVAL, committed=5)), None),
+    "a deposed leader": (meeting(own=log(SECOND), peer=log(committed=5) | LEADING), None),
+    "an outdated claim of the leader": (meeting(peer=log(last=7, committed=7) | LEADING), None),
+    "a tentative id": (meeting(peer=TENTATIVE), None),
+    "a peer without an id": (meeting(peer=UNBOUND), None),
+    "a recovered member": (meeting(peer=RECOVERED), "superseded"),
+    "a recovered copy": (meeting(peer=CHILD | {"incarnation": 9}), "foreign"),
+    "a recovered copy at its address": (meeting(peer=CHILD | {"incarnation": 9}, is_dialled=True), "superseded"),
+    "a recovered stranger": (meeting(peer=RECOVERED, is_member=False, expected=0), "foreign"),
+    "a restored member": (meeting(peer=RECOVERED | {"origin": "7-ab"}), "foreign"),
+    "a superseded peer": (meeting(own=RECOVERED, peer={"records": 9}), "foreign"),
+    "an older cluster that lists the founder": (meeting(peer=FOREIGN | {"records": 9}), "usurper"),
+    "one that lists a later member": (meeting(own={"incarnation": 3}, peer=FOREIGN | {"records": 9}), "foreign"),
+    "two that list each other": (meeting(own={"records": 8}, peer=FOREIGN | {"records": 9}), "foreign"),
+    "one that lists a founder without a commit": (meeting(own=TENTATIVE, peer={"records": 9}), "usurper"),
+    "a leader with a tentative id": (meeting(peer=TENTATIVE | LEADING), "foreign"),
+    "another id": (meeting(peer=FOREIGN), "foreign"),
+    "no id and other members": (meeting(peer=UNBOUND | {"known": (7, 8)}), "foreign"),
+    "another tentative id and log": (
+        meeting(own=log(SECOND), peer=log(TWIN) | FOREIGN | {"is_bound": False}),
+        "foreign",
+    ),
+    "a conflict that the peer has found": (meeting(peer={"fence": Fence(kind="fork", reason="")}), "fence_spread"),
+    "a peer on an empty branch": (meeting(peer={"fence": Fence(kind="fork", reason="", spreads=False)}), "fenced"),
+    "a fenced node": (meeting(own={"fence": Fence(kind="fork", reason="")}, peer=BLANK), "fenced"),
+    "other committed terms": (meeting(own=log(SECOND, written=9), peer=log(RIVAL, written=9)), "fork"),
+    "equal terms and other nonces": (meeting(own=log(SECOND, written=9), peer=log(TWIN, written=9)), "fork"),
+    "two leaders of a term": (meeting(own=log(SECOND, committed=5), peer=log(TWIN, committed=5, written=9)), "fork"),
+    "a leader that lacks a commit": (meeting(own=log(RIVAL, committed=5) | LEADING, peer=log(written=10)), "fork"),
+    "a leader behind its follower": (meeting(own=LEADING, peer=log(last=12, written=12)), "fork"),
+    "a branch without writes": (meeting(own=log(SECOND, written=9), peer=log(RIVAL)), "empty_fork"),
+    "a shorter branch, neither with writes": (meeting(own=log(SECOND), peer=log(RIVAL, committed=9)), "empty_fork"),
+    "a longer branch, neither with writes": (meeting(own=log(SECOND, committed=9), peer=log(RIVAL)), "fork"),
+    "no member": (meeting(expected=None), "stranger"),
+    "another directory": (meeting(expected=9), "incarnation"),
+    "no recorded directory": (meeting(expected=0), None),
+    "an older release": (meeting(peer={"version_max": 4}, required_version=5), "version"),
+    "a later run": (meeting(peer={"run": Run(5, (55, 44, 33))}, last_run=Run(3, (33,))), None),
+    "a run beyond its keys": (meeting(peer={"run": Run(200, tuple(range(64)))}, last_run=Run(3, (33,))), None),
+    "an earlier run": (meeting(peer={"run": Run(2, (22, 11))}, last_run=Run(3, (33,))), "run"),
+    "a copy that has counted on": (meeting(peer={"run": Run(4, (98, 99))}, last_run=Run(3, (33,))), "run"),
+    "lost acknowledgements": (meeting(acknowledged=11), "acknowledged"),
+    "an outdated claim of the same run": (meeting(peer={"run": Run(3)}, last_run=Run(3), acknowledged=11), None),
+    "entries truncated in a later term": (meeting(peer={"term": 2}, acknowledged=11), None),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_first_row_that_applies(case):
+    met, name = CASES[case]
+    rule = first_match((*OF_HISTORY, *OF_DIRECTORY), met)
+    assert (rule and rule.name) == name
+    if rule is not None:
+        assert rule.refusal(met).found != rule.refusal(met).expected or name in ("fork", "empty_fork")
+        assert (rule.fence(met) is not None) == (name in ("superseded", "usurper", "fence_spread", "fork"))
+
+
+def test_every_row_has_a_case():
+    assert {name for _, name in CASES.values()} == {None, *(rule.name for rule in (*OF_HISTORY, *OF_DIRECTORY))}
+
+
+@pytest.mark.parametrize(("written", "spreads"), [(9, True), (5, False)])
+def test_a_fence_spreads_only_from_a_branch_with_writes_of_its_own(written, spreads):
+    met = meeting(own=log(SECOND, written=written), peer=log(RIVAL, written=9))
+    assert first_match(OF_HISTORY, met).fence(met).spreads is spreads
