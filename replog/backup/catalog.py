@@ -273,10 +273,16 @@ class Catalog:
 
 
 def _precedes(cluster: Sequence[Backup], successor: Sequence[Backup]) -> bool:
-    """Whether `successor` was restored or recovered under the same id, after `cluster` ended."""
+    """Whether `successor` was restored or recovered from the same line, after `cluster` ended.
+
+    Before cluster version 5, only the cluster id shows the line.
+    """
     last, source = cluster[-1], successor[-1].source
     began = min(backup.ranges[0].first_time for backup in successor)
-    return last.source.cluster_id == source.cluster_id and source.history > 0 and last.ranges[-1].last_time < began
+    is_related = last.source.cluster_id == source.cluster_id and (
+        not last.source.ancestry or not set(last.source.ancestry).isdisjoint(source.ancestry)
+    )
+    return is_related and source.history > 0 and last.ranges[-1].last_time < began
 
 
 def _clusters(backups: Sequence[Backup]) -> list[list[Backup]]:

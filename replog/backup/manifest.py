@@ -68,6 +68,10 @@ class Source(Struct, frozen=True, kw_only=True):
     epoch: int
     history: int = 0
     """As in `Membership`."""
+    history_id: str = ""
+    """As in `NodeStatus`; empty before cluster version 5."""
+    ancestry: tuple[str, ...] = ()
+    """That id, and those of the histories that it was recovered or restored from."""
     incarnations: tuple[int, ...]
     """The ids of the members' data directories."""
     state_machine: str
@@ -80,6 +84,8 @@ class Source(Struct, frozen=True, kw_only=True):
 
     def is_same_cluster(self, other: Source) -> bool:
         """Whether both have one log. A restored or recovered cluster does not, whatever its id."""
+        if self.history_id and other.history_id:
+            return self.history_id == other.history_id
         is_alike = (self.cluster_id, self.epoch, self.history) == (other.cluster_id, other.epoch, other.history)
         return is_alike and not set(self.incarnations).isdisjoint(other.incarnations)
 
