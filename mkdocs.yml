@@ -32,6 +32,7 @@ nav:
       - Operating a cluster: operations.md
       - Joining by address: joining.md
       - Monitoring: monitoring.md
+      - One cluster, one history: history.md
       - Corruption and repair: repair.md
       - Backup and restore: backup.md
       - Security: security.md

@@ -137,6 +137,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has corrupt log entries that no peer can supply."
           runbook: docs/monitoring.md#reploglogunrepairable
+      - alert: ReplogNodeFenced
+        expr: replog_fenced > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is fenced, and serves nothing until it is recovered or reset."
+          runbook: docs/monitoring.md#replognodefenced
+      - alert: ReplogHistoryConflict
+        expr: replog_history_conflicts > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses a node with incompatible data ({{ $labels.kind }})."
+          runbook: docs/monitoring.md#reploghistoryconflict
       - alert: ReplogStateDiverged
         expr: increase(replog_state_divergences_total[1h]) > 0
         labels:

@@ -273,6 +273,30 @@ tests:
             exp_annotations:
               summary: "n1 has corrupt log entries that no peer can supply."
               runbook: docs/monitoring.md#reploglogunrepairable
+  - name: "NodeFenced and HistoryConflict: a wiped founder meets its cluster"
+    interval: 1m
+    input_series:
+      - series: replog_fenced{job="replog", instance="n1"}
+        values: 0 0 1x5
+      - series: replog_history_conflicts{job="replog", instance="n2", kind="foreign"}
+        values: 0 0 1x5
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogNodeFenced}
+      - {eval_time: 2m, alertname: ReplogHistoryConflict}
+      - eval_time: 2m
+        alertname: ReplogNodeFenced
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: critical}
+            exp_annotations:
+              summary: "n1 is fenced, and serves nothing until it is recovered or reset."
+              runbook: docs/monitoring.md#replognodefenced
+      - eval_time: 4m
+        alertname: ReplogHistoryConflict
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n2, kind: foreign, severity: critical}
+            exp_annotations:
+              summary: "n2 refuses a node with incompatible data (foreign)."
+              runbook: docs/monitoring.md#reploghistoryconflict
   - name: "StateDiverged: a digest differs"
     interval: 1m
     input_series:

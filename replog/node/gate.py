@@ -4,7 +4,7 @@
 the node                                       error            requests, streams and waits
 =============================================  ===============  ================================
 has stopped or failed, or is stopping          `NodeStopped`    are refused and end immediately
-was removed, or fenced by a recovery           `NodeStopped`    likewise
+was removed, or is fenced                      `NodeStopped`    likewise
 has diverged, or cannot restore its snapshot   `Unavailable`    likewise
 is *behind*: it restores a snapshot, replays   `Unavailable`    wait for a grace period, and are
 its log, or lacks a leader's confirmation                       refused and end after it

@@ -51,7 +51,7 @@ CORE: tuple[Mutant, ...] = (
                 "True",
             ),
         ),
-        kills=(Scenario(two_candidates_ask_one_voter, ("S1", "S8")),),
+        kills=(Scenario(two_candidates_ask_one_voter, ("assertion",)),),
     ),
     Mutant(
         name="vote not kept",
