@@ -90,9 +90,14 @@ class Rebuild:
                     self._append(source, frames, now_ticks)
             if not self.has_progressed:
                 yield from inquiry.ask(first, self._last_missing(salvage), salvage.lineage, now_ticks)
-                if core.leader is None and self._is_exhausted(now_ticks):
+                if not self._has_leader and self._is_exhausted(now_ticks):
                     yield from self._fetch.want(first, inquiry.with_snapshot(first), now_ticks)
         self._limit_votes()
+
+    @property
+    def _has_leader(self) -> bool:
+        """A node that lacks entries does not campaign, so it remembers a dead leader."""
+        return self._core.leader is not None and not self._core.is_cut_off
 
     def _continues(self, salvage: Salvage) -> bool:
         """Whether the log is a prefix of the former one. A leader may have changed it since."""
@@ -187,7 +192,7 @@ class Rebuild:
     def problem(self, now_ticks: int) -> str:
         """Names the entries that no member has supplied; empty while the repair advances."""
         core = self._core
-        if not self._salvages or core.leader is not None or not self.inquiry.is_overdue(now_ticks):
+        if not self._salvages or self._has_leader or not self.inquiry.is_overdue(now_ticks):
             return ""
         first = core.last_index + 1
         missing = name_entries(first, max(first, self._last_missing(self._salvages[-1])))

@@ -18,6 +18,7 @@ from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.corruption import intact_entries
+from replog.transport.transport import PeerTransport
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, scene_with, until
 from tests.sweeps import sweep
 
@@ -183,6 +184,31 @@ def test_entries_that_the_peers_have_compacted_come_as_a_snapshot_even_without_a
 
             await scene.check_everything_is_served()
             assert cluster.nodes[leader].status().snapshot_index
+
+    run(main())
+
+
+def test_a_node_that_cannot_campaign_does_not_wait_for_a_dead_leader(monkeypatch):
+    monkeypatch.setattr(PeerTransport, "_report_down", lambda *_: None)  # as after a quick restart
+
+    async def main():
+        async with scene_with(snapshot_chunk_bytes=256, snapshot_bytes_per_second=1024) as scene:
+            cluster = scene.cluster
+            leader, victim, lagging = await scene.roles()
+            for node in cluster.nodes.values():
+                await node.take_snapshot()
+            await cluster.stop(lagging)  # so only the victim can be the next leader
+            await scene.write(5)
+            await cluster.stop(victim)
+            scene.flip_snapshot(victim)
+            await cluster.start(victim)
+            await until(lambda: cluster.nodes[victim].status().leader == leader)
+
+            cluster.kill(leader)
+            await cluster.start(lagging)
+
+            assert not cluster.nodes[victim].status().last_index
+            await until(cluster.leaders, 120)
 
     run(main())
 
