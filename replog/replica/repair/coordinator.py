@@ -100,7 +100,9 @@ class CorruptionRepair:
         rebuild = Rebuild(node_id, core, self._salvages, self._replaced, self._donor, new_inquiry(), fetch, report)
         self._parts = (fetch, holes, rebuild)
         retry_ticks = 2 * cluster.heartbeat_ticks
-        self._disposal = Disposal(node_id, core, self._replaced, self._donor, retry_ticks, may_ask, report)
+        self._disposal = Disposal(
+            node_id, core, storage, self._salvages, self._replaced, self._donor, retry_ticks, may_ask, report
+        )
         self._applier = applier
         entries.is_corrupt = self._is_corrupt
         if self.repairer.skipped_snapshot_index > snapshots.index:

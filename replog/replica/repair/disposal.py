@@ -4,7 +4,8 @@ That the log has grown past it proves nothing: after disks were wiped or rolled 
 indexes and terms may name other entries, and the node may have copied its own into a foreign log.
 So it waits until the log is committed that far. It then takes the salvage's last entry whose term
 the log confirms, and compares its bytes with the leader's copy. If they are equal, so are the
-earlier entries. The first row that applies is used:
+earlier entries. Within a snapshot, the nonce of that term's leader is compared instead
+(`replog.history`). The first row that applies is used:
 
 ===========================================================  ===================================
 the salvage's entries after the verified ones                its files are
@@ -12,23 +13,29 @@ the salvage's entries after the verified ones                its files are
 there are none                                               deleted
 include one that was applied; or nothing was verified        kept
 were overwritten in a later term, or may be a torn write     kept, within `corrupt_bytes_max`
-others: a snapshot has replaced them                         kept
+others: a snapshot has replaced them, and has no nonce       kept
 ===========================================================  ===================================
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 
+from replog import history
+from replog.errors import MalformedMessage
+from replog.history import NO_STAMP, Stamp, TermStart, Timeline
 from replog.raft.core import RaftCore
 from replog.replica.effects import Effect, Persist, Send
+from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import RepairReply, RepairRequest
 from replog.replica.repair.donor import Donor
+from replog.storage.corruption.lineage import run_ends
 from replog.storage.corruption.salvage import Salvage
-from replog.storage.interface import Write
+from replog.storage.interface import Storage, Write
 from replog.storage.repair_steps import KeepSalvage, RemoveSalvage
 from replog.storage.repairs import RepairKind, name_entries
-from replog.types import EntryFrames, EntryId, Index, NodeId
+from replog.types import EntryFrames, EntryId, EntryKind, Index, NodeId
 
 
 class Disposal:
@@ -38,6 +45,8 @@ class Disposal:
         self,
         node_id: NodeId,
         core: RaftCore,
+        storage: Storage,
+        salvages: Sequence[Salvage],
         replaced: Sequence[Salvage],
         donor: Donor,
         retry_ticks: int,
@@ -54,6 +63,13 @@ class Disposal:
         self._understands = understands
         self._report = report
         self._next_tick = 0
+        self._storage = storage
+        self._former_starts = {
+            each.number: LogTimeline(storage).upto(each.plan.last_kept).starts
+            for each in salvages
+            if storage.first_index <= each.plan.last_kept + 1
+        }
+        """By salvage: the first entries of the terms that the split has left in the log."""
 
     def step(self, replies: Sequence[RepairReply], now_ticks: int) -> Iterator[Effect]:
         """Dispose of a salvage, if its fate is decided. The core must have no `Ready`."""
@@ -74,9 +90,24 @@ class Disposal:
                 return
             copy = reply.frames or copy  # the leader may have compacted it
         verified = salvage.plan.last_kept if core.holds(salvage.plan.base) is not False else 0
+        verified = max(verified, self._verified_by_snapshot(salvage))
         if sample is not None and copy:
             verified = max(verified, sample.last_index) if copy == sample.buffer else 0
         yield from self._dispose(salvage, verified)
+
+    @property
+    def _snapshot_timeline(self) -> Timeline:
+        newest = self._storage.newest_snapshot()
+        return (newest.timeline if newest is not None else None) or Timeline()
+
+    def _verified_by_snapshot(self, salvage: Salvage) -> Index:
+        """The last index up to which the snapshot has the entries of the salvage's leaders."""
+        timeline = self._snapshot_timeline
+        ends = run_ends(tuple((start.index, start.term) for start in timeline.starts), timeline.last_index)
+        shared = salvage.lineage.shared_with(ends)
+        start = next((each for each in timeline.starts if each.term == shared.term), NO_STAMP)
+        is_same = start in self._former_starts.get(salvage.number, ()) or start == _stamp_in(salvage, start.index)
+        return shared.index if start.nonce and is_same else 0
 
     def _own_copy(self, sample: EntryFrames | None) -> bytes:
         frames = self._donor.read_log(sample.first_index, sample.last_index) if sample is not None else None
@@ -107,8 +138,9 @@ class Disposal:
             yield Persist(Write(repair=RemoveSalvage(salvage.number)))
             return
         first = first or verified + 1
-        term = core.term_at(min(first, core.committed_index)) if first >= core.first_index else None
-        is_overwritten = term is not None and not salvage.lineage.has(EntryId(term, first))
+        at = min(first, core.committed_index)
+        term = core.term_at(at) or self._snapshot_timeline.stamp(at).term
+        is_overwritten = term > 0 and not salvage.lineage.has(EntryId(term, first))
         is_tail = verified > 0 and first > plan.applied.index and (is_overwritten or first > plan.certain.index)
         yield Persist(Write(repair=KeepSalvage(salvage.number, tail_from=first if is_tail else 0)))
         self.has_kept = True
@@ -121,3 +153,12 @@ class Disposal:
                 f"If disks were wiped or rolled back, the last copy may be in {files}; otherwise delete those files."
             )
         self._report(RepairKind.LOG_SET_ASIDE, text)
+
+
+def _stamp_in(salvage: Salvage, index: Index) -> Stamp | None:
+    """The stamp of the salvage's entry at `index`, if that is intact and begins a term."""
+    frames = salvage.read(index, index)
+    if frames is not None and frames.kinds[0] == EntryKind.NO_OP:
+        with suppress(MalformedMessage):
+            return Stamp(index, frames.terms[0][1], history.decode(frames.payloads[0], TermStart).nonce)
+    return None

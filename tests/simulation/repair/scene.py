@@ -61,8 +61,8 @@ class Scene:
         """By every running node, also after a restart, and with nothing left to repair."""
         await self.write(1)
         everything = b"".join(map(command, range(self.written)))
-        for node in self.cluster.nodes.values():
-            await until(lambda node=node: not node.not_ready_reason())
+        for name, node in self.cluster.nodes.items():
+            await until(lambda name=name, node=node: not node.not_ready_reason() and not self.paths(name, ".closed"))
             assert await node.query(b"", timeout=30) == everything
             report = await node.scrub()
             assert (report.is_healthy, report.repairs) == (True, ())

@@ -88,6 +88,27 @@ async def own_entries_in_a_foreign_log():
         assert not scene.said(name, "log_repaired")
 
 
+async def compact_beyond(scene):
+    await scene.write(100)
+    for node in scene.cluster.nodes.values():
+        await node.take_snapshot()
+
+
+async def snapshot_of_another_leader_of_that_term():
+    async with scene_with(commands=30) as scene:
+        _, name, _ = await scene.roles()
+        await salvage_of_another_log(scene, name)
+        await compact_beyond(scene)
+        disk = scene.cluster.disks[name]
+        scene.remove(name, "data/applied", *scene.paths(name, ".wal"))  # so it does not know its nonce
+
+        await scene.cluster.start(name)
+        await asyncio.sleep(30)
+
+        assert any(b"the last copy" in data for data in disk.files().values()), "unsafe"
+        assert scene.said(name, "log_set_aside")
+
+
 async def uncommitted_when_restored():
     """A repaired log may yet be overwritten, so the salvage stays until it is committed."""
     async with scene_with(commands=10) as scene:
@@ -122,6 +143,7 @@ def _disposal(method, old, new):
 MUTANTS = {
     same_terms_in_another_history: _disposal("step", "copy == sample.buffer", "True"),
     own_entries_in_a_foreign_log: _disposal("step", "reply.frames or copy", "copy"),
+    snapshot_of_another_leader_of_that_term: _disposal("_verified_by_snapshot", " and is_same", ""),
     uncommitted_when_restored: _disposal("step", "end.index <= salvage.plan.last_kept", "True"),
 }
 
@@ -167,20 +189,20 @@ def test_the_copy_survives_a_cluster_that_wiped_nodes_have_founded(has_hard_stat
     run(main())
 
 
-def test_entries_that_a_snapshot_has_replaced_before_a_comparison_are_kept():
+@pytest.mark.parametrize("number", [10, 50], ids=["nonce in the salvage", "nonce in the log"])
+@pytest.mark.parametrize("version", [4, 5])
+def test_a_snapshot_proves_that_it_has_the_entries_by_their_nonce(version, number):
     async def main():
-        async with scene_with() as scene:
-            leader, behind, other = await scene.roles()
+        async with scene_with(cluster_version_max=version) as scene:
+            _, behind, _ = await scene.roles()
             await scene.cluster.stop(behind)
-            scene.flip(behind, 10)
-            await scene.write(100)
-            for name in (leader, other):
-                await scene.cluster.nodes[name].take_snapshot()
+            scene.flip(behind, number)
+            await compact_beyond(scene)
 
             await scene.cluster.start(behind)
 
-            await until(lambda: scene.said(behind, "log_set_aside"))
-            assert set(copies(scene, behind, command(119))) & set(scene.paths(behind, "broken-salvage"))
+            await until(lambda: scene.said(behind, "log_repaired" if version == 5 else "log_set_aside"))
+            assert bool(scene.paths(behind, "broken-salvage")) == (version == 4)
             await scene.check_everything_is_served(may_keep=True)
 
     run(main())
