@@ -31,10 +31,17 @@ cannot know that it did not succeed.
 
 from __future__ import annotations
 
+from typing import Final
+
 from replog.config import VOTERS_MAX
 from replog.node.joining.profile import Profile, View
 from replog.storage.join_record import Pledge
 from replog.types import Member, Membership
+
+_SEEDS_TIMEOUTS: Final = 3
+"""For this long founding waits for silent seeds, which may have data."""
+_MEMBERS_TIMEOUTS: Final = 1
+"""For this long it waits anyway. A wiped node's seeds may lack the members that joined later."""
 
 
 def witness(view: View) -> Profile | None:
@@ -76,10 +83,10 @@ def founders(own: Profile, view: View) -> list[Profile]:
     return [own, *(others[node] for node in sorted(others))]
 
 
-def shortfall(own: Profile, view: View, *, is_patient: bool) -> str:
+def shortfall(own: Profile, view: View, waited_timeouts: float) -> str:
     """Why this node, which can pledge, does not propose; empty if it does.
 
-    While it `is_patient` it waits for all seeds, because a silent one may have data.
+    `waited_timeouts`: the maximum election timeouts since its start.
     """
     if not own.expected_size:
         return "no seed knows of a cluster, and expected_size is not set"
@@ -92,8 +99,10 @@ def shortfall(own: Profile, view: View, *, is_patient: bool) -> str:
     present = sum(seed in view.profiles and view.profiles[seed].node_id in nodes for seed in view.seeds)
     if 2 * present <= len(view.seeds):
         return f"a new cluster needs empty nodes at a majority of the {len(view.seeds)} seed addresses; found {present}"
-    if is_patient and present < len(view.seeds):
+    if waited_timeouts < _SEEDS_TIMEOUTS and present < len(view.seeds):
         return "waiting for all seeds to confirm that the cluster is new"
+    if waited_timeouts < _MEMBERS_TIMEOUTS:
+        return "waiting in case the members of an existing cluster connect"
     return ""
 
 

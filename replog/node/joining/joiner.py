@@ -39,15 +39,15 @@ _PAUSE_SECONDS_MIN: Final = 0.1
 _PAUSE_SECONDS_MAX: Final = 2.0
 """The pause between rounds doubles up to this while their outcome stays the same."""
 _POLL_SECONDS: Final = 0.05
-_PATIENCE_TIMEOUTS: Final = 3
-"""For this many maximum election timeouts, founding waits for seeds that do not answer."""
+_TIMEOUT_SECONDS_MIN: Final = 2.0
+"""Founding counts an election timeout as at least this long, since members redial once a second."""
 _ERRORS_SHOWN_MAX: Final = 3
 _START_OVER: Final = "if it is lost for good, stop all empty nodes and run `replog reset` on each"
 
 
 def _knows_cluster(replica: Replica) -> bool:
-    """Whether the node has or had data, or has met a peer that does. Term 1 has no leader."""
-    return _has_data(replica) or replica.core.term > 1
+    """Whether the node has or had data, or has had a handshake with a peer that does."""
+    return replica.admission.knows_cluster
 
 
 def _has_data(replica: Replica) -> bool:
@@ -180,11 +180,11 @@ class Joiner:
 
     async def _rounds(self) -> None:
         clock = asyncio.get_running_loop().time
-        patient_until = clock() + _PATIENCE_TIMEOUTS * self._group.election_seconds_max
+        started, timeout = clock(), max(self._group.election_seconds_max, _TIMEOUT_SECONDS_MIN)
         pause = _PAUSE_SECONDS_MIN
         while self._config.join and not self._proposal:  # after a round, only a successful one is open
             try:
-                outcome = await self._round(is_patient=clock() < patient_until)
+                outcome = await self._round((clock() - started) / timeout)
             except ReplogError as error:
                 outcome = str(error)
             if outcome == self._outcome:
@@ -194,7 +194,7 @@ class Joiner:
                 self._outcome, pause = outcome, _PAUSE_SECONDS_MIN
             await asyncio.sleep(pause * random.uniform(0.5, 1.5))
 
-    async def _round(self, *, is_patient: bool) -> str:
+    async def _round(self, waited_timeouts: float) -> str:
         """Ask the seeds, act on their answers, and return what the node is waiting for."""
         pledge = self._record.pledge
         if pledge is not None:
@@ -222,7 +222,7 @@ class Joiner:
             return f"waiting for {pledge.node_id} at {pledge.address} to found the cluster; {_START_OVER}"
         if self._obstacle:
             return self._obstacle
-        if reason := founding.shortfall(self.profile(), view, is_patient=is_patient):
+        if reason := founding.shortfall(self.profile(), view, waited_timeouts):
             return _with_errors(reason, view)
         return await self._propose(founding.founders(self.profile(), view))
 

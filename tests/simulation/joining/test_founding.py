@@ -167,7 +167,7 @@ async def two_proposers_share_a_node():
     await cluster.start("n2")
     await asyncio.sleep(5)
     await cluster.start("n1", "n3")
-    await asyncio.sleep(LONG_ENOUGH)
+    await asyncio.sleep(2 * LONG_ENOUGH)
     founded_once(cluster)
 
     cluster.heal()
@@ -211,39 +211,51 @@ async def partition_leaves_one_majority():
         await cluster.formed()
 
 
-async def survivor_of_wiped_nodes(cluster):
-    await cluster.start()
-    await cluster.formed()
-    for name in ("n1", "n2"):
-        wipe(cluster, name)
-
-
 async def evidence_outlives_its_source():
-    cluster = SeededCluster(3, expected_size=2)
-    await survivor_of_wiped_nodes(cluster)
+    cluster = SeededCluster(5, initial=["n1"], expected_size=3)
+    cluster.options["n1"]["accept_joins"] = False
+    await cluster.start("n1", "n2")
     await asyncio.sleep(5)
-    await cluster.start("n1")
+    cluster.kill("n1")
+    cluster.kill("n2", power=True)
+    await cluster.start("n2", "n3")  # n3 hears of the cluster only from n2
     await asyncio.sleep(5)
-    cluster.kill("n3")
-    cluster.kill("n1", power=True)
-    await cluster.start("n1", "n2")  # n2 hears of the cluster only from n1
+    cluster.kill("n2")
+    await cluster.start("n4", "n5")
     await asyncio.sleep(LONG_ENOUGH)
-    founded_once(cluster)
-    await cluster.says("n2", "the cluster exists, according to n1")
+    assert not cluster.foundings, TWICE
+    await cluster.says("n3", "the cluster exists, according to n2")
     await cluster.stop()
 
 
 async def late_seed_is_awaited():
-    cluster = SeededCluster(3, expected_size=2)
-    await survivor_of_wiped_nodes(cluster)
-    cluster.kill("n3")
-    await cluster.start("n1", "n2")
-    await asyncio.sleep(0.8)
-    await cluster.start("n3")
-    await asyncio.sleep(LONG_ENOUGH)
-    founded_once(cluster)
-    await cluster.says("n1", "n3 knows no leader; if a majority has lost its data, see `replog recover`")
-    await cluster.stop()
+    async with SeededCluster(3, expected_size=2) as cluster:
+        await cluster.formed()
+        wipe(cluster, "n1")
+        wipe(cluster, "n2")
+        cluster.kill("n3")
+        await cluster.start("n1", "n2")
+        await asyncio.sleep(5)
+        await cluster.start("n3")
+        await asyncio.sleep(LONG_ENOUGH)
+        founded_once(cluster)
+        await cluster.says("n1", "n3 knows no leader; if a majority has lost its data, see `replog recover`")
+
+
+async def wiped_sole_seed_hears_from_later_members():
+    cluster = SeededCluster(3, join=["n1:7000"], auto_readmit=False)
+    cluster.options["n1"]["expected_size"] = 1
+    async with cluster:
+        await cluster.formed()
+        await cluster.nodes["n1"].propose(b"k=1")
+        wipe(cluster, "n1")
+        await asyncio.sleep(LONG_ENOUGH)
+        await cluster.start("n1")
+        await asyncio.sleep(LONG_ENOUGH)
+        founded_once(cluster)
+        await cluster.nodes[await cluster.leader()].readmit_member("n1")
+        await cluster.formed()
+        assert await cluster.nodes["n1"].query(b"k") == b"1"
 
 
 SCENARIOS = {
@@ -265,7 +277,11 @@ SCENARIOS = {
         ("founding", "witness", "if each.knows_cluster", "if each.leader_address"),
         ("joiner", "Joiner._store", "self._file.store(record)", "pass"),
     ],
-    late_seed_is_awaited: [("founding", "shortfall", "is_patient and present", "False and present")],
+    late_seed_is_awaited: [("founding", "shortfall", "waited_timeouts < _SEEDS_TIMEOUTS", "False")],
+    wiped_sole_seed_hears_from_later_members: [
+        ("founding", "shortfall", "waited_timeouts < _MEMBERS_TIMEOUTS", "False"),
+        ("joiner", "_knows_cluster", "replica.admission.knows_cluster", "_has_data(replica)"),
+    ],
 }
 
 
@@ -343,7 +359,7 @@ async def random_faults(seed):
         network.link(source, target).change(latency_seconds=chance.choice((0.001, 0.02, 0.1)))
     for name in () if has_fixed_seeds else names:
         cluster.options[name]["join"] = [f"seeds-of-{name}:7000"]
-    for _ in range(60):
+    for _ in range(150):
         name = chance.choice(names)
         match chance.choice(("start", "start", "start", "kill", "cut", "heal", "resolve")):
             case "start" if name not in cluster.nodes:
@@ -375,6 +391,6 @@ async def random_faults(seed):
     await cluster.stop()
 
 
-@pytest.mark.parametrize("seed", sweep(range(150), always=range(6)))
+@pytest.mark.parametrize("seed", sweep(range(100), always=range(4)))
 def test_one_cluster_forms_despite_crashes_partitions_and_changing_names(seed):
     run(random_faults(seed), seed=seed)
