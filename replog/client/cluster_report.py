@@ -270,7 +270,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
             notes.append(f"{row.node}: {row.fenced}")
         elif row.removed:
             notes.append(f"{row.node}: removed from the membership and no longer serving: stop it, or add it again")
-        elif row.member == "none":
+        elif row.member == "none" and not row.bootstrap_pending.startswith("joining"):
             notes.append(f"{row.node}: running, but not a member: add it (member add-learner) or stop it")
         if row.corruption:
             notes.append(f"{row.node}: {row.corruption}")

@@ -254,6 +254,14 @@ def test_a_removed_node_and_a_stranger_are_told() -> None:
     assert any("n4: running, but not a member" in note for note in stranger.notes)
 
 
+def test_a_node_that_is_joining_is_not_told_to_be_added_by_hand() -> None:
+    joining = status("n4", membership=Membership(), role="follower", bootstrap_pending="joining: asking the seeds")
+
+    notes = report_of(answers(LEADER, joining)).notes
+
+    assert [note for note in notes if note.startswith("n4: ")] == ["n4: joining: asking the seeds"]
+
+
 def test_a_read_replica_is_called_one() -> None:
     learner = Member(address="10.0.0.3:7000", incarnation=1, stays_learner=True)
     membership = replace(
