@@ -113,6 +113,8 @@ class VirtualDisk(MemoryFileSystem):
         super().__init__()
         self.observe = self._observe
         self.random = random
+        self.run_keys: Random | None = None
+        """Generates the key of each process run. None: all keys are 0."""
         self.boots = 0
         """Power cuts and process exits so far."""
         self.room_bytes: int | None = None
@@ -269,7 +271,7 @@ def open_virtual_storage(disk: VirtualDisk, config: ReplicaConfig) -> Storage:
         config.node,
         disk,
         draw_incarnation=lambda: disk.random.randint(1, 2**63 - 1),
-        draw_run_key=lambda: 0,
+        draw_run_key=lambda: disk.run_keys.getrandbits(32) if disk.run_keys is not None else 0,
         prepare_segments=False,
         repair=True,
     )
