@@ -1,0 +1,1 @@
+"""Enumerates sequences of operator-level faults on whole nodes. See docs/testing.md."""

@@ -1,0 +1,84 @@
+"""A bounded part of the enumeration, and sequences that once broke the cluster."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.simulation.sequences.search import replay
+from tests.simulation.sequences.steps import Sequence, subsets
+from tests.sweeps import sweep
+
+pytestmark = pytest.mark.slow
+
+REGRESSIONS = {
+    "a wiped founder splits the cluster that grew from it": "1: grow n2, wipe n1",
+    "a rolled-back founder continues alone": "1: grow n2, crash n1, rollback n1",
+    "refused nodes found a second cluster": "3: shrink n2 n3, wipe n2 n3",
+    "two rolled-back disks outvote the third": "3: rollback n1 n2",
+    "two rolled-back followers outvote their leader": "3: crash n2 n3, rollback n2 n3",
+    "a corrupt survivor is overwritten": "2: corrupt n1 n2, wipe n1",
+    "a restored node overwrites a corrupt one": "2: restore n1, corrupt n2",
+    "one truncated log loses writes": "3: crash n3, crash n1 n2, truncate n2, start n3",
+    "a sole node ignores a known loss": "1: shorten n1",
+    "a repeated restore diverges": "3: restore n1 n3, crash n3, restore n1 n2",
+    "a wiped node of two never rejoins": "2: wipe n2",
+    "a second cluster continues beside a survivor": "3: crash n3, wipe n1 n2",
+    "one recovered node follows another": "2: recover n1 n2",
+}
+NEEDING_EXCEPTIONS = {
+    "founded in isolation": "3: partition n3, wipe n1 n2",
+    "rolled back in isolation": "3: crash n1 n2 n3, rollback n2 n3",
+    "every copy destroyed": "2: rollback n1 n2",
+    "discarded by the operator": "1: restore n1",
+    "recovery not met": "3: partition n3, recover n3",
+    "disk of a former cluster": "3: wipe n1 n2 n3, rollback n1",
+}
+
+
+@pytest.mark.parametrize("name", REGRESSIONS)
+def test_a_former_defect_is_gone(name):
+    outcome = replay(Sequence.parse(REGRESSIONS[name]))
+    assert (outcome.violation, outcome.has_effect) == ("", True)
+
+
+@pytest.mark.parametrize("exception", sweep(NEEDING_EXCEPTIONS))
+def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(exception):
+    outcome = replay(Sequence.parse(NEEDING_EXCEPTIONS[exception]))
+    assert outcome.violation == ""
+    assert exception in outcome.exceptions
+
+
+@pytest.mark.parametrize(
+    "options",
+    sweep(
+        [
+            "--sizes 1,2 --depth 1 --sample 0",
+            "--sizes 3 --depth 1 --sample 0",
+            "--sizes 1 --depth 2 --sample 20",
+            "--sizes 2 --depth 2 --sample 0 --merge",
+        ]
+    ),
+)
+def test_no_sequence_violates_a_rule(options):
+    """In a process of its own, because it forks."""
+    command = [sys.executable, "-m", __package__, *options.split()]
+    done = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "total: 0 " not in done.stdout
+
+
+def test_a_sequence_repeats_exactly():
+    sequence = Sequence.parse("2/5: restore n1 n2, wipe n1")
+    first, second = [], []
+    replay(sequence, first.append)
+    replay(Sequence.parse(str(sequence)), second.append)
+    assert first == second
+
+
+def test_nodes_of_one_class_are_interchangeable():
+    found = [" ".join(nodes) for nodes in subsets({"n1": "leader", "n2": "follower", "n3": "follower"})]
+    assert found == ["n1", "n2", "n1 n2", "n2 n3", "n1 n2 n3"]

@@ -1,0 +1,610 @@
+"""Runs steps on a `VirtualCluster`, with a round of clients after each, and informs the oracle."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import logging
+import re
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from random import Random
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+from replog import BytesSnapshot, Node, StateMachine
+from replog.backup.archive import ArchiveWriter
+from replog.backup.location import parse_location
+from replog.backup.store import open_store
+from replog.config import NodeConfig
+from replog.errors import ReplogError
+from replog.raft.rules.membership import AddLearner, RemoveNode
+from replog.restore.plan import RestorePlan, plan_restore, restore_node
+from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
+from replog.testing.disks.virtual import VirtualDisk
+from replog.testing.shell import VirtualCluster
+from replog.testing.shell.loop import VirtualLoop
+from replog.testing.shell.running import Steps
+from tests.simulation.sequences.oracle import Command, History, Memory, Oracle, View, Violation, extends, mark
+from tests.simulation.sequences.steps import KINDS, SAMPLED_KINDS, Step, subsets
+
+# Ticks are coarse, but the election timeout stays near its default: the transport's backoff is
+# fixed in seconds, and the founding rules depend on the ratio of the two.
+TIMING = {"tick_ms": 200, "heartbeat_ticks": 1, "election_timeout_ticks_min": 4, "election_timeout_ticks_max": 7}
+STORAGE = {"segment_bytes_max": 16384, "preallocate": True, "disk_reserve_bytes": 0, "scrub_interval_seconds": 0}
+ROUND_SECONDS = 7.0
+"""Time for a majority to found a cluster without the rest, or for a redial after a partition."""
+HEAL_SECONDS = 30.0
+_PROBE_SECONDS = 0.5
+_IDLE_SECONDS = 0.7
+"""After the last write of a round, for the nodes to record how far they have applied their logs."""
+_POLL_SECONDS = 0.2
+_FIRST_ENTRY_OFFSET = 40
+_WRITE = re.compile(rb"<(w\d+)>")
+
+
+class NoEffect(Exception):
+    """The step was refused, or changes nothing."""
+
+
+class Writes(StateMachine):
+    """The list of all writes, which every response carries."""
+
+    def __init__(self) -> None:
+        self._history = b""
+
+    def apply(self, entry):
+        self._history += entry.payload
+        return self._history
+
+    def after_recovery(self, floor):
+        self._history += b"<%d>" % floor
+
+    def query(self, request):
+        return self._history
+
+    def snapshot(self):
+        return BytesSnapshot(self._history)
+
+    def restore(self, source):
+        self._history = source.read()
+
+
+class Cluster(VirtualCluster):
+    """Each node has its own `initial_members`."""
+
+    def __init__(self, size: int) -> None:
+        super().__init__(Writes, count=max(3, size + 1), cluster_options=TIMING, node_options=STORAGE)
+        self.initial = dict.fromkeys(self.names[:size], self.names[:size])
+        """By node that is in use."""
+
+    def config_with(self, members: Iterable[str]):
+        return replace(self.config, initial_members={name: self.addresses[name] for name in members})
+
+    def _make(self, name):
+        self.config = self.config_with(self.initial[name])
+        return super()._make(name)
+
+
+@dataclass(frozen=True, slots=True)
+class Image:
+    disk: VirtualDisk
+    writes: frozenset[str]
+    memory: Memory
+    starts: int
+
+
+@contextmanager
+def founded(size: int, seed: int, log: Callable[[str], None] | None = None) -> Iterator[World]:
+    """A cluster that has acknowledged writes before and after its backup."""
+    with TemporaryDirectory() as folder:
+        # A backup takes a snapshot. It comes from an identical run, so that all disks stay alike.
+        with _running(size, seed) as twin:
+            twin.run(_back_up(twin.cluster.nodes["n1"], f"{folder}/backup"))
+        with _running(size, seed) as world:
+            assert world.oracle.tips == twin.oracle.tips, "the simulation is not deterministic"
+            world.backup = plan_restore(f"{folder}/backup"), world.oracle.tips[0]
+            world.log = log
+            world.run(world.round())
+            yield world
+
+
+@contextmanager
+def _running(size: int, seed: int) -> Iterator[World]:
+    loop, chance = VirtualLoop(seed), Random(f"secrets {seed}")
+    loop.callbacks_max = 20_000
+    steps = Steps(loop)
+
+    async def found() -> World:
+        world = World(size, steps)
+        await world.found()
+        return world
+
+    with ExitStack() as stack:
+        stack.enter_context(patch("random._urandom", chance.randbytes))  # the source of `secrets`
+        stack.enter_context(patch("replog.storage.quorum_recovery.time_ns", lambda: _floor(loop.time()) * 1000))
+        stack.enter_context(patch("replog.node.on_sigterm.stop_on_sigterm"))  # it disables a node in a fork
+        stack.callback(logging.disable, logging.root.manager.disable)
+        logging.disable()
+        stack.callback(steps.end)
+        world = steps.run(found(), HEAL_SECONDS)
+        try:
+            yield world
+        finally:
+            world.run(world.kill_all())
+
+
+async def _back_up(node: Node, path: str) -> None:
+    """As `Node.create_backup`, but without its thread."""
+    async with node._export_backup(fresh=False) as export:
+        writer = ArchiveWriter(open_store(parse_location("backup", path)).upload("", replace=False), export.manifest)
+        writer.begin()
+        async for block in export.blocks:
+            writer.add(block.data)
+        writer.commit()
+
+
+def _floor(seconds: float) -> int:
+    return int((1.8e9 + seconds) * 1e6)
+
+
+class World:
+    def __init__(self, size: int, steps: Steps) -> None:
+        self.cluster = cluster = Cluster(size)
+        self.oracle = Oracle(cluster.names)
+        self.backup: tuple[RestorePlan, History] | None = None
+        self.log: Callable[[str], None] | None = None
+        self._steps = steps
+        self._now = steps.loop.time
+        self._chance = Random(f"world {steps.loop.seed}")
+        self._members = set(cluster.initial)
+        """The voters that the operator wants."""
+        self._faults: dict[str, set[str]] = {name: set() for name in cluster.names}
+        """By node: what its disk has suffered since it last served as a voter."""
+        self._side: frozenset[str] = frozenset()
+        self._images: dict[str, list[Image]] = {name: [] for name in cluster.names}
+        self._starts = dict.fromkeys(cluster.names, 0)
+        self._refusals: dict[str, str] = {}
+        """By node: the error with which its process has ended."""
+        self._past: dict[str, tuple[Hashable, ...]] = {name: (name in self._members,) for name in cluster.names}
+        """By node: the steps that it was part of, and its roles. Equal ones are symmetric."""
+        self._command_floors: list[int] = []
+        self._serving: dict[str, History] = {}
+        self._is_in_doubt = False
+        """A membership change may or may not have been committed."""
+        self._branches = 1
+        self._writes = 0
+        for name, disk in cluster.disks.items():
+            disk.run_keys = Random(f"runs {name} {steps.loop.seed}")
+
+    def run(self, work):
+        return self._steps.run(work, 10 * HEAL_SECONDS)
+
+    async def found(self) -> None:
+        await self._start(self._members)
+        leader = await self.cluster.leader()
+        await asyncio.sleep(_IDLE_SECONDS)
+        if leader != "n1":
+            await self.cluster.nodes[leader].transfer_leadership("n1")
+        await self.round()
+
+    async def kill_all(self) -> None:
+        self._kill(self.cluster.names)
+
+    # -- steps ------------------------------------------------------------------------------------
+
+    def choices(self, *, sampled: bool = False) -> list[Step]:
+        """The next steps, up to symmetry. A step is left out if it is known to spare a node."""
+        cluster = self.cluster
+        used, running = set(cluster.initial), set(cluster.nodes)
+        with_log = {name for name in used if self._last_write(name)}
+        has_leader = bool(self._serving.keys() & self._members)
+        candidates = {
+            "crash": running,
+            "start": used - running - self._refusals.keys(),
+            "wipe": used,
+            "rollback": {name for name in used if self._older_images(name)},
+            "rewind": {name for name in used if len(self._older_images(name)) > 1},
+            "truncate": with_log,
+            "corrupt": with_log,
+            "shorten": with_log,
+            "flip": with_log,
+            "snapshot": set(self._serving),
+            "partition": used - {min(used)},
+            "grow": set(cluster.names) - self._members if has_leader else (),
+            "shrink": self._members if has_leader else (),
+            "restore": self._members,
+            "recover": {name for name in used if self._copies(name)},
+        }
+        steps = [Step("heal")] if self._side else []
+        for kind in KINDS | SAMPLED_KINDS if sampled else KINDS:
+            for nodes in subsets({name: self._past[name] for name in sorted(candidates.get(kind, ()))}):
+                is_same_partition = kind == "partition" and {*nodes} == self._side
+                if not is_same_partition and not (kind == "shrink" and {*nodes} == self._members):
+                    steps.append(Step(kind, nodes))
+        return steps
+
+    async def step(self, step: Step) -> None:
+        """Raises `NoEffect` or `Violation`."""
+        self.say(f"{step}")
+        await asyncio.sleep(self._chance.random() * _POLL_SECONDS)
+        restarted = await self._inject(step)
+        for name in self._past:
+            self._past[name] += (name in step.nodes,)
+        self._begin()
+        await self._start(restarted)
+        if step.kind in ("grow", "shrink"):
+            await self._change_members(step)
+        await self._clients(ROUND_SECONDS)
+
+    async def finish(self) -> bool:
+        """Start every node and heal the network. Returns whether the cluster had to heal."""
+        self.say("the end: start every node, and heal")
+        down = self.cluster.initial.keys() - self.cluster.nodes.keys() - self._refusals.keys()
+        if down or self._side:
+            self._partition(())
+            self._begin()
+            await self._start(down)
+            await self._clients(ROUND_SECONDS)
+        why = self._why_it_can_heal()
+        if why and any(self._faults[name] or name not in self._serving for name in self._members):
+            self._begin()
+            await self._clients(HEAL_SECONDS, self._members)
+            for name in sorted(self._members):
+                if name not in self._serving or not self._is_voter(name):
+                    raise Violation("not healed", f"{why}, but {name} says: {self._reason(name) or 'it is no voter'}")
+        return bool(why)
+
+    async def _inject(self, step: Step) -> Iterable[str]:
+        """Returns the nodes to start."""
+        kind, names = step
+        match kind:
+            case "crash":
+                self._kill(names)
+                return ()
+            case "partition" | "heal":
+                self._partition(names)
+                return ()
+            case "snapshot":
+                for name in names:
+                    await self.cluster.nodes[name].take_snapshot()
+                return ()
+            case "shrink":
+                return ()
+        self._kill(names)
+        if kind == "restore":
+            self._restore(names)
+        elif kind != "start":
+            for name in names:
+                getattr(self, f"_{kind}")(name)
+                await asyncio.sleep(0.001)  # each recovery has its own time
+        return names
+
+    def _kill(self, names: Iterable[str]) -> None:
+        for name in names:
+            if name in self.cluster.nodes:
+                self.cluster.kill(name)
+
+    async def _start(self, names: Iterable[str]) -> None:
+        for name in self._chance.sample(sorted(names), k=len([*names])):
+            self._starts[name] += 1
+            self._refusals.pop(name, None)
+            try:
+                await self.cluster.start(name)
+            except ReplogError as error:
+                self._refusals[name] = f"{type(error).__name__}: {error}"
+            await asyncio.sleep(self._chance.random() * 0.02)  # so that their ticks do not coincide
+
+    def _partition(self, names: Iterable[str]) -> None:
+        self._side = frozenset(names)
+        for source in self.cluster.names:
+            for target in self.cluster.names:
+                self.cluster.network.link(source, target).change(cut=(source in self._side) != (target in self._side))
+
+    def _wipe(self, name: str) -> None:
+        self.cluster.disks[name].wipe()
+        self._faults[name].add("forgot")
+        self.oracle.forget(name, Memory())
+
+    def _grow(self, name: str) -> None:
+        if name in self.cluster.initial:
+            self._wipe(name)
+        self._faults[name].add("new")
+        self.cluster.initial[name] = ()
+
+    def _older_images(self, name: str) -> list[Image]:
+        """For each other set of writes that the disk has had, its latest image."""
+        by_writes = {image.writes: image for image in self._images[name]}
+        now = self._copies(name)
+        return [image for writes, image in by_writes.items() if writes and writes != now]
+
+    def _rollback(self, name: str, position: int = -1) -> None:
+        if not (older := self._older_images(name)):
+            raise NoEffect
+        images, image = self._images[name], older[position]
+        del images[images.index(image) :]
+        self.cluster.disks[name] = image.disk
+        image.disk.process_exit()
+        self._faults[name].add("forgot" if self._is_current(image.memory) else "replaced")
+        self.oracle.forget(name, image.memory)
+
+    def _rewind(self, name: str) -> None:
+        self._rollback(name, 0)
+
+    def _segments(self, name: str) -> dict[str, bytes]:
+        return {path: data for path, data in self.cluster.disks[name].files().items() if path.endswith(".wal")}
+
+    def _last_write(self, name: str) -> tuple[str, int] | None:
+        """The segment and offset of the last write in the log that the node has served."""
+        segments = self._segments(name)
+        for write in reversed(self.oracle.memories[name].served):
+            for path, data in segments.items():
+                if (offset := data.find(f"<{write}>".encode())) >= 0:
+                    return path, offset
+        return None
+
+    def _to_damage(self, name: str, fault: str) -> tuple[str, int]:
+        if (found := self._last_write(name)) is None:
+            raise NoEffect
+        self._faults[name].add(fault)
+        return found
+
+    def _truncate(self, name: str) -> None:
+        self._shorten(name)
+        with suppress(FileNotFoundError):  # this hint is written only when the node is idle
+            self.cluster.disks[name].remove("data/applied")
+
+    def _shorten(self, name: str) -> None:
+        path, offset = self._to_damage(name, "lost its end")
+        with closing(self.cluster.disks[name].open(path, writable=True)) as file:
+            file.truncate(offset)
+            file.sync()
+
+    def _flip(self, name: str) -> None:
+        self.cluster.disks[name].rot(*self._to_damage(name, "lost its end"), 1)
+
+    def _corrupt(self, name: str) -> None:
+        self._to_damage(name, "corrupt")
+        self.cluster.disks[name].rot(min(self._segments(name)), _FIRST_ENTRY_OFFSET, 1)
+
+    def _restore(self, names: tuple[str, ...]) -> None:
+        plan, history = self.backup
+        self._command(Command("restore", "", frozenset(history)), names, history)
+        config = self.cluster.config_with(sorted(self._members))
+        for name in names:
+            node = NodeConfig(node_id=name, data_dir="data", **STORAGE)
+            restore_node(plan, config, node, force=True, filesystem=self.cluster.disks[name])
+            self.cluster.initial[name] = tuple(config.initial_members)
+
+    def _recover(self, name: str) -> None:
+        disk, served = self.cluster.disks[name], self.oracle.memories[name].served
+        try:
+            plan = plan_lost_quorum_recovery("data", fs=disk)
+            execute_lost_quorum_recovery(plan, fs=disk)
+        except ReplogError as error:
+            raise NoEffect(str(error)) from error
+        kept = () if self._faults[name] & {"corrupt", "lost its end"} else served  # the plan names what it gives up
+        self._command(Command("recover", name, frozenset(kept)), [name], kept)
+        self._members = {name}
+
+    def _command(self, command: Command, names: Iterable[str], history: History) -> None:
+        self._command_floors.append(_floor(self._now()))
+        self.oracle.command(command, names, history)
+        for name, faults in self._faults.items():
+            self._faults[name] = set() if name in names else faults | {"replaced"}
+        self._is_in_doubt = False
+
+    async def _change_members(self, step: Step) -> None:
+        """Change one member at a time, as an operator does."""
+        for name in step.nodes:
+            is_added = step.kind == "grow"
+            change = AddLearner(node=name, address=self.cluster.addresses[name]) if is_added else RemoveNode(node=name)
+            for _ in range(int(ROUND_SECONDS / _POLL_SECONDS)):
+                if await self._try_change(change):
+                    break
+                await asyncio.sleep(_POLL_SECONDS)
+            else:
+                self._is_in_doubt = True
+                return
+            self._members = self._members | {name} if is_added else self._members - {name}
+
+    async def _try_change(self, change: AddLearner | RemoveNode) -> bool:
+        with suppress(ReplogError):
+            for leader in sorted(self._members.intersection(self.cluster.leaders())):
+                node = self.cluster.nodes[leader]
+                if leader == change.node:
+                    await node.transfer_leadership(timeout=ROUND_SECONDS)
+                    return False
+                await node.change_membership([change], timeout=ROUND_SECONDS)
+                return True
+        return False
+
+    # -- clients ----------------------------------------------------------------------------------
+
+    async def round(self) -> None:
+        self._begin()
+        await self._clients(ROUND_SECONDS)
+
+    def _begin(self) -> None:
+        self.oracle.begin(self._now(), self._side, self._all_copies())
+
+    async def _clients(self, seconds: float, awaited: set[str] | None = None) -> None:
+        """Use every node as early as it serves, and again when the cluster has settled."""
+        cluster, deadline = self.cluster, self._now() + seconds
+        self._serving = {}
+        self._update_views()
+        clients = {name: asyncio.create_task(self._early_client(name, deadline)) for name in cluster.nodes}
+        while self._now() < deadline and not self._is_whole(awaited or cluster.nodes.keys()):
+            await asyncio.sleep(_POLL_SECONDS)
+        for client in clients.values():
+            client.cancel()
+        for result in await asyncio.gather(*clients.values(), return_exceptions=True):
+            if isinstance(result, Exception):
+                raise result
+        self._end_failed_nodes()
+        self._serving = {}
+        for command in (True, False):
+            requests = (self._request(name, _PROBE_SECONDS, writes=command, is_settled=True) for name in cluster.nodes)
+            await asyncio.gather(*requests)
+        await asyncio.sleep(_IDLE_SECONDS if self._serving else 0)
+        await self._end_round()
+
+    async def _early_client(self, name: str, deadline: float) -> None:
+        async def repeat(*, writes: bool) -> None:
+            while not await self._request(name, deadline - self._now() + 1, writes=writes, is_settled=False):
+                await asyncio.sleep(_POLL_SECONDS)
+
+        await repeat(writes=False)
+        await repeat(writes=True)
+
+    async def _request(self, name: str, seconds: float, *, writes: bool, is_settled: bool) -> bool:
+        node, earlier = self.cluster.nodes[name], self.oracle.tips
+        try:
+            if writes:
+                self._writes += 1
+                response = await node.propose(b"<w%d>" % self._writes, timeout=seconds)
+            else:
+                response = await node.query(b"", timeout=seconds)
+        except ReplogError:
+            return False
+        history = tuple(map(self._element, re.findall(r"<(\w+)>", response.decode())))
+        if not all(extends(history, tip) for tip in earlier):
+            self._update_views()
+        self.oracle.served(name, history, earlier, self._now(), is_settled=is_settled, is_local=not writes)
+        if writes != is_settled:  # the second of the two requests
+            self._serving[name] = history
+        return True
+
+    def _element(self, text: str) -> str:
+        return text if text.startswith("w") else mark(sum(floor <= int(text) for floor in self._command_floors))
+
+    def _update_views(self) -> None:
+        views = self.oracle.scene.views
+        views.clear()
+        for name, node in self.cluster.nodes.items():
+            membership = node.status().membership
+            views[name] = View(frozenset(membership.members), frozenset(membership.voters))
+
+    def _is_whole(self, names: Iterable[str]) -> bool:
+        """Whether these nodes serve one history as voters, so that waiting changes nothing."""
+        if not all(name in self._serving and self._is_voter(name) for name in names):
+            return False
+        longest = max(self._serving.values(), key=len, default=())
+        is_one = all(extends(longest, history) for history in self._serving.values())
+        return is_one and (len(self.oracle.tips) == 1 or self._serving.keys() >= self.cluster.initial.keys())
+
+    def _is_voter(self, name: str) -> bool:
+        status = self.cluster.nodes[name].status()
+        membership = status.membership
+        is_recorded = name in membership.voters and membership.members[name].incarnation == status.incarnation
+        return is_recorded and not status.corruption
+
+    def _end_failed_nodes(self) -> None:
+        for name, node in list(self.cluster.nodes.items()):
+            if node.failure is not None:
+                if not isinstance(node.failure, ReplogError):
+                    raise Violation("internal error", f"{name} failed with {node.failure!r}")
+                self._refusals[name] = f"{type(node.failure).__name__}: {node.failure}"
+                self.cluster.kill(name)
+        for context in self._steps.loop.unhandled:
+            raise Violation("internal error", f"{context.get('message')}: {context.get('exception')!r}")
+
+    async def _end_round(self) -> None:
+        self._end_failed_nodes()
+        self._update_views()
+        copies = self._all_copies()
+        await self.describe()
+        self.oracle.end(copies)
+        for name in self.cluster.nodes.keys() - self._serving.keys():
+            self.oracle.refused(name, self._reason(name), self._serving.values())
+        self._follow_newest_branch()
+        for name, disk in self.cluster.disks.items():
+            node, memory = self.cluster.nodes.get(name), self.oracle.memories[name]
+            if name in self._serving and self._is_voter(name) and self._is_current(memory):
+                self._faults[name].clear()
+            self._past[name] += (node is not None and node.is_leader, name in self._serving)
+            if node is not None:
+                shared = {id(each): each for each in (disk.random, disk.run_keys)}  # randomness is not on the disk
+                self._images[name].append(Image(copy.deepcopy(disk, shared), copies[name], memory, self._starts[name]))
+
+    def _follow_newest_branch(self) -> None:
+        """A branch that has forgotten writes has also forgotten changes of the membership."""
+        for name in self._serving if len(self.oracle.tips) > self._branches else ():
+            if self._is_current(self.oracle.memories[name]):
+                self._members = set(self.oracle.scene.views[name].members)
+        self._branches = len(self.oracle.tips)
+
+    def _is_current(self, memory: Memory) -> bool:
+        """Whether the data is of the history that began last."""
+        return memory.command == len(self.oracle.commands) and extends(self.oracle.newest(), memory.served)
+
+    def _copies(self, name: str) -> frozenset[str]:
+        files = self.cluster.disks[name].inodes.values()
+        return frozenset(write.decode() for file in files for write in _WRITE.findall(file.content))
+
+    def _all_copies(self) -> dict[str, frozenset[str]]:
+        return {name: self._copies(name) for name in self.cluster.names}
+
+    # -- liveness ---------------------------------------------------------------------------------
+
+    def _why_it_can_heal(self) -> str:
+        """Why every member must serve again without an operator; empty if that is not certain."""
+        oracle, members, faults = self.oracle, self._members, self._faults
+        if self._is_in_doubt or oracle.has_branched or any("replaced" in faults[name] for name in members):
+            return ""
+        intact = sorted(name for name in members if not faults[name])
+        if 2 * len(intact) >= len(members):
+            return f"every quorum has one of the intact {' '.join(intact)}"
+        if all(faults[name] <= {"corrupt"} for name in members):
+            for name in intact:
+                if all(extends(oracle.memories[name].served, oracle.memories[each].served) for each in members):
+                    return f"every log has its end, and {name} has an intact copy of every write"
+        return ""
+
+    # -- reporting --------------------------------------------------------------------------------
+
+    def _reason(self, name: str) -> str:
+        node = self.cluster.nodes.get(name)
+        return node.not_ready_reason() if node is not None else self._refusals.get(name, "down")
+
+    def say(self, text: str) -> None:
+        if self.log is not None:
+            self.log(text)
+
+    async def describe(self) -> None:
+        for name in self.cluster.initial if self.log is not None else ():
+            line = f"serves [{' '.join(self._serving[name])}]" if name in self._serving else self._reason(name)
+            if (node := self.cluster.nodes.get(name)) is not None:
+                status = node.status()
+                line = (
+                    f"{status.role} in term {status.term}, index {status.committed_index}/{status.last_index}, "
+                    f"voters {' '.join(status.membership.voters)}, repairs {dict(status.repair_counts)}; {line}"
+                )
+                line += "".join(f"\n        {peer}: {error}" for peer, error in status.peer_errors.items())
+            self.say(f"    {name}: {line}")
+
+    def summary(self) -> Hashable:
+        """What an operator can see of the state, without the names of nodes and writes."""
+        oracle, cluster = self.oracle, self.cluster
+        histories = {memory.served for memory in oracle.memories.values()} | {*oracle.tips}
+
+        def position(memory: Memory) -> Hashable:
+            ahead = sum(extends(other, memory.served) for other in histories)
+            branches = tuple(extends(tip, memory.served) for tip in oracle.tips)
+            kinds = tuple(each.kind for each in oracle.commands[memory.command :])
+            is_behind = not memory.heard <= {*memory.served}
+            return bool(memory.served), ahead, branches, kinds, is_behind, memory.has_met_data
+
+        def of_node(name: str) -> Hashable:
+            node, view = cluster.nodes.get(name), oracle.scene.views.get(name)
+            older = [(position(each.memory), each.starts == self._starts[name]) for each in self._older_images(name)]
+            return (
+                (node.is_leader, len(view.members), len(view.voters), name in view.voters) if node else None,
+                re.sub(r"\b\w*\d\w*", "", self._reason(name).partition(";")[0])[:40],
+                sum((other in self._side) == (name in self._side) for other in cluster.initial),
+                (name in self._members, name in self._serving, len(cluster.initial[name]), sorted(self._faults[name])),
+                (position(oracle.memories[name]), older[-1:]),
+            )
+
+        return self._is_in_doubt, *sorted(repr(of_node(name)) for name in cluster.initial)
