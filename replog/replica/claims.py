@@ -43,6 +43,7 @@ class Claim:
     term: Number = 0
     is_leader: bool = False
     """It leads `term`."""
+    has_leader: bool = False
 
     is_blank: bool = False
     """It has no log and no history, so it can join any."""
@@ -70,4 +71,6 @@ class Claim:
     """The incarnations of present and former members."""
     records: Number = 0
     """The incarnation that it knows the receiver by, as a member; 0 if it knows none."""
+    records_address: Annotated[str, Meta(max_length=300)] = ""
+    """The address of that member."""
     testimony: Testimony | None = None

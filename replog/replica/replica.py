@@ -119,7 +119,8 @@ class Replica:
         recovered = (base, *dict(found.memberships).values())
         digests = StateDigests(config.node.node_id, applied_index, interval_entries=config.cluster.state_digest_entries)
         self.peer_settings = PeerSettings(config.cluster, self.core, found, digests)
-        self._clock = Clock(newest_time(storage), self.application.sessions.time, grace_ms=grace_ms(config.cluster))
+        time = newest_time(storage)
+        self._clock = Clock(time, self.application.sessions.time, grace_ms=grace_ms(config.cluster))
         self._grace_ticks = grace_ms(config.cluster) // config.cluster.tick_ms
         self._read_floor = ReadFloor(self.core, found, config.cluster)
         self._timeline = LogTimeline(storage)
@@ -185,7 +186,15 @@ class Replica:
         )
         self.announcer = Announcer(config.node, self.core, storage, self.application, self._applier, self._proposals)
         self.admission = Admission(
-            config.cluster, config.node, self.core, storage, self._timeline, self.announcer, recovered, draw_entropy
+            config.cluster,
+            config.node,
+            self.core,
+            storage,
+            self._timeline,
+            self.announcer,
+            recovered,
+            time,
+            draw_entropy,
         )
         self._entries.begin_term = self.admission.begin_term
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
@@ -487,7 +496,7 @@ class Replica:
         if self.relocation.addresses:
             yield from self.relocation.tick(self.applied_index, self._applier.membership)
         yield from self.members.announce()
-        self.admission.tick(now_ticks, self.application.cluster_version)
+        self.admission.tick(now_ticks, self.application.cluster_version, self.application.sessions.time)
         if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
             self.repairs.report(RepairKind.MEMBER_READMITTED, text)

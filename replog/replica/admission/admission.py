@@ -42,7 +42,7 @@ from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import ClaimMessage, Message, SnapshotChunk
 from replog.replica.unreadable import EntriesUnreadable
 from replog.storage.interface import Reclaimed, Storage, Write
-from replog.types import EntryId, Membership, NodeId, Term
+from replog.types import EntryId, Membership, NodeId, Term, Time
 
 BOOTSTRAP_TIMEOUTS: Final = 3
 """How long an initial member waits for all others, in maximum election timeouts."""
@@ -67,9 +67,10 @@ class Admission:
         timeline: LogTimeline,
         announcer: Announcer,
         memberships: Iterable[Membership],
+        age_ms: Time,
         draw_entropy: Callable[[], int],
     ) -> None:
-        """`memberships`: those that are on the disk, oldest first."""
+        """`memberships`: those that are on the disk, oldest first. `age_ms`: the cluster time."""
         found = storage.recovered
         self.directories = Directories(core, config.node_id, found, memberships)
         self.readmission = Readmission(cluster, config, core, found, self.directories, announcer.is_connected)
@@ -82,6 +83,7 @@ class Admission:
         self._draw_entropy = draw_entropy
         self._run = found.run
         self._now_ticks = 0
+        self._age_ms = age_ms
         self._founding_tick = BOOTSTRAP_TIMEOUTS * cluster.election_timeout_ticks_max
 
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
@@ -89,6 +91,8 @@ class Admission:
         self._bound = record.history
         self._followed = record.history
         """The history of the last leader. A log that is still catching up may end in its parent."""
+        self._leader_term: Term = 0
+        """That of the leader whose history this node has adopted. It ends an earlier leadership."""
         self._offered: History | None = None
         """A history that an accepted peer is bound to, in case this node has lost its own."""
         self._known_commit = max(record.committed, found.salvaged_commit)
@@ -168,6 +172,7 @@ class Admission:
             version_max=self._announcer.supported_version(),
             term=core.term,
             is_leader=core.is_leader and self._timeline.last_term == core.term,
+            has_leader=core.leader is not None,
             is_blank=not timeline.last_index and self._bound is None,
             has_data=self._has_data or bool(self._listed_by),
             history=self.history,
@@ -182,8 +187,13 @@ class Admission:
             recorded_at=self.directories.recorded_at(),
             known=tuple(self.directories.known),
             records=self.directories.recorded(target),
+            records_address=self._address_of(target),
             testimony=self.readmission.testify(target) if self.fence is None else None,
         )
+
+    def _address_of(self, node: NodeId) -> str:
+        member = self._core.membership.members.get(node)
+        return member.address[:300] if member is not None else ""
 
     def begin_term(self, term: Term) -> bytes:
         """The payload of this node's first entry as a leader. It mints the history if necessary."""
@@ -253,6 +263,8 @@ class Admission:
             peer=peer,
             is_member=node in core.membership.members,
             is_dialled=is_dialled,
+            address=self._address_of(self._node_id),
+            age_ms=self._age_ms,
             expected=self.directories.expected(node),
             required_version=self._announcer.required_version(),
             last_run=self.directories.last_run(node, peer.incarnation),
@@ -314,7 +326,7 @@ class Admission:
         if self._bound is None:
             self._followed = peer.history
             if peer.is_bound:
-                self._bound = peer.history
+                self._bound, self._leader_term = peer.history, peer.term
                 self.has_notes = self.is_due = True
 
     # -- messages ---------------------------------------------------------------------------------
@@ -381,10 +393,11 @@ class Admission:
 
     # -- turns ------------------------------------------------------------------------------------
 
-    def tick(self, now_ticks: int, cluster_version: int) -> None:
-        """`now_ticks` counts from the node's start. `cluster_version` is the applied one."""
+    def tick(self, now_ticks: int, cluster_version: int, cluster_time: Time) -> None:
+        """`now_ticks` counts from the node's start. The others are the applied ones."""
         core, cluster = self._core, self._cluster
         self._now_ticks = now_ticks
+        self._age_ms = max(self._age_ms + cluster.tick_ms, cluster_time) if self._timeline.last_index else 0
         if core.waits_for_initial_members and now_ticks >= self._founding_tick and not self.knows_cluster:
             core.bootstrap()
         if self.refused and not self.must_reconnect and (core.is_cut_off or core.is_leader):
@@ -404,6 +417,7 @@ class Admission:
         """Put into force what claims have shown. A fence is durable on return."""
         core, saved = self._core, self._saved
         self.is_due = False
+        core.learn_term(self._leader_term)
         witness, self._witness = self._witness, None
         if witness is not None:
             self._known_commit = witness.committed

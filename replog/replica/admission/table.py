@@ -4,7 +4,7 @@
 rule          the peer                                                  this node
 ============  ========================================================  ======================
 superseded    is a member, and was recovered without this node          is fenced
-usurper       is of an older cluster that has this node as a member,    is fenced
+usurper       is of another cluster that has this node as a member,     is fenced
               and this node has founded another with an empty disk
 foreign       is of another history                                     refuses it
 fence_spread  is of this history, and has found it in conflict          is fenced
@@ -42,6 +42,7 @@ ORIGIN: Final = "restored_from"
 NOT_RESTORED: Final = "(nothing)"
 A_MEMBER: Final = "a member of the cluster"
 """The refused node compares these texts, so they are part of the protocol."""
+ESTABLISHED_MS: Final = 3_600_000
 _CHOOSE: Final = (
     "no data was changed; stop all nodes, run `replog recover` on the one whose writes you keep, "
     "and `replog reset` on the others"
@@ -66,6 +67,10 @@ class Meeting:
     is_member: bool = True
     is_dialled: bool = False
     """The peer has answered at its recorded address."""
+    address: str = ""
+    """This node's, in its own membership."""
+    age_ms: int = 0
+    """A lower bound on the age of this node's history."""
     expected: int | None = 0
     """The incarnation that the peer must have. 0 accepts any, and None refuses the node."""
     required_version: int = 0
@@ -164,19 +169,23 @@ def superseded(epoch: int, by: int) -> Fence:
 
 
 def _is_usurper(m: Meeting) -> bool:
-    """If each knows the other by another incarnation, two clusters merely share their names."""
+    """If each knows the other by another incarnation, two clusters merely share their names.
+
+    An established cluster needs more proof, or a forgotten node of its predecessor could stop it.
+    """
     own, peer = m.own, m.peer
     is_founder = own.history is not None and own.incarnation in own.history.founders
     is_listed = peer.fence is None and peer.records not in (0, own.incarnation)
     is_other = m.relation is Relation.FOREIGN or (m.relation is Relation.PRESUMED and peer.is_bound)
-    return is_other and is_founder and is_listed and own.records in (0, peer.incarnation)
+    is_proven = m.age_ms < ESTABLISHED_MS or m.is_member or (peer.has_leader and peer.records_address == m.address)
+    return is_other and is_founder and is_listed and own.records in (0, peer.incarnation) and is_proven
 
 
 def _usurper(m: Meeting) -> Fence:
     reason = (
         f"{m.own.node} founded history {_name(m.own)} with an empty data directory, but {m.peer.node} knows it as a "
-        f"member of history {_name(m.peer)}; no data was changed. To return to that cluster, run `replog reset` here; "
-        "to keep this one, `replog recover`"
+        f"member of history {_name(m.peer)}; no data was changed. To keep this history, stop its nodes and run "
+        "`replog recover` on one; to give it up and return to the other, run `replog reset` on each"
     )
     return Fence(kind="usurper", reason=reason)
 

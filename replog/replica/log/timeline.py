@@ -13,6 +13,8 @@ from replog.storage.interface import Storage, Write
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, Term
 
 _COMMAND: Final = int(EntryKind.COMMAND)
+_INTERNAL: Final = (EntryKind.NO_OP, EntryKind.MEMBERSHIP, EntryKind.SYSTEM)
+_SEARCHED_MAX: Final = 100
 
 
 class LogTimeline:
@@ -34,7 +36,7 @@ class LogTimeline:
                 self._begin_term(storage.read_frames(index, index, 1), index, term)
         self.last_index: Index = found.last_index
         self.committed_index: Index = 0
-        self.written_index: Index = found.last_index
+        self.written_index = _written_index(storage)
         """No later entry is a client's command."""
 
     def upto(self, index: Index) -> Timeline:
@@ -74,3 +76,11 @@ class LogTimeline:
                 start = history.decode(frames.payloads[at], TermStart)
         self._timeline = self._timeline.with_term(Stamp(index, term, start.nonce), start.history)
         self.last_term = term
+
+
+def _written_index(storage: Storage) -> Index:
+    """The last command among the latest entries, or else the index before them."""
+    last = storage.last_index
+    first = max(storage.first_index, last - _SEARCHED_MAX + 1)
+    indexes = range(last, first - 1, -1)
+    return next((at for at in indexes if storage.read_frames(at, at, 1).kinds[0] not in _INTERNAL), first - 1)

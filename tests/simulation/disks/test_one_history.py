@@ -286,6 +286,8 @@ async def rolled_back_founder_without_writes():
     cluster.cut("n1")
     await start(cluster, "n1", ["n1"])
     await asyncio.sleep(1)
+    await cluster.restart("n1")
+    await asyncio.sleep(1)
     cluster.heal()
     await asyncio.sleep(LONG_ENOUGH)
     assert fenced(cluster) == ["n1"], "unsafe: the healthy majority has stopped, or the branch has not"

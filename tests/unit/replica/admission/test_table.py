@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from replog.history import Fence, History, Stamp, Timeline
-from replog.replica.admission.table import OF_DIRECTORY, OF_HISTORY, Meeting, first_match
+from replog.replica.admission.table import ESTABLISHED_MS, OF_DIRECTORY, OF_HISTORY, Meeting, first_match
 from replog.replica.claims import Claim
 from replog.storage.process_runs import Run
 
@@ -32,6 +32,9 @@ BLANK = {"is_blank": True, "history": None, "is_bound": False, "timeline": Timel
 FOREIGN = {"history": OTHER}
 RECOVERED = {"history": replace(OTHER, epoch=1, founders=()), "epoch": 1}
 CHILD = {"history": replace(OTHER, epoch=1, parent=OURS.id), "epoch": 1}
+LISTING = FOREIGN | {"records": 9}
+SERVING = LISTING | {"has_leader": True, "records_address": "a:1"}
+ESTABLISHED = {"age_ms": ESTABLISHED_MS, "is_member": False, "expected": None, "address": "a:1"}
 UNBOUND = {"history": None, "is_bound": False}
 TENTATIVE = log(committed=0) | {"history": replace(OTHER, founders=(1, 2)), "is_bound": False}
 SECOND, RIVAL, TWIN = Stamp(6, 2, 22), Stamp(8, 3, 33), Stamp(6, 2, 23)
@@ -55,6 +58,10 @@ CASES = {
     "a restored member": (meeting(peer=RECOVERED | {"origin": "7-ab"}), "foreign"),
     "a superseded peer": (meeting(own=RECOVERED, peer={"records": 9}), "foreign"),
     "an older cluster that lists the founder": (meeting(peer=FOREIGN | {"records": 9}), "usurper"),
+    "a forgotten node of a predecessor": (meeting(peer=LISTING, **ESTABLISHED), "foreign"),
+    "a cluster that dials a reused address": (meeting(peer=LISTING | {"has_leader": True}, **ESTABLISHED), "foreign"),
+    "a cluster that serves and has this address": (meeting(peer=SERVING, **ESTABLISHED), "usurper"),
+    "an initial member that returns late": (meeting(peer=LISTING, age_ms=ESTABLISHED_MS, expected=0), "usurper"),
     "one that lists a later member": (meeting(own={"incarnation": 3}, peer=FOREIGN | {"records": 9}), "foreign"),
     "two that list each other": (meeting(own={"records": 8}, peer=FOREIGN | {"records": 9}), "foreign"),
     "one that lists a founder without a commit": (meeting(own=TENTATIVE, peer={"records": 9}), "usurper"),
