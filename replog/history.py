@@ -155,7 +155,7 @@ class HistoryRecord:
     committed: Stamp = NO_STAMP
     """An entry of `history` that was committed in the hard state's term or before."""
     fence: Fence | None = None
-    listed_by: Annotated[str, Meta(max_length=64)] = ""
+    listed_by: Name = ""
     """For an empty directory: a node that knows this node id as a member."""
 
 

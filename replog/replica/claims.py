@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from replog.cluster_version import VERSION_2
-from replog.history import NO_STAMP, Fence, History, Number, Stamp, Timeline
+from replog.history import NO_STAMP, Fence, History, Name, Number, Stamp, Timeline
 from replog.storage.process_runs import NO_RUN, Run
 from replog.types import EntryId, NodeId
 
@@ -48,7 +48,9 @@ class Claim:
     is_blank: bool = False
     """It has no log and no history, so it can join any."""
     has_data: bool = False
-    """It has or had a log, even if that is corrupt, or is known as a member of some cluster."""
+    """It has or had a log, even if that is corrupt."""
+    listed_by: Name = ""
+    """As in `HistoryRecord`."""
     history: History | None = None
     is_bound: bool = False
     """`history` is in its hard state, and final. That needs cluster version 5."""

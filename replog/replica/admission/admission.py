@@ -174,7 +174,8 @@ class Admission:
             is_leader=core.is_leader and self._timeline.last_term == core.term,
             has_leader=core.leader is not None,
             is_blank=not timeline.last_index and self._bound is None,
-            has_data=self._has_data or bool(self._listed_by),
+            has_data=self._has_data,
+            listed_by=self._listed_by,
             history=self.history,
             is_bound=self._bound is not None,
             epoch=self.epoch,
@@ -227,6 +228,8 @@ class Admission:
             self.directories.accepted(peer)
             self.has_notes |= bool(self.directories.unsaved_runs)
             self._accept(peer)
+            if peer.records_address and peer.records in (0, self.incarnation):  # or it sends no entries
+                self._follow(peer)
             return None
         if rule.name == "incarnation" and is_dialled and peer.version_max >= meeting.required_version:
             self.readmission.answered(peer.node, peer.incarnation)
@@ -274,10 +277,10 @@ class Admission:
     def _compare(self, meeting: Meeting) -> Rule | None:
         """Apply the rules of history, and learn what the claim proves."""
         own, peer = meeting.own, meeting.peer
-        if peer.has_data:
-            self.cluster_seen(peer.node)
+        if peer.has_data or peer.listed_by:
+            self.cluster_seen(peer.node if peer.has_data else peer.listed_by)
         is_listed = peer.is_bound and peer.records not in (0, own.incarnation) and own.version_max >= VERSION_5
-        if is_listed and not own.has_data:
+        if is_listed and not (own.has_data or own.listed_by):
             self._listed_by, self.is_due = peer.node, True
 
         rule = table.first_match(table.OF_HISTORY, meeting)
@@ -317,6 +320,9 @@ class Admission:
         if peer.is_bound and is_lost and not self._timeline.current().history and self._timeline.last_index:
             self._offered = peer.history
         self.refused.discard(peer.node)
+
+    def _follow(self, peer: Claim) -> None:
+        """If the accepted `peer` leads, process its messages from now on, and adopt its history."""
         if not peer.is_leader or peer.term < self._core.term:
             return
         if peer.term == self.verified_term and peer.node != self._verified_leader:
@@ -362,6 +368,7 @@ class Admission:
             self.must_reconnect = self.is_due = True
         else:
             self._accept(message.claim)
+            self._follow(message.claim)
             if self._core.is_leader and not message.claim.is_leader:
                 self.recipients.add(source)
 

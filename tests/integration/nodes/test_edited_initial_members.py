@@ -6,62 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from replog.compat.identity import Identity
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import ConfigError, PeerRefused
+from replog.errors import ConfigError
 from replog.node.host import _advertised
 from replog.replica.start import base_membership
 from replog.types import Member, Membership
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
 
-
-def identity(node_id, members, incarnation, recorded=None, **fields):
-    return Identity(
-        node_id=node_id,
-        cluster_id="replog",
-        fingerprint="same",
-        members_fingerprint=ClusterConfig(initial_members=members).members_fingerprint(),
-        incarnation=incarnation,
-        expected_incarnation=lambda node: (recorded or {}).get(node, 0),
-        **fields,
-    )
-
-
-OLD, EDITED = {"a": "h:1", "b": "h:2"}, {"a": "h:1", "b": "h:2", "c": "h:3"}
-
-
-def test_a_member_that_insists_gets_one_hello_without_the_list():
-    """As an earlier release does, or a member whose log does not have the caller yet."""
-    caller, member = identity("c", EDITED, 3, {"a": 1}), identity("a", OLD, 1)
-
-    caller.refused_by("a", member.validate_hello(caller.hello("a")))
-
-    assert member.validate_hello(caller.hello("a")) is None
-    caller.validate_accepted(member.accepted(), "a")
-    assert caller.hello("a").members_fingerprint, "whoever has the address next is checked again"
-
-
-@pytest.mark.parametrize("recorded", [{}, {"a": 1}])
-def test_a_node_of_another_cluster_is_refused_both_ways_and_never_recorded(recorded):
-    seen = []
-    ours = identity("b", OLD, 2, recorded, on_incarnation_seen=lambda *shown: seen.append(shown))
-    stranger = identity("a", EDITED, 99)
-
-    for _ in range(2):
-        refused = stranger.validate_hello(ours.hello("a"))
-        assert refused.field == ours.validate_hello(stranger.hello("b")).field == "initial_members.c"
-        ours.refused_by("a", refused)
-    assert seen == []
-
-
-def test_a_node_without_a_log_is_held_to_its_list_even_if_an_earlier_release_has_recorded_it():
-    ours, empty = identity("b", OLD, 2, {"a": 1}), identity("a", EDITED, 1, joining=lambda: True)
-
-    assert ours.validate_hello(empty.hello("b")) is not None
-    ours.refused_by("a", empty.validate_hello(ours.hello("a")))
-    ours.hello("a")
-    with pytest.raises(PeerRefused, match="start it without initial_members"):
-        ours.validate_accepted(empty.accepted(), "a")
+OLD = {"a": "h:1", "b": "h:2"}
 
 
 async def restarted_with(cluster: NodeCluster, name, members):

@@ -374,7 +374,7 @@ MUTANTS = {
     wiped_majority_that_restarts_alone: _edit("admission", "Admission._compare", "if is_listed and", "if False and"),
     removed_nodes_that_return_empty: NO_EVIDENCE,
     corrupt_survivor: _edit(
-        "admission", "Admission.claim", "self._has_data or bool(self._listed_by)", "bool(timeline.last_index)"
+        "admission", "Admission.claim", "has_data=self._has_data", "has_data=bool(timeline.last_index)"
     ),
     rolled_back_majority_beside_the_intact_node: _edit(
         "admission", "Admission._compare", "if is_lacking and", "if False and"
