@@ -26,6 +26,7 @@ during a repair makes another salvage, with a higher number.
 
 from __future__ import annotations
 
+import errno
 import re
 from bisect import bisect_right
 from contextlib import closing, suppress
@@ -239,8 +240,22 @@ def move(fs: FileSystem, directory: str, number: int, plan: Plan, options: WalOp
             make_segment(fs, directory, header, options.preallocation).close()
         except OSError:  # the disk may be too full for the preallocation
             make_segment(fs, directory, header, 0).close()
+    _preallocate(fs, directory, options)
     fs.rename(_marker(directory, number, plan, "moving"), _marker(directory, number, plan, "open"))
     fs.sync_dir(directory)
+
+
+def _preallocate(fs: FileSystem, directory: str, options: WalOptions) -> None:
+    """Restore the size of the last segment, by which `replog.storage.extent` notices a loss."""
+    last = max(first for name in fs.list(directory) if (first := parse_segment_name(name)) is not None)
+    with closing(fs.open(join(directory, segment_name(last)), writable=True)) as file:
+        if file.size() < options.preallocation:
+            try:
+                file.allocate(options.preallocation)
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+            file.sync()
 
 
 def load(fs: FileSystem, directory: str, codec: EntryFrameCodec) -> list[Salvage]:
