@@ -33,6 +33,7 @@ _HISTORIES_MAX: Final = 8
 REASON_CHARACTERS_MAX: Final = 600
 
 Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Name = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9._-]{0,64}\Z")]
 _Id = Annotated[str, Meta(pattern=r"\A([0-9a-f]{32})?\Z")]
 _T = TypeVar("_T")
 

@@ -216,8 +216,8 @@ def describe(
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,
         removed=replica.members.removed,
-        shut_out_by_epoch=admission.fence.epoch if admission.fence is not None else 0,
-        fenced=admission.fenced,
+        shut_out_by_epoch=admission.durable_fence.epoch if admission.durable_fence is not None else 0,
+        fenced=admission.fenced if admission.durable_fence is not None else "",
         history_conflicts=tuple(
             HistoryConflict(node=node, kind=kind, difference=text)
             for node, (kind, text) in admission.conflicts().items()
@@ -278,8 +278,8 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
         return str(refusal)
     if replica.core.leader is None:
         refusals = [error for error in peer_errors.values() if "refused" in error]
-        pending = filter(None, (replica.admission.bootstrap_pending(), replica.admission.missing_commit()))
-        return "; ".join(["no leader is known", *pending, *refusals[:1]])
+        cause = refusals[0] if refusals else replica.admission.missing_commit()
+        return "; ".join(filter(None, ("no leader is known", replica.admission.bootstrap_pending(), cause)))
     refusal = owner.gate.refusal()
     return str(refusal) if refusal is not None else _lag(owner)
 

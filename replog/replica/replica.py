@@ -431,7 +431,6 @@ class Replica:
             yield from self._settle_admission()
         if not self._is_fence_reported:
             self._is_fence_reported = True
-            self.core.step_down()
             while self.core.has_ready():
                 yield from self._carry_out(self.core.ready())
             yield from self._pending_reads.fail(NodeStopped(admission.fenced))

@@ -309,6 +309,8 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
         check_address("address", address)
     address = address or survey.moved.get(node_id)
     promised = max(stored.maybe_promised, stored.durable_index, survey.salvaged_upto, survey.applied_index)
+    if stored.history.epoch >= former.epoch:
+        promised = max(promised, stored.history.committed.index)  # perhaps known only from a peer
     return LostQuorumPlan(
         directory=directory,
         cluster_id=stored.cluster_id,

@@ -96,6 +96,7 @@ class Admission:
         self._offered: History | None = None
         """A history that an accepted peer is bound to, in case this node has lost its own."""
         self._known_commit = max(record.committed, found.salvaged_commit)
+        self._is_contradicted = False
         self._witness: Claim | None = None
         """A claim with a committed entry that this log lacks, until the next turn."""
         self._holders: set[NodeId] = {record.listed_by} if record.listed_by else set()
@@ -107,6 +108,8 @@ class Admission:
         self.fence: Fence | None = record.fence
         if found.epoch > self.epoch:
             self.fence = table.superseded(self.epoch, found.epoch)
+        self.durable_fence = self.fence
+        """`fence`, once it would survive a restart and this node has stepped down."""
         self.is_rolled_back = False
         """A member has shown that this directory went back in time in this incarnation."""
         self._is_renumbered = False
@@ -410,6 +413,8 @@ class Admission:
         if self.refused and not self.must_reconnect and (core.is_cut_off or core.is_leader):
             self.refused = set()
             self.verify_again()
+        if self._is_contradicted:
+            self._check_own_log()
         if self._bound is None and cluster_version >= VERSION_5:
             committed = self._timeline.upto(self._timeline.committed_index).history
             if committed is not None and committed.epoch == self.epoch:
@@ -434,17 +439,26 @@ class Admission:
         floor = EntryId(self._known_commit.term, self._known_commit.index)
         core.require_entry(max(floor, _ANY_LOG) if self.knows_cluster else floor)
 
+        self._check_own_log()
+
         record = self._record()
         if record.history != saved.history:
             self.recipients.update(filter(self._understands, core.peers))
         if self.fence is not None:
+            core.step_down()
             if self.fence.epoch > self._storage.recovered.epoch:
                 yield Persist(Write(epoch=self.fence.epoch))
             elif record.fence != saved.fence:
                 self._saved = record
                 yield Persist(Write(history=record))
+            self.durable_fence = self.fence
         elif replace(record, committed=saved.committed) != saved or self._known_commit > saved.committed:
             self.has_notes = True
+
+    def _check_own_log(self) -> None:
+        """A log may end in a later term than a committed entry, and yet lack it."""
+        self._is_contradicted = self._timeline.current().find(self._known_commit) in (Presence.REPLACED, Presence.CLASH)
+        self._core.bar_from_leading("a committed entry", is_barred=self._is_contradicted)
 
     def _record(self) -> HistoryRecord:
         fence = self.fence if self.fence is not None and not self.fence.epoch else None  # that has its own field
@@ -521,9 +535,9 @@ class Admission:
     def missing_commit(self) -> str:
         """A message if a committed entry that this log lacks may prevent an election."""
         entry = self._known_commit
-        if self._core.last_entry >= (entry.term, entry.index):
+        if self._core.last_entry >= (entry.term, entry.index) and not self._is_contradicted:
             return ""
         return (
             f"entry {entry.index} is committed, and this log lacks it: waiting for a member that has it; "
-            "if none has, see `replog recover`"
+            "only if all of those are lost, see `replog recover`"
         )

@@ -4,10 +4,13 @@ the others; without sockets and in exact ticks.
 
 from __future__ import annotations
 
+import dataclasses
+
 import pytest
 from msgspec.structs import replace
 
 from replog.errors import NodeStopped
+from replog.history import Timeline
 from replog.raft import Role
 from replog.raft.messages import AppendEntries
 from replog.replica.admission.admission import BOOTSTRAP_TIMEOUTS
@@ -105,6 +108,22 @@ def test_a_follower_ignores_a_leader_until_it_has_its_claim_and_asks_for_it() ->
     cluster.passes = lambda _: True
     cluster.tick(10)
     assert cluster["n3"].replica.core.last_index == cluster["n1"].replica.core.last_index
+
+
+def test_a_log_that_has_passed_a_committed_entry_without_it_never_leads() -> None:
+    cluster = of_version_5()
+    cluster.elect()
+    cluster["n1"].replica.core.transfer_leadership("n2")
+    cluster.tick(3)
+    node = cluster["n3"]
+    own = node.replica.admission.claim("n1")
+    longer = dataclasses.replace(own.timeline.upto(1), last_index=50)
+    witness = dataclasses.replace(own, node="n1", term=1, timeline=Timeline(), committed=longer.stamp(50))
+    node.replica.admission.overhear(witness, is_dialled=False)
+    cluster.passes = lambda message: type(message) is not ClaimMessage and "n2" not in (message.source, message.target)
+    cluster.tick(60, only=["n3"])
+    assert node.replica.core.role is Role.FOLLOWER
+    assert "entry 50 is committed" in node.replica.admission.missing_commit()
 
 
 @pytest.mark.parametrize(("payload", "is_fenced"), [(b"first", False), (b"other", True)])
