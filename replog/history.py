@@ -153,6 +153,8 @@ class HistoryRecord:
     epoch: Number = 0
     """The epoch of the directory. A recovery raises that, and so voids the record."""
     history: History | None = None
+    followed: History | None = None
+    """In place of `history`, until that is final. The log may have been compacted."""
     committed: Stamp = NO_STAMP
     """An entry of `history` that was committed in the hard state's term or before."""
     fence: Fence | None = None

@@ -89,8 +89,10 @@ class Admission:
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
         self._saved = record
         self._bound = record.history
-        self._followed = record.history
+        self._followed = record.history or record.followed
         """The history of the last leader. A log that is still catching up may end in its parent."""
+        self.is_recorded = self._followed is not None
+        """The hard state names a history. It must, before cluster version 5 is acknowledged."""
         self._leader_term: Term = 0
         """That of the leader whose history this node has adopted. It ends an earlier leadership."""
         self._offered: History | None = None
@@ -462,12 +464,23 @@ class Admission:
 
     def _record(self) -> HistoryRecord:
         fence = self.fence if self.fence is not None and not self.fence.epoch else None  # that has its own field
-        if self._bound is None and fence is None and not self._listed_by:
+        followed = self.history if self._bound is None and self.is_record_due() else None
+        if not (self._bound or followed or fence or self._listed_by):
             return NO_RECORD  # an earlier release may still have to open the directory
         committed = self._committed() if self._bound is not None else NO_STAMP
         return HistoryRecord(
-            epoch=self.epoch, history=self._bound, committed=committed, fence=fence, listed_by=self._listed_by
+            epoch=self.epoch,
+            history=self._bound,
+            followed=followed,
+            committed=committed,
+            fence=fence,
+            listed_by=self._listed_by,
         )
+
+    def is_record_due(self) -> bool:
+        """Whether the directory has the cluster version from which it records its history."""
+        has_version = self._storage.recovered.cluster_version >= VERSION_5
+        return has_version and self._timeline.last_index > 0 and self.history is not None
 
     def add_notes(self, write: Write) -> Write:
         """Add to `write` what reveals a later loss of data.
@@ -477,6 +490,7 @@ class Admission:
         met, self.directories.unsaved_runs = tuple(self.directories.unsaved_runs.values()), {}
         is_end_due, self._is_end_due, self.has_notes = self._is_end_due, False, False
         self._saved = record = self._record()
+        self.is_recorded = bool(record.history or record.followed)
         return replace_fields(
             write,
             met=met,

@@ -313,6 +313,36 @@ async def rollback_that_another_leader_must_readmit():
         assert "member_readmitted" in repairs(cluster.nodes[third]), "unsafe: never readmitted"
 
 
+async def upgrade_that_only_the_leader_completes():
+    """Snapshots of version 4 have erased the leader's first entry, and with it the id."""
+    cluster = cluster_of(cluster_version_max=4, trailing_entries=0, snapshots_retained=1, segment_bytes_max=4096)
+    await cluster.start()
+    await whole(cluster)
+    cluster._node_options["cluster_version_max"] = 5
+    for name in ("n1", "n2"):
+        await cluster.restart(name)
+        leader, *_ = await whole(cluster)
+    if leader != "n1":
+        await cluster.nodes[leader].transfer_leadership("n1")
+    for _ in range(6):
+        await write(cluster, "n1", "k=" + "x" * 3000)
+    for node in cluster.nodes.values():
+        await node.take_snapshot()
+    await cluster.restart("n3")
+    while cluster.nodes["n1"].status().cluster_version < 5:
+        await asyncio.sleep(0.0005)
+    cluster.cut("n1")
+    await asyncio.sleep(0.1)
+    for name in cluster.names:
+        cluster.kill(name)
+    await cluster.start()
+    await asyncio.sleep(3)
+    assert len({node.status().history_id for node in cluster.nodes.values()}) == 1, "unsafe: two ids"
+    cluster.heal()
+    await whole(cluster)
+    await cluster.stop()
+
+
 # -- without a leader ----------------------------------------------------------------------------
 
 
@@ -386,6 +416,9 @@ MUTANTS = {
     ),
     branch_that_arrives_through_a_third_node: _edit("table", "_is_fork", "m.is_forked", "False"),
     rolled_back_founder_without_writes: _edit("table", "_lacks_writes", "other.written", "other.committed"),
+    upgrade_that_only_the_leader_completes: _edit(
+        "admission", "Admission.is_record_due", "has_version and", "False and"
+    ),
     rollback_that_another_leader_must_readmit: Edit(
         "replog.transport.inbound", "InboundConnections.close_replaced", "!= self.identity.generation", "< 0"
     ),
