@@ -100,7 +100,7 @@ class Admission:
         self._known_commit = max(record.committed, found.salvaged_commit)
         self._is_contradicted = False
         self._witness: Claim | None = None
-        """A claim with a committed entry that this log lacks, until the next turn."""
+        """A claim with a later committed entry than this node knew, until the next turn."""
         self._holders: set[NodeId] = {record.listed_by} if record.listed_by else set()
         """Nodes that had data while this one had none."""
         self._listed_by = record.listed_by
@@ -291,8 +291,10 @@ class Admission:
         rule = table.first_match(table.OF_HISTORY, meeting)
         self._conflicts.pop(peer.node, None)
         if rule is None:
-            is_lacking = meeting.relation is Relation.SAME and own.timeline.find(peer.committed) is not Presence.HELD
-            if is_lacking and peer.committed > max(own.committed, (self._witness or own).committed):
+            # A leader announces by itself the commit of an entry that this log has.
+            is_news = not peer.is_leader or own.timeline.find(peer.committed) is not Presence.HELD
+            known = max(own.committed, (self._witness or own).committed)
+            if is_news and meeting.relation is Relation.SAME and peer.committed > known:
                 self._witness, self.is_due = peer, True
             return None
         if len(self._conflicts) < _NODES_MAX and (rule.name != "fenced" or peer.fence):

@@ -407,7 +407,7 @@ MUTANTS = {
         "admission", "Admission.claim", "has_data=self._has_data", "has_data=bool(timeline.last_index)"
     ),
     rolled_back_majority_beside_the_intact_node: _edit(
-        "admission", "Admission._compare", "if is_lacking and", "if False and"
+        "admission", "Admission._compare", "if is_news and", "if False and"
     ),
     branches_that_meet: _edit("table", "_is_fork", "m.is_forked", "False"),
     conflict_that_only_a_follower_sees: _edit("table", "fork", "reason=reason", "reason=reason, spreads=False"),

@@ -126,6 +126,20 @@ def test_a_log_that_has_passed_a_committed_entry_without_it_never_leads() -> Non
     assert "entry 50 is committed" in node.replica.admission.missing_commit()
 
 
+def test_a_node_learns_from_a_follower_that_an_entry_in_its_log_is_committed() -> None:
+    cluster = of_version_5()
+    cluster.elect()
+    cluster.tick(3)
+    cluster.propose("n1", b"x")
+    cluster.stabilize()
+    admission, entry = cluster["n3"].replica.admission, cluster["n1"].replica.admission.claim("n3").committed
+    assert admission.claim("n1").committed < entry
+    witness = dataclasses.replace(cluster["n2"].replica.admission.claim("n3"), committed=entry)
+    admission.overhear(witness, is_dialled=False)
+    cluster["n3"].turn()
+    assert cluster["n3"].disk.history.committed == entry
+
+
 @pytest.mark.parametrize(("payload", "is_fenced"), [(b"first", False), (b"other", True)])
 def test_a_leader_that_resumes_from_an_image_cannot_rewrite_its_term(payload, is_fenced) -> None:
     cluster, sent = of_version_5(), []
