@@ -19,12 +19,11 @@ import sys
 import time
 from typing import BinaryIO
 
-from replog.replica.guards.incarnations import Incarnations
-
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import SnapshotDamaged
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
+from replog.replica.admission.directories import Directories
 from replog.server.config_file import Configuration, load
 from replog.server.process import run
 from replog.statemachine import StateMachine
@@ -101,12 +100,12 @@ class StallingStorage:
 
 def be_deaf_to(nodes: frozenset[NodeId]) -> None:
     """From now on no handshake with these nodes succeeds in this process."""
-    hears = Incarnations.expected
+    hears = Directories.expected
 
     def expected(self: Incarnations, node: NodeId) -> int | None:
         return None if node in nodes else hears(self, node)
 
-    Incarnations.expected = expected  # type: ignore[method-assign]  # planted on purpose, in a process of its own
+    Directories.expected = expected  # type: ignore[method-assign]  # planted on purpose, in a process of its own
 
 
 def main() -> int:
