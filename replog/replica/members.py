@@ -82,7 +82,12 @@ class Members:
         moved = self._relocation.addresses
         addresses = {node: moved.get(node, member.address) for node, member in sorted(self._core.peers.items())}
         before, self._expected = self._expected, {node: self._directories.expected(node) for node in addresses}
-        replaced = [node for node, number in self._expected.items() if before.get(node) not in (None, 0, number)]
+        seen = self._directories.seen  # a peer was accepted with any incarnation while none was known
+        replaced = [
+            node
+            for node, number in self._expected.items()
+            if number and number != before.get(node) and (before.get(node) or seen.get(node, number)) != number
+        ]
         if replaced:
             # A connection is checked only in its handshake, so those of the old directory must end.
             self.announced = {node: address for node, address in addresses.items() if node not in replaced}

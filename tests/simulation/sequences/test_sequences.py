@@ -24,6 +24,7 @@ REGRESSIONS = {
     "a restored node overwrites a corrupt one": "2: restore n1, corrupt n2",
     "one truncated log loses writes": "3: crash n3, crash n1 n2, truncate n2, start n3",
     "a repaired segment is truncated again": "2: truncate n1, truncate n1 n2",
+    "a wiped node votes over an early connection": "3: crash n3, wipe n2, corrupt n1",
     "a sole node ignores a known loss": "1: shorten n1",
     "a repeated restore diverges": "3: restore n1 n3, crash n3, restore n1 n2",
     "a wiped node of two never rejoins": "2: wipe n2",
