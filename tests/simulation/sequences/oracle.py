@@ -126,6 +126,8 @@ class Oracle:
         self._first_served: dict[str, float] = {}
         self._first_writes: dict[str, set[str]] = {name: set() for name in self.memories}
         """By node: the first write of each history that it has served, with any disk."""
+        self._restores = [0]
+        """By the number of a command: the latest restore that its data descends from, or 0."""
         self._bystanders: dict[str, str] = {}
         """Nodes that must not serve in this round, because a conflicting history does."""
 
@@ -145,6 +147,8 @@ class Oracle:
 
     def command(self, command: Command, names: Iterable[str], served: History) -> None:
         self.commands.append(command)
+        is_restore = command.kind == "restore"
+        self._restores.append(len(self.commands) if is_restore else self._restores[self.memories[command.node].command])
         for name in names:
             self.memories[name] = Memory(served, has_met_data=True, command=len(self.commands))
 
@@ -158,8 +162,11 @@ class Oracle:
         """Check a response. `earlier`: the `tips` when its request was sent.
 
         `is_settled`: the nodes have had the time to reach each other since the last step.
-        `is_local`: the response is from the node's own state, and was not forwarded.
+        `is_local`: the response is from the node's own state, and was not forwarded. A
+        forwarded one is charged to a node of the cluster that gave it.
         """
+        if not is_local and self.memories[name].command != (number := last_command(history)):
+            name = next((each for each in self.scene.views if self.memories[each].command == number), name)
         for each in history:
             self._first_served.setdefault(each, now)
         for tip in earlier:
@@ -169,7 +176,7 @@ class Oracle:
             self.tips = (*(tip for tip in self.tips if not extends(history, tip)), history)
         if is_local and name in self._bystanders:
             raise Violation("two histories", f"{self._bystanders[name]}, and {name} serves too")
-        self._first_writes[name].update(history[:1])
+        self._first_writes[name].update(history[:1] if is_local else ())
         memory = self.memories[name]
         if is_local and not extends(memory.served, history):
             self.memories[name] = replace(memory, served=history, has_met_data=True, command=last_command(history))
@@ -205,8 +212,10 @@ class Oracle:
         self.memories[name] = own
 
     def _is_recovered(self, name: str, since: int, memories: Mapping[str, Memory]) -> bool:
+        """Whether the node was recovered from the cluster that the command `since` began."""
         number = memories[name].command
-        return number > since and (self.commands[number - 1].kind, self.commands[number - 1].node) == ("recover", name)
+        is_successor = number > since and self._restores[number] == self._restores[since]
+        return is_successor and (self.commands[number - 1].kind, self.commands[number - 1].node) == ("recover", name)
 
     # -- a response that lacks acknowledged writes ------------------------------------------------
 
@@ -249,7 +258,7 @@ class Oracle:
     def _old_cluster(self, name: str, history: History, number: int, what: str, *, is_settled: bool) -> str:
         """The exception for a history that an operator's command has replaced."""
         scene, own = self.scene, last_command(history)
-        if self.commands[number - 1].kind == "restore":
+        if self._restores[number] != self._restores[own]:
             if self._has_majority(name, [each for each, memory in scene.memories.items() if memory.command < number]):
                 return "restored beside a quorum"
             raise Violation("two histories", f"{what}, although a majority of its voters was restored")

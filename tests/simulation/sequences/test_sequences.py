@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.replica.admission import table
 from tests.simulation.sequences.search import replay
 from tests.simulation.sequences.steps import Sequence, subsets
 from tests.sweeps import sweep
@@ -30,14 +31,21 @@ REGRESSIONS = {
     "a wiped node of two never rejoins": "2: wipe n2",
     "a second cluster continues beside a survivor": "3: crash n3, wipe n1 n2",
     "one recovered node follows another": "2: recover n1 n2",
+    "a recovered node follows a removed one": "2/49: shrink n1, shorten n1, recover n1 n2",
 }
 NEEDING_EXCEPTIONS = {
     "founded in isolation": "3: partition n3, wipe n1 n2",
     "rolled back in isolation": "3: crash n1 n2 n3, rollback n2 n3",
     "every copy destroyed": "2: rollback n1 n2",
     "discarded by the operator": "1: restore n1",
+    "restored beside a quorum": "3: restore n1, recover n1",
     "recovery not met": "3: partition n3, recover n3",
     "disk of a former cluster": "3: wipe n1 n2 n3, rollback n1",
+}
+NEEDING_RULES = {
+    "usurper": "3: crash n3, wipe n1 n2",
+    "superseded": "3: recover n3",
+    "fork empty_fork": "3: crash n1 n2 n3, rollback n2 n3",
 }
 
 
@@ -54,6 +62,12 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
     assert exception in outcome.exceptions
 
 
+@pytest.mark.parametrize("rules", sweep(NEEDING_RULES))
+def test_the_oracle_notices_a_missing_rule(rules, monkeypatch):
+    monkeypatch.setattr(table, "OF_HISTORY", [rule for rule in table.OF_HISTORY if rule.name not in rules.split()])
+    assert replay(Sequence.parse(NEEDING_RULES[rules])).violation
+
+
 @pytest.mark.parametrize(
     "options",
     sweep(
@@ -62,6 +76,7 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
             "--sizes 3 --depth 1 --sample 0",
             "--sizes 1 --depth 2 --sample 20",
             "--sizes 2 --depth 2 --sample 0 --merge",
+            "--sizes 3,5 --depth 0 --sample 10 --length 5",
         ]
     ),
 )

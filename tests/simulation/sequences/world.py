@@ -253,7 +253,8 @@ class World:
             await self._clients(HEAL_SECONDS, self._members)
             for name in sorted(self._members):
                 if name not in self._serving or not self._is_voter(name):
-                    raise Violation("not healed", f"{why}, but {name} says: {self._reason(name) or 'it is no voter'}")
+                    reason = self._reason(name) or "it is no voter with its recorded directory"
+                    raise Violation("not healed", f"{why}, but {name} says: {reason}")
         return bool(why)
 
     async def _inject(self, step: Step) -> Iterable[str]:
