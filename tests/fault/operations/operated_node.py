@@ -102,7 +102,7 @@ def be_deaf_to(nodes: frozenset[NodeId]) -> None:
     """From now on no handshake with these nodes succeeds in this process."""
     hears = Directories.expected
 
-    def expected(self: Incarnations, node: NodeId) -> int | None:
+    def expected(self: Directories, node: NodeId) -> int | None:
         return None if node in nodes else hears(self, node)
 
     Directories.expected = expected  # type: ignore[method-assign]  # planted on purpose, in a process of its own
