@@ -11,6 +11,7 @@ import zlib
 from dataclasses import dataclass, field, replace
 from typing import BinaryIO
 
+from replog.cluster_version import VERSION_2, VERSION_5
 from replog.codec import decode_membership
 from replog.compat import storage as old_storage
 from replog.config import ClusterConfig, NodeConfig
@@ -23,6 +24,7 @@ from replog.errors import (
 )
 from replog.history import NO_RECORD, HistoryRecord
 from replog.storage.batches import join
+from replog.storage.entry_frames import cluster_version_in
 from replog.storage.hard_state import KEYS_MAX
 from replog.storage.interface import AppliedMark, Recovered, Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
@@ -63,6 +65,7 @@ class MemoryDisk:
     met: dict[NodeId, PeerRun] = field(default_factory=dict)
     applied: AppliedMark | None = None
     history: HistoryRecord = NO_RECORD
+    cluster_version: int = VERSION_2
 
     @property
     def last_index(self) -> Index:
@@ -145,6 +148,7 @@ class MemoryStorage:
             met=tuple(disk.met.values()),
             applied=applied,
             history=disk.history,
+            cluster_version=disk.cluster_version,
         )
 
     @property
@@ -192,6 +196,14 @@ class MemoryStorage:
             if batch.count:
                 assert batch.first_index == disk.last_index + 1
                 disk.batches.append(batch)
+        version = max(
+            VERSION_5 if write.history is not None else disk.cluster_version,
+            write.install.cluster_version if write.install is not None else VERSION_2,
+            *(cluster_version_in(batch, "memory") for batch in write.frames),
+        )
+        if version > disk.cluster_version:
+            disk.cluster_version = version
+            self.recovered = replace(self.recovered, cluster_version=version)
         self.persists += 1
 
     def _install(self, meta: SnapshotMeta) -> None:

@@ -7,15 +7,17 @@ from pathlib import Path
 
 import pytest
 
+from replog.codec import encode_cluster_version
 from replog.config import ClusterConfig, NodeConfig
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Storage
+from replog.storage.interface import Storage, Write
 from replog.storage.opening import claim_copy
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
-from replog.testing.disks.storage_samples import StoragePlace
+from replog.testing.disks.storage_samples import CLUSTER, CODEC, NODE, StoragePlace
 from replog.testing.disks.storage_suite import StorageSuite
+from replog.types import EntryKind, HardState
 
 
 class DiskPlace:
@@ -78,3 +80,17 @@ class MemoryPlace:
 class TestMemoryStorage(StorageSuite):
     def place(self) -> StoragePlace:
         return MemoryPlace()
+
+
+@pytest.mark.parametrize("make_place", [MemoryFilesPlace, MemoryPlace])
+def test_a_logged_cluster_version_is_reported_before_it_is_applied(make_place):
+    """It tells a leader that the id of the history may be final, so that it must not mint one."""
+    place = make_place()
+    storage = place.open(CLUSTER, NODE)
+    entry = CODEC.encode(1, 1, EntryKind.SYSTEM, [encode_cluster_version(5)])
+
+    storage.persist(Write(hard_state=HardState(term=1), frames=(entry,)))
+
+    assert storage.recovered.cluster_version == 5
+    storage.close()
+    assert place.open(CLUSTER, NODE).recovered.cluster_version == 5
