@@ -278,8 +278,10 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
         return str(refusal)
     if replica.core.leader is None:
         refusals = [error for error in peer_errors.values() if "refused" in error]
-        cause = refusals[0] if refusals else replica.admission.missing_commit()
-        return "; ".join(filter(None, ("no leader is known", replica.admission.bootstrap_pending(), cause)))
+        is_explained = any("refused this node" in error or error.startswith("refused ") for error in refusals)
+        missing = "" if is_explained else replica.admission.missing_commit()
+        causes = (replica.admission.bootstrap_pending(), *refusals[:1], missing)
+        return "; ".join(filter(None, ("no leader is known", *causes)))
     refusal = owner.gate.refusal()
     return str(refusal) if refusal is not None else _lag(owner)
 
