@@ -153,8 +153,8 @@ class HistoryRecord:
     epoch: Number = 0
     """The epoch of the directory. A recovery raises that, and so voids the record."""
     history: History | None = None
-    followed: History | None = None
-    """In place of `history`, until that is final. The log may have been compacted."""
+    is_established: bool = False
+    """The history has been seen to be more than an hour old."""
     committed: Stamp = NO_STAMP
     """An entry of `history` that was committed in the hard state's term or before."""
     fence: Fence | None = None

@@ -28,7 +28,7 @@ class Testimony:
     voters: tuple[NodeId, ...] = ()
     """Empty unless the member has its recorded directory, and has lost no entry."""
     replaced: tuple[tuple[NodeId, int], ...] = ()
-    """The members at whose addresses another directory answers, with its incarnation."""
+    """The members that have lost data, each with the incarnation that answers at its address."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

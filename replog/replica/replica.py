@@ -540,8 +540,6 @@ class Replica:
             yield from self.snapshots.start(ready.snapshots_to_send)
         if write is not None:
             yield Persist(admission.add_notes(write) if admission.has_notes else write)
-            if not admission.is_recorded and admission.is_record_due():
-                yield Persist(admission.add_notes(Write()))
             if ready.snapshot is not None:
                 yield from self._restorer.installed(ready.snapshot)
             self.core.persisted(self.core.last_index)

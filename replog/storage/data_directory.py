@@ -337,12 +337,12 @@ class DiskStorage:
         """Write metadata that only serves to detect a later data loss.
 
         A full disk is not fatal here, since the preallocated log may still have space. The peers'
-        runs are then written with the next change of the hard state.
+        runs and the history then go with the next change of the hard state.
         """
         try:
             self._persist_rare(write)
         except DiskFull:
-            self._kept.remember_later(write.met)
+            self._kept.remember_later(write)
 
     def _persist_rare(self, write: Write) -> None:
         """Write everything but entries."""

@@ -380,6 +380,7 @@ class HardStateFile:
         self.epoch = epoch
         """The highest cluster epoch seen. It is persisted with the next write."""
         self._met_later: dict[NodeId, PeerRun] = {}
+        self._history_later: HistoryRecord | None = None
 
     def write(self, state: StoredHardState, last_index: Index) -> None:
         """Store `state` if it has changed. `last_index` is the end of the log.
@@ -393,9 +394,12 @@ class HardStateFile:
         if state == self.state:
             return
         state = remember(state, self._met_later.values())
+        if self._history_later is not None and state.history is self.state.history:
+            state = changed(state, Write(history=self._history_later), last_index)
         store(self._fs, self._directory, state)
         self.state = state
         self._met_later.clear()
+        self._history_later = None
 
     def record_durable(self, last_index: Index) -> None:
         """Record that the log is durable up to `last_index`, so that a later loss is detected."""
@@ -410,6 +414,7 @@ class HardStateFile:
         """Call it before an entry that raises the cluster version is written."""
         self.write(replace(self.state, cluster_version=max(self.state.cluster_version, version)), last_index)
 
-    def remember_later(self, met: Iterable[PeerRun]) -> None:
-        """Defer these runs to the next write, because the disk is full."""
-        self._met_later.update((one.node, one) for one in met)
+    def remember_later(self, write: Write) -> None:
+        """Defer the runs and the history in `write` to the next one, because the disk is full."""
+        self._met_later.update((one.node, one) for one in write.met)
+        self._history_later = write.history or self._history_later

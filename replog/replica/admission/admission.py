@@ -82,21 +82,18 @@ class Admission:
         self._announcer = announcer
         self._draw_entropy = draw_entropy
         self._run = found.run
+        self._maybe_promised = found.maybe_promised
         self._now_ticks = 0
-        self._age_ms = age_ms
         self._founding_tick = BOOTSTRAP_TIMEOUTS * cluster.election_timeout_ticks_max
 
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
+        self._age_ms = table.ESTABLISHED_MS if record.is_established else age_ms
         self._saved = record
         self._bound = record.history
-        self._followed = record.history or record.followed
+        self._followed = record.history
         """The history of the last leader. A log that is still catching up may end in its parent."""
-        self.is_recorded = self._followed is not None
-        """The hard state names a history. It must, before cluster version 5 is acknowledged."""
         self._leader_term: Term = 0
         """That of the leader whose history this node has adopted. It ends an earlier leadership."""
-        self._offered: History | None = None
-        """A history that an accepted peer is bound to, in case this node has lost its own."""
         self._known_commit = max(record.committed, found.salvaged_commit)
         self._is_contradicted = False
         self._witness: Claim | None = None
@@ -120,6 +117,7 @@ class Admission:
         self._verified_leader = ""
         self.refused: set[NodeId] = set()
         """Peers that were refused after their handshake. Their messages are dropped."""
+        self._refused_until = 0
         self.must_reconnect = False
         self.generation = 0
         """Rises whenever the open connections no longer reflect a decision."""
@@ -189,7 +187,7 @@ class Admission:
             timeline=timeline,
             committed=self._committed(),
             written=timeline.stamp(self._timeline.written_index),
-            promised_index=max(core.last_index, found.maybe_promised, found.salvaged_upto),
+            promised_index=max(core.last_index, self._maybe_promised, found.salvaged_upto),
             recorded_at=self.directories.recorded_at(),
             known=tuple(self.directories.known),
             records=self.directories.recorded(target),
@@ -209,10 +207,20 @@ class Admission:
             return b""
         seed = (self._node_id, self.incarnation, self._run, self._core.process_run, term, self._draw_entropy())
         random = blake2b(repr(seed).encode(), digest_size=24).digest()
-        current = self.history or self._offered or self._mint(random[:16].hex())
+        current = None if self._has_lost_id else self.history or self._mint(random[:16].hex())
         self._followed = current
         self.recipients.update(filter(self._understands, self._core.peers))
         return history.encode(TermStart(nonce=int.from_bytes(random[16:], "little") >> 1, history=current))
+
+    @property
+    def _has_lost_id(self) -> bool:
+        """Whether the id may be final elsewhere, so that minting another would split the cluster.
+
+        A snapshot from before cluster version 5 does not keep it, and a custom `Storage` may not.
+        """
+        if self.history is not None or self._timeline.current().history is not None:
+            return False
+        return self._timeline.last_index > 1 and self._announcer.required_version() >= VERSION_5
 
     def _mint(self, random_id: str) -> History:
         parent, directories = self._timeline.current().history, self.directories
@@ -323,9 +331,8 @@ class Admission:
         return meeting if expected == meeting.expected else replace(meeting, expected=expected)
 
     def _accept(self, peer: Claim) -> None:
-        is_lost = self.history is None and self._announcer.required_version() >= VERSION_5
-        if peer.is_bound and is_lost and not self._timeline.current().history and self._timeline.last_index:
-            self._offered = peer.history
+        if peer.is_bound and self._has_lost_id:
+            self._followed = peer.history
         self.refused.discard(peer.node)
 
     def _follow(self, peer: Claim) -> None:
@@ -333,25 +340,27 @@ class Admission:
         if not peer.is_leader or peer.term < self._core.term:
             return
         if peer.term == self.verified_term and peer.node != self._verified_leader:
-            self.refused.add(peer.node)  # of another history, which this log cannot show yet
+            self._refuse(peer.node)  # of another history, which this log cannot show yet
             return
         self.verified_term, self._verified_leader = peer.term, peer.node
         if self._bound is None:
             self._followed = peer.history
-            if peer.is_bound:
+            if peer.is_bound and self._announcer.supported_version() >= VERSION_5:
                 self._bound, self._leader_term = peer.history, peer.term
                 self.has_notes = self.is_due = True
 
     # -- messages ---------------------------------------------------------------------------------
 
     def admits(self, message: Message) -> bool:
-        """Whether to process `message`. Only ask if its term is not `verified_term`."""
+        """Whether to process `message`. Skip it for `verified_term` while no peer is `refused`."""
         source = message.source
         is_from_leader = isinstance(message, AppendEntries | Heartbeat | TimeoutNow) or (
             isinstance(message, SnapshotChunk) and not message.requested
         )
         if source in self.refused:
             return False
+        if (message.term, source) == (self.verified_term, self._verified_leader):
+            return True
         if not is_from_leader or message.term < self._core.term:
             return True  # the core answers a deposed leader with its term
         if not self._understands(source):
@@ -362,6 +371,10 @@ class Admission:
             self.recipients.add(source)
         return False
 
+    def _refuse(self, node: NodeId) -> None:
+        self.refused = {node, *(self.refused if len(self.refused) < _NODES_MAX else ())}
+        self._refused_until = self._now_ticks + self._cluster.election_timeout_ticks_max
+
     def verify_again(self) -> None:
         """Compare the leader's claim anew, because this node has learned more from elsewhere."""
         if not self._core.is_leader:
@@ -371,7 +384,7 @@ class Admission:
         """Process a claim on an open connection."""
         source = message.source
         if self._compare(self._meet(message.claim, is_dialled=False)) is not None:
-            self.refused = {source, *(self.refused if len(self.refused) < _NODES_MAX else ())}
+            self._refuse(source)
             self.must_reconnect = self.is_due = True
         else:
             self._accept(message.claim)
@@ -412,10 +425,11 @@ class Admission:
         core, cluster = self._core, self._cluster
         self._now_ticks = now_ticks
         self._age_ms = max(self._age_ms + cluster.tick_ms, cluster_time) if self._timeline.last_index else 0
+        self.has_notes |= self._age_ms >= table.ESTABLISHED_MS and not self._saved.is_established and bool(self._bound)
         if core.waits_for_initial_members and now_ticks >= self._founding_tick and not self.knows_cluster:
             core.bootstrap()
-        if self.refused and not self.must_reconnect and (core.is_cut_off or core.is_leader):
-            self.refused = set()
+        if self.refused and not self.must_reconnect and now_ticks >= self._refused_until:
+            self.refused = set()  # their connections have ended, or they must pass the table again
             self.verify_again()
         if self._is_contradicted:
             self._check_own_log()
@@ -466,23 +480,17 @@ class Admission:
 
     def _record(self) -> HistoryRecord:
         fence = self.fence if self.fence is not None and not self.fence.epoch else None  # that has its own field
-        followed = self.history if self._bound is None and self.is_record_due() else None
-        if not (self._bound or followed or fence or self._listed_by):
+        if not (self._bound or fence or self._listed_by):
             return NO_RECORD  # an earlier release may still have to open the directory
         committed = self._committed() if self._bound is not None else NO_STAMP
         return HistoryRecord(
             epoch=self.epoch,
             history=self._bound,
-            followed=followed,
+            is_established=self._age_ms >= table.ESTABLISHED_MS,
             committed=committed,
             fence=fence,
             listed_by=self._listed_by,
         )
-
-    def is_record_due(self) -> bool:
-        """Whether the directory has the cluster version from which it records its history."""
-        has_version = self._storage.recovered.cluster_version >= VERSION_5
-        return has_version and self._timeline.last_index > 0 and self.history is not None
 
     def add_notes(self, write: Write) -> Write:
         """Add to `write` what reveals a later loss of data.
@@ -492,7 +500,6 @@ class Admission:
         met, self.directories.unsaved_runs = tuple(self.directories.unsaved_runs.values()), {}
         is_end_due, self._is_end_due, self.has_notes = self._is_end_due, False, False
         self._saved = record = self._record()
-        self.is_recorded = bool(record.history or record.followed)
         return replace_fields(
             write,
             met=met,
@@ -515,7 +522,7 @@ class Admission:
     def resume(self, reclaimed: Reclaimed) -> Iterator[Effect]:
         yield Persist(Write(reclaimed=reclaimed))
         self.readmission.resumed()
-        self._run = reclaimed.run
+        self._run, self._maybe_promised = reclaimed.run, reclaimed.maybe_promised
         self._core.assume_promised(reclaimed.term, reclaimed.maybe_promised)
         self._changed_incarnation()
 

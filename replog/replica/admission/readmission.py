@@ -9,7 +9,8 @@ of two live processes with one id, the member stays the member.
 testified to bounds on what it may have promised. That needs either of these:
 
 - The members that have lost nothing include one of every quorum, as one of two voters does. They
-  then have every committed entry. All other members must be voters that have new directories too.
+  then have every committed entry. All other members must be voters that have new directories too,
+  or have resumed already.
 - The node has lost only its hard state (`replog.storage.lost_hard_state`), and every member has
   its recorded directory or is in the same position.
 
@@ -88,6 +89,8 @@ class Readmission:
         self._answer_ticks_max = max(1, _ANSWER_MS_MAX // cluster.tick_ms)
         self._applicants: dict[NodeId, _Applicant] = {}
         """Every node tracks them, so that a new leader need not start over."""
+        self._incomplete: dict[NodeId, int] = {}
+        """Members whose logs were shorter than their promises, since the last leader."""
         self._witnesses: dict[NodeId, _Witness] = {}
         self._has_resumed = False
         self._now_ticks = 0
@@ -95,6 +98,8 @@ class Readmission:
     def tick(self, now_ticks: int) -> NodeId | None:
         """As the leader, readmit a member that is due, and return its id."""
         self._now_ticks = now_ticks
+        if self._core.leader is not None:
+            self._incomplete.clear()
         if self._witnesses:
             oldest = now_ticks - self._answer_ticks_max
             self._witnesses = {node: each for node, each in self._witnesses.items() if each.tick >= oldest}
@@ -146,6 +151,7 @@ class Readmission:
         membership, incarnation = core.membership, directories.seen[self._node_id]
         is_intact = directories.expected(self._node_id) == incarnation and not core.may_have_lost_entries
         run = directories.last_run(node, directories.recorded(node))
+        lost = self._incomplete | {name: each.incarnation for name, each in self._applicants.items()}
         return Testimony(
             incarnation=self._former if self._has_lost_hard_state else incarnation,
             term=core.term,
@@ -153,7 +159,7 @@ class Readmission:
             run=run.number if run is not None else 0,
             members=tuple(sorted(membership.members)),
             voters=membership.voters if is_intact and not membership.is_joint else (),
-            replaced=tuple((node, each.incarnation) for node, each in sorted(self._applicants.items())),
+            replaced=tuple(sorted(lost.items())),
         )
 
     # -- the node that returns --------------------------------------------------------------------
@@ -166,6 +172,10 @@ class Readmission:
 
     def heard(self, peer: Claim) -> None:
         """Note the testimony of a node that is not of another history."""
+        if peer.incarnation == self._directories.recorded(peer.node):
+            self._incomplete.pop(peer.node, None)
+            if peer.timeline.last_index < peer.promised_index:
+                self._incomplete[peer.node] = peer.incarnation
         is_replaced = peer.records not in (0, self._directories.seen[self._node_id])
         if is_replaced and peer.testimony is not None and self._is_enabled and not self._has_resumed:
             self._witnesses[peer.node] = _Witness(self._now_ticks, peer.records, peer.testimony)

@@ -24,6 +24,12 @@ def virtual(test):
     return in_virtual_time
 
 
+def run_with_seeds(scenario):
+    """For a mutant whose effect depends on who wins an election or dials first."""
+    for seed in range(1, 5):
+        run(scenario(), seed=seed)
+
+
 class Pairs(StateMachine):
     """`key=value` sets a key, `-prefix` deletes keys. `errors`: what to raise once, by node."""
 

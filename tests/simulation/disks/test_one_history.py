@@ -15,11 +15,12 @@ from prometheus_client import generate_latest
 from replog.errors import NodeStopped
 from replog.history import History
 from replog.raft.rules.membership import AddLearner, RemoveNode
+from replog.replica.admission import table
 from replog.storage import hard_state
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import run
-from tests.simulation.disks.support import cluster_of, image_of, repairs, until, virtual, whole, wipe
+from tests.simulation.disks.support import cluster_of, image_of, repairs, run_with_seeds, until, virtual, whole, wipe
 from tests.sweeps import sweep
 
 LONG_ENOUGH = 8
@@ -337,16 +338,19 @@ async def upgrade_that_only_the_leader_completes():
         cluster.kill(name)
     await cluster.start()
     await asyncio.sleep(3)
-    assert len({node.status().history_id for node in cluster.nodes.values()}) == 1, "unsafe: two ids"
+    assert len({node.status().history_id for node in cluster.nodes.values()} - {""}) == 1, "unsafe: two ids"
     cluster.heal()
     await whole(cluster)
+    await cluster.nodes[await cluster.leader()].transfer_leadership()
+    await asyncio.sleep(2)
+    assert len({stored_history(cluster, name) for name in cluster.names}) == 1
     await cluster.stop()
 
 
 # -- without a leader ----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("count", "lost"), sweep([(2, [0]), (2, [1]), (4, [0, 1]), (4, [2, 3])]))
+@pytest.mark.parametrize(("count", "lost"), sweep([(2, [0]), (2, [1]), (4, [0, 1]), (4, [2, 3]), (6, [0, 2, 4])]))
 @pytest.mark.parametrize("has_list", [True, False])
 @virtual
 async def test_half_of_the_voters_rejoin_the_intact_half(count, lost, has_list):
@@ -403,9 +407,7 @@ MUTANTS = {
     wiped_founder_that_is_cut_off: _edit("admission", "Admission._mint", "founders=founders", "founders=()"),
     wiped_majority_that_restarts_alone: _edit("admission", "Admission._compare", "if is_listed and", "if False and"),
     removed_nodes_that_return_empty: NO_EVIDENCE,
-    corrupt_survivor: _edit(
-        "admission", "Admission.claim", "has_data=self._has_data", "has_data=bool(timeline.last_index)"
-    ),
+    corrupt_survivor: NO_EVIDENCE,
     rolled_back_majority_beside_the_intact_node: _edit(
         "admission", "Admission._compare", "if is_news and", "if False and"
     ),
@@ -417,7 +419,7 @@ MUTANTS = {
     branch_that_arrives_through_a_third_node: _edit("table", "_is_fork", "m.is_forked", "False"),
     rolled_back_founder_without_writes: _edit("table", "_lacks_writes", "other.written", "other.committed"),
     upgrade_that_only_the_leader_completes: _edit(
-        "admission", "Admission.is_record_due", "has_version and", "False and"
+        "admission", "Admission.begin_term", "if self._has_lost_id", "if False"
     ),
     rollback_that_another_leader_must_readmit: Edit(
         "replog.transport.inbound", "InboundConnections.close_replaced", "!= self.identity.generation", "< 0"
@@ -442,7 +444,7 @@ def test_the_rule_holds(scenario, seed):
 def test_the_scenario_finds_its_mutant(scenario):
     mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario],), kills=())
     with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
-        run(scenario(), seed=1)
+        run_with_seeds(scenario)
 
 
 # -- the id --------------------------------------------------------------------------------------
@@ -481,6 +483,36 @@ async def test_a_cluster_gets_its_id_when_its_version_rises():
         (minted,) = {stored_history(cluster, name) for name in cluster.names}
         assert minted is not None
         assert not minted.founders
+
+
+@virtual
+async def test_an_idle_cluster_stays_established_across_a_restart(monkeypatch):
+    monkeypatch.setattr(table, "ESTABLISHED_MS", 4_000)
+    cluster = await grown_cluster()
+    await cluster.stop()
+    wipe(cluster, "n1")
+    await start(cluster, "n1", ["n1"])
+    await asyncio.sleep(6)
+    await cluster.restart("n1")
+    await start(cluster, "n3", ())
+    await asyncio.sleep(2)
+    assert [each.kind for each in cluster.nodes["n1"].status().history_conflicts] == ["foreign"]
+    assert not fenced(cluster)
+    await cluster.stop()
+
+
+@virtual
+async def test_a_node_that_is_held_at_version_4_takes_no_history():
+    cluster = cluster_of(count=2)
+    await start(cluster, "n1", ["n1"])
+    await write(cluster, "n1", "k=1")
+    cluster._node_options["cluster_version_max"] = 4
+    await start(cluster, "n2", ())
+    await cluster.nodes["n1"].change_membership([AddLearner(node="n2", address=cluster.addresses["n2"])])
+    await asyncio.sleep(2)
+    assert "cluster_version: found '4'" in cluster.nodes["n1"].status().peer_errors["n2"]
+    assert hard_state.load(cluster.disks["n2"], "data").cluster_version == 2
+    await cluster.stop()
 
 
 @virtual

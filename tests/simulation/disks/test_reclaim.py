@@ -10,7 +10,17 @@ from replog.raft.rules.membership import AddLearner
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.mutants.repair_mutants import WITHOUT_COMMIT_FLOOR
 from replog.testing.shell import run
-from tests.simulation.disks.support import cluster_of, image_of, lose_hard_state, repairs, until, virtual, whole, wipe
+from tests.simulation.disks.support import (
+    cluster_of,
+    image_of,
+    lose_hard_state,
+    repairs,
+    run_with_seeds,
+    until,
+    virtual,
+    whole,
+    wipe,
+)
 from tests.simulation.repair.scene import scene_with
 from tests.sweeps import sweep
 
@@ -216,4 +226,4 @@ def test_they_stay_safe(scenario):
 def test_the_scenario_finds_its_mutant(scenario):
     mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario], WITHOUT_COMMIT_FLOOR), kills=())
     with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
-        run(scenario(), seed=1)
+        run_with_seeds(scenario)

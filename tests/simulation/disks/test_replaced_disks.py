@@ -168,6 +168,7 @@ async def a_second_cluster_neither_admits_nor_leads_a_survivor():
         last_index = cluster.nodes[leader].status().last_index
         await asyncio.sleep(10)
         assert cluster.nodes[leader].status().last_index == last_index, "two clusters have mixed their logs"
+        assert all(cluster.nodes[name].status().fenced for name in wiped), "the second cluster still serves"
 
 
 RULES = {
@@ -198,7 +199,10 @@ def test_the_rule_holds(scenario):
 @pytest.mark.parametrize("scenario", RULES)
 def test_the_scenario_finds_its_mutant(scenario):
     mutant = Mutant(name=scenario.__name__, breaks="", edits=(RULES[scenario],), kills=())
-    with planted(mutant), pytest.raises(AssertionError, match=r"has voted|was replaced|never: every|mixed"):
+    with (
+        planted(mutant),
+        pytest.raises(AssertionError, match=r"has voted|was replaced|never: every|mixed|still serves"),
+    ):
         run(scenario(), seed=1)
 
 

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from replog.errors import NodeStopped
-from replog.history import Timeline
+from replog.history import Fence, Timeline
 from replog.raft import Role
 from replog.raft.messages import AppendEntries
 from replog.replica.admission.admission import BOOTSTRAP_TIMEOUTS
@@ -138,6 +138,20 @@ def test_a_node_learns_from_a_follower_that_an_entry_in_its_log_is_committed() -
     admission.overhear(witness, is_dialled=False)
     cluster["n3"].turn()
     assert cluster["n3"].disk.history.committed == entry
+
+
+def test_refusing_one_peer_does_not_cut_a_follower_off_from_its_leader() -> None:
+    cluster = of_version_5()
+    cluster.elect()
+    cluster.tick(3)
+    fenced = dataclasses.replace(
+        cluster["n2"].replica.admission.claim("n3"), fence=Fence(kind="fork", reason="", spreads=False)
+    )
+    cluster["n3"].inputs.messages = [ClaimMessage(source="n2", target="n3", term=1, claim=fenced)]
+    cluster.propose("n1", b"x")
+    cluster.tick(3)
+    assert cluster["n3"].replica.admission.refused == {"n2"}
+    assert cluster["n3"].machine.commands == [b"x"]
 
 
 @pytest.mark.parametrize(("payload", "is_fenced"), [(b"first", False), (b"other", True)])
