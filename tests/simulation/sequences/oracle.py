@@ -144,6 +144,7 @@ class Oracle:
     def forget(self, name: str, memory: Memory) -> None:
         self.memories[name] = memory
         self.has_forgotten = True
+        self.has_branched |= memory.command == last_command(self.newest()) and not extends(self.newest(), memory.served)
 
     def command(self, command: Command, names: Iterable[str], served: History) -> None:
         self.commands.append(command)
@@ -296,5 +297,7 @@ class Oracle:
         )
 
     def _has_majority(self, name: str, among: Iterable[str]) -> bool:
-        voters = self.scene.views[name].voters
+        views = self.scene.views
+        # A node without initial members knows no voters before the first membership entry.
+        voters = views[name].voters or frozenset().union(*(views[each].voters for each in self.scene.contacts(name)))
         return 2 * len(voters.intersection(among, self.scene.reachable(name))) > len(voters)
