@@ -356,6 +356,10 @@ class ReplogClient(ObjectAccess):
         """
         self._connections.context = context
 
+    def _avoid(self, objection: Callable[[str], str]) -> None:
+        """Open no connection to a node for whose id `objection` returns a reason."""
+        self._connections.objection = objection
+
     async def close(self) -> None:
         """Close all connections. Closing twice is harmless.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 from typing import Final
@@ -45,6 +46,8 @@ class Connections:
         A connection outlives its first caller, and would keep that caller's context variables
         alive.
         """
+        self.objection: Callable[[str], str] = lambda _node: ""
+        """Why no request may go to a node that has answered; empty if it may."""
         self.leader_announced = asyncio.Event()
         """Set, and replaced, when a node announces a new leader."""
         self._greeting_seconds = GREETING_SECONDS_MIN
@@ -120,6 +123,7 @@ class Connections:
         late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._tracker.failed, address)
         try:
             await connection.open(self._greeting_seconds)
+            self._check_node(connection)
         except (NotSent, PeerRefused) as error:
             self._tracker.failed(address)
             if isinstance(error, TooLate):
@@ -136,6 +140,11 @@ class Connections:
             self._tracker.learned(connection.welcome.other_addresses)
         self._open[address] = connection
         return connection
+
+    def _check_node(self, connection: Connection) -> None:
+        if objection := self.objection(connection.welcome.node):
+            self._close_later(connection)
+            raise NotSent(objection)
 
     def _on_leader(self, leader: str, address: str) -> None:
         self._tracker.announced(leader, address)

@@ -436,7 +436,12 @@ class Group:
                 tls=self.config.certificate_files or "",
             )
             self._client.connect_in(self._context)
+            self._client._avoid(self._conflict_with)
         return self._client
+
+    def _conflict_with(self, node: str) -> str:
+        conflict = self.started().replica.admission.conflicts().get(node)
+        return f"{node} does not share this node's history ({conflict[1]})" if conflict else ""
 
 
 def _random_timeouts(cluster: ClusterConfig) -> Callable[[], int]:

@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 from prometheus_client import generate_latest
 
-from replog.errors import NodeStopped
+from replog.errors import NodeStopped, OutcomeUnknown
 from replog.history import History
 from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.replica.admission import table
@@ -534,3 +534,21 @@ async def test_a_learner_of_a_recovered_cluster_may_restart_while_it_replays_the
     assert cluster.nodes[learner].status().membership.epoch == 0
     await until(lambda: pairs(cluster, learner) == {"k": "2"}, "it has caught up")
     await cluster.stop()
+
+
+@virtual
+async def test_a_proposal_is_not_forwarded_to_another_history(monkeypatch):
+    monkeypatch.setattr(table, "ESTABLISHED_MS", 0)  # so that n1 is foreign, and not fenced
+    async with cluster_of() as cluster:
+        await whole(cluster)
+        await cluster.stop()
+        wipe(cluster, "n1")
+        await start(cluster, "n1", ["n1"])
+        await write(cluster, "n1", "own=1")
+        await start(cluster, "n3", cluster.names)
+        await asyncio.sleep(2)
+
+        with pytest.raises(OutcomeUnknown):
+            await cluster.nodes["n3"].propose(b"stray=1", timeout=LONG_ENOUGH)
+        assert cluster.leaders() == ["n1"]
+        assert pairs(cluster, "n1") == {"own": "1"}
