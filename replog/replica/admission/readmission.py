@@ -41,7 +41,7 @@ from replog.replica.claims import Claim, Testimony
 from replog.storage.interface import Reclaimed, Recovered
 from replog.storage.lost_hard_state import TERMS_SKIPPED
 from replog.storage.process_runs import Run
-from replog.types import INDEX_MAX, NodeId
+from replog.types import INDEX_MAX, EntryId, NodeId
 
 _ANSWER_MS_MAX: Final = 3_000
 """An answer is outdated after this long. A refused peer is redialled at least once per second."""
@@ -63,6 +63,7 @@ class _Witness(NamedTuple):
     records: int
     """The incarnation by which it knows this node."""
     testimony: Testimony
+    recorded_at: EntryId
 
 
 class Readmission:
@@ -178,7 +179,7 @@ class Readmission:
                 self._incomplete[peer.node] = peer.incarnation
         is_replaced = peer.records not in (0, self._directories.seen[self._node_id])
         if is_replaced and peer.testimony is not None and self._is_enabled and not self._has_resumed:
-            self._witnesses[peer.node] = _Witness(self._now_ticks, peer.records, peer.testimony)
+            self._witnesses[peer.node] = _Witness(self._now_ticks, peer.records, peer.testimony, peer.recorded_at)
         else:
             self._witnesses.pop(peer.node, None)
 
@@ -207,7 +208,13 @@ class Readmission:
 
     def _of_every_quorum(self) -> list[_Witness]:
         """The intact members, if they have every committed entry but cannot elect a leader."""
-        intact = {node: each for node, each in self._witnesses.items() if each.testimony.voters}
+        latest = max(self._witnesses.values(), key=lambda each: each.recorded_at)
+        intact = {
+            node: each
+            for node, each in self._witnesses.items()
+            # A node that a later log has removed is treated as if it were down.
+            if each.testimony.voters and (node in latest.testimony.members or each.recorded_at == latest.recorded_at)
+        }
         views = {(w.records, w.testimony.members, w.testimony.voters, w.testimony.replaced) for w in intact.values()}
         if len(views) != 1:
             return []

@@ -175,13 +175,23 @@ class Rebuild:
 
     def _is_covered_by_others(self) -> bool:
         """Whether every quorum has an undamaged member, in every membership that may be current."""
-        replies = self.inquiry.refusals.values()
+        replies = self._replies_of_members()
         undamaged = {reply.source for reply in replies if not reply.is_damaged}
         memberships = [each for each in (self._core.membership, *(each.membership for each in replies)) if each.voters]
         return bool(memberships) and all(
             vote_result(dict.fromkeys(undamaged, False), each.voters, each.voters_outgoing) is VoteResult.LOST
             for each in memberships
         )
+
+    def _replies_of_members(self) -> list[RepairReply]:
+        """A node that a later log has removed is treated as if it were down."""
+        replies = self.inquiry.refusals.values()
+        latest = max((each for each in replies if not each.is_damaged), key=lambda each: each.last, default=None)
+        return [
+            each
+            for each in replies
+            if latest is None or each.last >= latest.last or each.source in latest.membership.members
+        ]
 
     # -- for the node --
 
