@@ -66,6 +66,7 @@ class Claim:
     """No later entry in its log is a client's command."""
     promised_index: Number = 0
     """The highest index that it holds or may have acknowledged."""
+    may_have_lost_entries: bool = False
 
     recorded_at: EntryId = EntryId(0, 0)  # noqa: RUF009 - immutable
     """Its last committed entry, if the membership there records its incarnation."""

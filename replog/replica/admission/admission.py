@@ -82,7 +82,6 @@ class Admission:
         self._announcer = announcer
         self._draw_entropy = draw_entropy
         self._run = found.run
-        self._maybe_promised = found.maybe_promised
         self._now_ticks = 0
         self._founding_tick = BOOTSTRAP_TIMEOUTS * cluster.election_timeout_ticks_max
 
@@ -187,7 +186,8 @@ class Admission:
             timeline=timeline,
             committed=self._committed(),
             written=timeline.stamp(self._timeline.written_index),
-            promised_index=max(core.last_index, self._maybe_promised, found.salvaged_upto),
+            promised_index=max(core.last_index, found.maybe_promised, found.salvaged_upto),
+            may_have_lost_entries=core.may_have_lost_entries,
             recorded_at=self.directories.recorded_at(),
             known=tuple(self.directories.known),
             records=self.directories.recorded(target),
@@ -522,7 +522,7 @@ class Admission:
     def resume(self, reclaimed: Reclaimed) -> Iterator[Effect]:
         yield Persist(Write(reclaimed=reclaimed))
         self.readmission.resumed()
-        self._run, self._maybe_promised = reclaimed.run, reclaimed.maybe_promised
+        self._run = reclaimed.run
         self._core.assume_promised(reclaimed.term, reclaimed.maybe_promised)
         self._changed_incarnation()
 

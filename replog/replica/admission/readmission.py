@@ -91,7 +91,7 @@ class Readmission:
         self._applicants: dict[NodeId, _Applicant] = {}
         """Every node tracks them, so that a new leader need not start over."""
         self._incomplete: dict[NodeId, int] = {}
-        """Members whose logs were shorter than their promises, since the last leader."""
+        """Members that have said that they may have lost entries, since the last leader."""
         self._witnesses: dict[NodeId, _Witness] = {}
         self._has_resumed = False
         self._now_ticks = 0
@@ -99,7 +99,7 @@ class Readmission:
     def tick(self, now_ticks: int) -> NodeId | None:
         """As the leader, readmit a member that is due, and return its id."""
         self._now_ticks = now_ticks
-        if self._core.leader is not None:
+        if self._core.leader is not None and not self._core.is_cut_off:
             self._incomplete.clear()
         if self._witnesses:
             oldest = now_ticks - self._answer_ticks_max
@@ -175,7 +175,7 @@ class Readmission:
         """Note the testimony of a node that is not of another history."""
         if peer.incarnation == self._directories.recorded(peer.node):
             self._incomplete.pop(peer.node, None)
-            if peer.timeline.last_index < peer.promised_index:
+            if peer.may_have_lost_entries:
                 self._incomplete[peer.node] = peer.incarnation
         is_replaced = peer.records not in (0, self._directories.seen[self._node_id])
         if is_replaced and peer.testimony is not None and self._is_enabled and not self._has_resumed:
