@@ -20,8 +20,10 @@ import struct
 from enum import IntEnum
 from typing import Any, Final
 
-from replog.cluster_version import check_supported
+from replog import history
+from replog.cluster_version import VERSION_5, check_supported
 from replog.errors import FormatUnknown, MalformedMessage
+from replog.history import History
 from replog.types import Entry, EntryKind, Member, Membership
 
 ENTRY_HEAD: Final = struct.Struct("<QQBQQq")
@@ -77,9 +79,20 @@ def decode_recovery(payload: bytes) -> int | None:
     return int(_RECOVERY.unpack(payload)[1])
 
 
-def encode_cluster_version(version: int) -> bytes:
-    """The payload of the SYSTEM entry that raises the cluster version to `version`."""
-    return _CLUSTER_VERSION.pack(SystemEntry.CLUSTER_VERSION, version)
+def encode_cluster_version(version: int, of: History | None = None) -> bytes:
+    """The payload of the SYSTEM entry that raises the cluster version to `version`.
+
+    From version 5 on it names the history, since earlier snapshots erase a leader's first entry.
+    """
+    name = history.encode(of) if of is not None and version >= VERSION_5 else b""
+    return _CLUSTER_VERSION.pack(SystemEntry.CLUSTER_VERSION, version) + name
+
+
+def decode_history(payload: bytes) -> History | None:
+    """The history that a CLUSTER_VERSION entry names, or None for other SYSTEM entries."""
+    if len(payload) <= _CLUSTER_VERSION.size or payload[0] != SystemEntry.CLUSTER_VERSION:
+        return None
+    return history.decode(payload[_CLUSTER_VERSION.size :], History)
 
 
 def decode_cluster_version(payload: bytes, where: str) -> int | None:

@@ -20,6 +20,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from dataclasses import dataclass, replace
 from enum import Enum
+from itertools import groupby
 from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -110,10 +111,16 @@ class Timeline:
 
     def with_term(self, start: Stamp, history: History | None) -> Timeline:
         """The timeline after the first entry of a new term."""
-        histories = self.histories
-        if history is not None and history != self.history:
-            histories = (*histories, (start.index, history))[-_HISTORIES_MAX:]
-        return Timeline(starts=(*self.starts, start)[-STARTS_MAX:], last_index=start.index, histories=histories)
+        starts = (*self.starts, start)[-STARTS_MAX:]
+        return replace(self.with_history(start.index, history), starts=starts, last_index=start.index)
+
+    def with_history(self, index: int, history: History | None) -> Timeline:
+        """The timeline in which the entry at `index` names `history`."""
+        if history is None:
+            return self
+        named = sorted((*self.histories, (index, history)), key=lambda each: each[0])
+        firsts = tuple(next(same) for _, same in groupby(named, key=lambda each: each[1]))
+        return replace(self, histories=firsts[-_HISTORIES_MAX:])
 
     def upto(self, index: int) -> Timeline:
         """The timeline of the log that ends at `index`."""

@@ -10,10 +10,13 @@ has logged the new version refuses peers without it, even before the entry commi
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from replog.cluster_version import VERSION_2, VERSION_3
 from replog.codec import encode_cluster_version
 from replog.config import NodeConfig
 from replog.errors import ReplogError
+from replog.history import History
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.apply import Applier
@@ -42,6 +45,8 @@ class Announcer:
         self._application = application
         self._applier = applier
         self._proposals = proposals
+        self.history: Callable[[], History | None] = lambda: None
+        """The history that this node leads."""
         self._supported: dict[NodeId, int] = {}
         """The newest cluster version of each peer that is connected now."""
         self._commands: dict[NodeId, bytes] = {}
@@ -121,7 +126,7 @@ class Announcer:
         is_settled = core.status().membership_index <= core.committed_index  # a removal may yet be lost
         # A version that this node has logged before may only be waiting to be applied.
         if is_settled and version > (self._application.cluster_version if is_up_to_date else self.required_version()):
-            self._log(encode_cluster_version(version))
+            self._log(encode_cluster_version(version, self.history()))
             self._raised_to = version
         machine = self._application.state_machine
         if isinstance(machine, VersionedStateMachine):

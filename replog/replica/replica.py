@@ -197,6 +197,7 @@ class Replica:
             draw_entropy,
         )
         self._entries.begin_term = self.admission.begin_term
+        self.announcer.history = lambda: self.admission.history
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
         self.relocation = Relocation(self.core, config.node.node_id, found.moved_addresses)
         self.members = Members(

@@ -214,13 +214,8 @@ class Admission:
 
     @property
     def _has_lost_id(self) -> bool:
-        """Whether the id may be final elsewhere, so that minting another would split the cluster.
-
-        A snapshot from before cluster version 5 does not keep it, and a custom `Storage` may not.
-        """
-        if self.history is not None or self._timeline.current().history is not None:
-            return False
-        return self._timeline.last_index > 1 and self._announcer.required_version() >= VERSION_5
+        """Whether the id is final elsewhere, so that minting another would split the cluster."""
+        return self._timeline.has_lost_id and self.history is None and self._timeline.current().history is None
 
     def _mint(self, random_id: str) -> History:
         parent, directories = self._timeline.current().history, self.directories

@@ -314,7 +314,7 @@ async def rollback_that_another_leader_must_readmit():
         assert "member_readmitted" in repairs(cluster.nodes[third]), "unsafe: never readmitted"
 
 
-async def upgrade_that_only_the_leader_completes():
+async def cluster_that_n3_holds_at_version_4():
     """Snapshots of version 4 have erased the leader's first entry, and with it the id."""
     cluster = cluster_of(cluster_version_max=4, trailing_entries=0, snapshots_retained=1, segment_bytes_max=4096)
     await cluster.start()
@@ -329,6 +329,11 @@ async def upgrade_that_only_the_leader_completes():
         await write(cluster, "n1", "k=" + "x" * 3000)
     for node in cluster.nodes.values():
         await node.take_snapshot()
+    return cluster
+
+
+async def upgrade_that_only_the_leader_completes():
+    cluster = await cluster_that_n3_holds_at_version_4()
     await cluster.restart("n3")
     while cluster.nodes["n1"].status().cluster_version < 5:
         await asyncio.sleep(0.0005)
@@ -418,8 +423,8 @@ MUTANTS = {
     ),
     branch_that_arrives_through_a_third_node: _edit("table", "_is_fork", "m.is_forked", "False"),
     rolled_back_founder_without_writes: _edit("table", "_lacks_writes", "other.written", "other.committed"),
-    upgrade_that_only_the_leader_completes: _edit(
-        "admission", "Admission.begin_term", "if self._has_lost_id", "if False"
+    upgrade_that_only_the_leader_completes: Edit(
+        "replog.replica.log.timeline", "LogTimeline._note_histories", "decode_history(frames.payloads[at])", "None"
     ),
     rollback_that_another_leader_must_readmit: Edit(
         "replog.transport.inbound", "InboundConnections.close_replaced", "!= self.identity.generation", "< 0"
@@ -552,3 +557,87 @@ async def test_a_proposal_is_not_forwarded_to_another_history(monkeypatch):
             await cluster.nodes["n3"].propose(b"stray=1", timeout=LONG_ENOUGH)
         assert cluster.leaders() == ["n1"]
         assert pairs(cluster, "n1") == {"own": "1"}
+
+
+@pytest.mark.parametrize("seed", sweep(range(1, 4)))
+@pytest.mark.parametrize("victims", [["n1"], ["n1", "n2", "n3"]])
+def test_the_id_survives_a_crash_before_any_node_has_recorded_it(victims, seed):
+    async def scenario():
+        cluster = await cluster_that_n3_holds_at_version_4()
+        await cluster.restart("n2")
+        await whole(cluster)
+        await cluster.restart("n3")
+        while cluster.nodes["n1"]._group.owner.replica.storage.recovered.cluster_version < 5:
+            await asyncio.sleep(0.0001)
+        for name in victims:
+            cluster.kill(name)
+        await cluster.start(*victims)
+        await write(cluster, (await whole(cluster))[0], "a=1")
+        (minted,) = {stored_history(cluster, name) for name in cluster.names}
+        assert minted is not None
+        await cluster.stop()
+
+    run(scenario(), seed=seed)
+
+
+@virtual
+async def test_a_recovery_after_an_upgrade_knows_its_parent():
+    cluster = await cluster_that_n3_holds_at_version_4()
+    await cluster.restart("n3")
+    await write(cluster, (await whole(cluster))[0], "a=1")
+    parent = stored_history(cluster, "n3").id
+    await cluster.stop()
+    recover(cluster, "n3")
+    await cluster.start("n3")
+    await write(cluster, "n3", "b=1")
+    assert stored_history(cluster, "n3").parent == parent
+    await cluster.stop()
+
+
+@virtual
+async def test_a_wiped_voter_rejoins_after_another_has_resumed_beside_a_learner():
+    cluster = cluster_of(count=5, auto_promote=False)
+    voters = cluster.names[:4]
+    for name in voters:
+        await start(cluster, name, voters)
+    leader = await cluster.leader()
+    await write(cluster, leader, "k=1")
+    await start(cluster, "n5", ())
+    await cluster.nodes[leader].change_membership([AddLearner(node="n5", address=cluster.addresses["n5"])])
+    await asyncio.sleep(2)
+    wiped = [name for name in voters if name != leader][1:]
+    for name in wiped:
+        wipe(cluster, name)
+    for name in wiped:
+        await start(cluster, name, voters)
+        await asyncio.sleep(0.4)
+    while len(late := [name for name in wiped if cluster.nodes[name].term < 1000]) == 2:
+        await asyncio.sleep(0.0002)
+    cluster.kill(late[0])
+    await asyncio.sleep(2)
+    await start(cluster, late[0], voters)
+    await until(lambda: all(pairs(cluster, name) == {"k": "1"} for name in wiped), "they rejoin")
+    await cluster.stop()
+
+
+@virtual
+async def test_a_voter_that_was_repaired_counts_as_intact():
+    async with cluster_of(count=4) as cluster:
+        leader, repaired, *_ = await whole(cluster)
+        for number in range(3):
+            await write(cluster, leader, f"k{number}=" + "x" * 3000)
+        cluster.kill(repaired)
+        disk = cluster.disks[repaired]
+        path = max(path for path in disk.paths() if path.endswith(".wal"))
+        data = disk.files()[path]
+        sector = (data.rfind(b"k2=") + 1500) // 512 * 512
+        for offset in range(sector, sector + 512):
+            disk.rot(path, offset, data[offset])
+        await cluster.start(repaired)
+        await asyncio.sleep(3)
+        other, *wiped = (name for name in await whole(cluster) if name != repaired)
+        for name in wiped:
+            wipe(cluster, name)
+        await cluster.restart(other)
+        await cluster.start(*wiped)
+        await whole(cluster)
