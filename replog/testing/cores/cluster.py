@@ -207,7 +207,7 @@ class CoreCluster:
                 f"S8: {message} before the vote is durable"
             )
             before = self.votes.setdefault((message.term, node.node_id), message.target)
-            assert before == message.target, f"second vote in term {message.term}"
+            assert before == message.target, f"S8: second vote in term {message.term}"
         if isinstance(message, VoteRequest):
             assert self._covers(disk.hard_state, message.term, node.node_id), (
                 f"S8: {message} before its own vote is durable"

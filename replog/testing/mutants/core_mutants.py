@@ -51,7 +51,7 @@ CORE: tuple[Mutant, ...] = (
                 "True",
             ),
         ),
-        kills=(Scenario(two_candidates_ask_one_voter, ("assertion",)),),
+        kills=(Scenario(two_candidates_ask_one_voter, ("S8",)),),
     ),
     Mutant(
         name="vote not kept",
