@@ -26,8 +26,8 @@ from replog.storage.snapshots.store import verify_file
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from tests.compat.support import deprecated
+from tests.compat.test_identity import identity
 from tests.unit.raft.support import CONFIG, members
-from tests.unit.transport.test_handshake import identity
 
 
 @pytest.mark.parametrize(("old", "new"), MODULES.items())

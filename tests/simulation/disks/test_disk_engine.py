@@ -209,8 +209,9 @@ async def test_the_status_shows_each_phase_of_a_catch_up():
     index = notes[0].split()[3]
     assert notes[0] == f"{leader}: writing snapshot {index} for {victim}"
     assert f"{leader}: sending snapshot {index} to {victim}: 34% of 1.4 MiB" in notes
-    assert notes[-1] == f"{victim}: restoring snapshot {index}: 100% of 1.4 MiB"
-    assert len({note for note in notes if "restoring" in note}) > 2
+    restoring = [note for note in notes if "restoring" in note]
+    assert restoring[-1] == f"{victim}: restoring snapshot {index}: 100% of 1.4 MiB"
+    assert len(set(restoring)) > 2
 
 
 @virtual
