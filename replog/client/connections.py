@@ -59,6 +59,9 @@ class Connections:
 
     def get(self, address: str) -> Connection | None:
         connection = self._open.get(address)
+        if connection is not None and self.objection(connection.welcome.node):
+            self._close_later(self._open.pop(address))
+            return None
         return connection if connection is not None and not connection.broken else None
 
     async def to_leader(self) -> Connection:
