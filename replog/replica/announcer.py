@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from replog.cluster_version import VERSION_2, VERSION_3
+from replog.cluster_version import VERSION_2, VERSION_3, VERSION_5
 from replog.codec import encode_cluster_version
 from replog.config import NodeConfig
 from replog.errors import ReplogError
@@ -124,6 +124,7 @@ class Announcer:
             self._logged.clear()
         version = self._common_version()
         is_settled = core.status().membership_index <= core.committed_index  # a removal may yet be lost
+        is_settled &= version < VERSION_5 or self.history() is not None  # the term's first entry mints it
         # A version that this node has logged before may only be waiting to be applied.
         if is_settled and version > (self._application.cluster_version if is_up_to_date else self.required_version()):
             self._log(encode_cluster_version(version, self.history()))
