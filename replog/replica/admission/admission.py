@@ -123,6 +123,7 @@ class Admission:
         self.recipients: set[NodeId] = set()
         """The peers to which a claim is due."""
         self._asked = "", 0
+        self._has_claimed_loss = False
         self._noted_end = found.last_index
         self._note_tick = 0
         self._is_end_due = False
@@ -167,6 +168,7 @@ class Admission:
     def claim(self, target: NodeId) -> Claim:
         """What this node tells `target` now."""
         core, found, timeline = self._core, self._storage.recovered, self._timeline.current()
+        self._has_claimed_loss |= core.may_have_lost_entries
         return Claim(
             node=self._node_id,
             incarnation=found.incarnation,
@@ -383,6 +385,7 @@ class Admission:
             self.must_reconnect = self.is_due = True
         else:
             self._accept(message.claim)
+            self.readmission.heard(message.claim)
             self._follow(message.claim)
             if self._core.is_leader and not message.claim.is_leader:
                 self.recipients.add(source)
@@ -428,6 +431,10 @@ class Admission:
             self.verify_again()
         if self._is_contradicted:
             self._check_own_log()
+        if self._has_claimed_loss and not core.may_have_lost_entries:
+            self._has_claimed_loss = False
+            if core.leader is None or core.is_cut_off:  # the others still count this node as lost
+                self.recipients.update(filter(self._understands, core.peers))
         if self._bound is None and cluster_version >= VERSION_5:
             committed = self._timeline.upto(self._timeline.committed_index).history
             if committed is not None and committed.epoch == self.epoch:
@@ -515,7 +522,12 @@ class Admission:
         return self.readmission.resumption(self._run)
 
     def resume(self, reclaimed: Reclaimed) -> Iterator[Effect]:
-        yield Persist(Write(reclaimed=reclaimed))
+        latest = self.readmission.latest_claim(reclaimed.incarnation)
+        if latest is not None and not self._has_data and self._announcer.supported_version() >= VERSION_5:
+            self._bound = self._followed = latest.history
+            self._known_commit, self.is_due = latest.committed, True
+        self._saved = record = self._record()
+        yield Persist(Write(reclaimed=reclaimed, history=record if record != NO_RECORD else None))
         self.readmission.resumed()
         self._run = reclaimed.run
         self._core.assume_promised(reclaimed.term, reclaimed.maybe_promised)

@@ -22,7 +22,8 @@ All must name the same members, so that none is overlooked. The bounds are:
   unread message, or to a voter whose addition is in no member's log.
 - *Acknowledgements.* Its vote is conditional until a new leader has brought it past the end of
   every member's log (`replog.raft.rules.election`). The first leader thus has every committed entry
-  that is on any disk.
+  that is on any disk. An empty node also adopts their history and its latest known commit, so that
+  it cannot elect a removed member in an earlier membership.
 - *Leases.* No member leads, and a later leader has no promise from the earlier process.
 """
 
@@ -45,6 +46,7 @@ from replog.types import INDEX_MAX, EntryId, NodeId
 
 _ANSWER_MS_MAX: Final = 3_000
 """An answer is outdated after this long. A refused peer is redialled at least once per second."""
+_CLAIMS_MAX: Final = 100
 _LEADERLESS_TIMEOUTS: Final = 3
 """The members get this many maximum election timeouts to elect a leader that readmits the node."""
 
@@ -93,6 +95,8 @@ class Readmission:
         self._incomplete: dict[NodeId, int] = {}
         """Members that have said that they may have lost entries, since the last leader."""
         self._witnesses: dict[NodeId, _Witness] = {}
+        self._claims: dict[NodeId, Claim] = {}
+        """Of nodes with a final id that know this one by another incarnation, witnesses or not."""
         self._has_resumed = False
         self._now_ticks = 0
 
@@ -178,6 +182,8 @@ class Readmission:
             if peer.may_have_lost_entries:
                 self._incomplete[peer.node] = peer.incarnation
         is_replaced = peer.records not in (0, self._directories.seen[self._node_id])
+        if is_replaced and peer.is_bound and (peer.node in self._claims or len(self._claims) < _CLAIMS_MAX):
+            self._claims[peer.node] = peer
         if is_replaced and peer.testimony is not None and self._is_enabled and not self._has_resumed:
             self._witnesses[peer.node] = _Witness(self._now_ticks, peer.records, peer.testimony, peer.recorded_at)
         else:
@@ -201,6 +207,13 @@ class Readmission:
             maybe_promised=max(end + 1, *(each.next_index for each in testimonies)),
             run=Run(max(run.number, *(each.run for each in testimonies)) + 1, run.keys[:1]),
         )
+
+    def latest_claim(self, incarnation: int) -> Claim | None:
+        """The claim with the latest commit, in the history in which this node resumes."""
+        names = [node for node, each in self._witnesses.items() if each.records == incarnation]
+        histories = {self._claims[node].history for node in names if node in self._claims}
+        related = [each for each in self._claims.values() if {each.history} == histories]
+        return max(related, key=lambda each: each.committed, default=None)
 
     def resumed(self) -> None:
         """The result of `resumption` is durable."""

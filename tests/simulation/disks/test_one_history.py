@@ -6,6 +6,7 @@ Each scenario has a mutant, which removes the rule that it depends on.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
 
@@ -402,6 +403,30 @@ async def wiped_node_beside_an_outdated_membership():
     await cluster.stop()
 
 
+async def wiped_node_beside_a_removed_one():
+    """n1 never learns of its removal. In its membership, the vote of n2 is unanimous."""
+    cluster = cluster_of()
+    for name in ("n1", "n2"):
+        await start(cluster, name, ["n1", "n2"])
+    await write(cluster, "n1", "old=1")
+    if await cluster.leader() != "n2":
+        await cluster.nodes["n1"].transfer_leadership("n2")
+    await asyncio.sleep(2)
+    cluster.cut("n1")
+    await cluster.nodes["n2"].change_membership([RemoveNode(node="n1")])
+    await asyncio.sleep(3)
+    await grow(cluster, "n2", "n3")
+    await write(cluster, "n2", "kept=1")
+    wipe(cluster, "n2")
+    cluster.heal()
+    await asyncio.sleep(6)
+    await start(cluster, "n2", ())
+    await asyncio.sleep(LONG_ENOUGH)
+    assert (cluster.leaders(), fenced(cluster)) in ((["n2"], []), (["n3"], [])), "unsafe: the removed node has led"
+    assert pairs(cluster, "n2") == {"old": "1", "kept": "1"}
+    await cluster.stop()
+
+
 def _edit(module, function, old, new):
     return Edit(f"replog.replica.admission.{module}", function, old, new)
 
@@ -431,6 +456,9 @@ MUTANTS = {
     ),
     wiped_majority_beside_a_lagging_node: _edit(
         "readmission", "Readmission._of_every_quorum", "== len(voters)", ">= len(voters)"
+    ),
+    wiped_node_beside_a_removed_one: _edit(
+        "admission", "Admission.resume", "if latest is not None and", "if False and"
     ),
     wiped_node_beside_an_outdated_membership: _edit(
         "readmission", "Readmission._of_every_quorum", "if is_complete and", "if"
@@ -541,8 +569,9 @@ async def test_a_learner_of_a_recovered_cluster_may_restart_while_it_replays_the
     await cluster.stop()
 
 
+@pytest.mark.parametrize("is_connected_early", [False, True])
 @virtual
-async def test_a_proposal_is_not_forwarded_to_another_history(monkeypatch):
+async def test_a_proposal_is_not_forwarded_to_another_history(monkeypatch, is_connected_early):
     monkeypatch.setattr(table, "ESTABLISHED_MS", 0)  # so that n1 is foreign, and not fenced
     async with cluster_of() as cluster:
         await whole(cluster)
@@ -551,6 +580,9 @@ async def test_a_proposal_is_not_forwarded_to_another_history(monkeypatch):
         await start(cluster, "n1", ["n1"])
         await write(cluster, "n1", "own=1")
         await start(cluster, "n3", cluster.names)
+        if is_connected_early:
+            with suppress(OutcomeUnknown):
+                await cluster.nodes["n3"].propose(b"own=1", timeout=1)
         await asyncio.sleep(2)
 
         with pytest.raises(OutcomeUnknown):
@@ -640,4 +672,20 @@ async def test_a_voter_that_was_repaired_counts_as_intact():
             wipe(cluster, name)
         await cluster.restart(other)
         await cluster.start(*wiped)
+        await whole(cluster)
+
+
+@virtual
+async def test_a_voter_that_is_repaired_without_a_leader_counts_as_intact():
+    async with cluster_of(count=4) as cluster:
+        leader, repaired, *wiped = await whole(cluster)
+        for number in range(3):
+            await write(cluster, leader, f"k{number}=" + "x" * 3000)
+        await cluster.stop()
+        disk = cluster.disks[repaired]
+        path = max(path for path in disk.paths() if path.endswith(".wal"))
+        disk.rot(path, disk.files()[path].rfind(b"k1=") + 100, 1)
+        for name in wiped:
+            wipe(cluster, name)
+        await cluster.start()
         await whole(cluster)

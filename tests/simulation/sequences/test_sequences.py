@@ -32,6 +32,7 @@ REGRESSIONS = {
     "only one wiped node of four rejoins": "3: grow n4, wipe n1 n4",
     "a removed node blocks a resumption": "3: shrink n1, rollback n1 n3",
     "a removed node blocks a repair": "3: shrink n1, truncate n1 n2",
+    "a wiped node of a restored pair never rejoins": "2: restore n1 n2, wipe n2",
     "a second cluster continues beside a survivor": "3: crash n3, wipe n1 n2",
     "one recovered node follows another": "2: recover n1 n2",
     "a recovered node follows a removed one": "2/49: shrink n1, shorten n1, recover n1 n2",
