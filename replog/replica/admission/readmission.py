@@ -188,6 +188,15 @@ class Readmission:
             self._witnesses[peer.node] = _Witness(self._now_ticks, peer.records, peer.testimony, peer.recorded_at)
         else:
             self._witnesses.pop(peer.node, None)
+        self._witnesses = {node: each for node, each in self._witnesses.items() if not self._is_superseded(node)}
+
+    def _is_superseded(self, node: NodeId) -> bool:
+        """A recovery keeps the incarnation, so the members of both histories can testify to it."""
+        claim = self._claims.get(node)
+        return claim is not None and any(
+            (each.records, each.origin) == (claim.records, claim.origin) and each.epoch > claim.epoch
+            for each in self._claims.values()
+        )
 
     def resumption(self, run: Run) -> Reclaimed | None:
         """The new hard state, if this node may resume its incarnation. `run` is the current one."""

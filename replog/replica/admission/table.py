@@ -155,7 +155,10 @@ def _is_superseded(m: Meeting) -> bool:
     does a restore, which changes the origin.
     """
     own, peer = m.own, m.peer
-    is_recovered = m.relation is Relation.FOREIGN and peer.epoch > own.epoch and peer.origin == own.origin
+    has_origin = not peer.is_bound or peer.history == peer.timeline.history  # a lagging log lacks it
+    is_recovered = (
+        m.relation is Relation.FOREIGN and peer.epoch > own.epoch and has_origin and peer.origin == own.origin
+    )
     is_child = own.history is not None and peer.history is not None and peer.history.parent == own.history.id
     return is_recovered and m.is_member and (m.expected in (0, peer.incarnation) or (is_child and m.is_dialled))
 
@@ -177,7 +180,8 @@ def _is_usurper(m: Meeting) -> bool:
     is_founder = own.history is not None and own.incarnation in own.history.founders
     is_listed = peer.fence is None and peer.records not in (0, own.incarnation)
     is_other = m.relation is Relation.FOREIGN or (m.relation is Relation.PRESUMED and peer.is_bound)
-    is_proven = m.age_ms < ESTABLISHED_MS or m.is_member or (peer.has_leader and peer.records_address == m.address)
+    is_young = m.age_ms < ESTABLISHED_MS and not own.may_have_lost_entries  # the log tells the age
+    is_proven = is_young or m.is_member or (peer.has_leader and peer.records_address == m.address)
     return is_other and is_founder and is_listed and own.records in (0, peer.incarnation) and is_proven
 
 

@@ -427,6 +427,25 @@ async def wiped_node_beside_a_removed_one():
     await cluster.stop()
 
 
+async def wiped_node_beside_a_superseded_one():
+    cluster = cluster_of()
+    for name in ("n1", "n2"):
+        await start(cluster, name, ["n1", "n2"])
+    await write(cluster, "n1", "old=1")
+    cluster.cut("n1")
+    await cluster.stop("n2")
+    recover(cluster, "n2")
+    await start(cluster, "n2", ())
+    await write(cluster, "n2", "kept=1")
+    await grow(cluster, "n2", "n3")
+    wipe(cluster, "n2")
+    cluster.heal()
+    await start(cluster, "n2", ())
+    await asyncio.sleep(2 * LONG_ENOUGH)
+    assert pairs(cluster, "n2") == {"old": "1", "kept": "1"}, "unsafe: it has joined the superseded history"
+    await cluster.stop()
+
+
 def _edit(module, function, old, new):
     return Edit(f"replog.replica.admission.{module}", function, old, new)
 
@@ -459,6 +478,9 @@ MUTANTS = {
     ),
     wiped_node_beside_a_removed_one: _edit(
         "admission", "Admission.resume", "if latest is not None and", "if False and"
+    ),
+    wiped_node_beside_a_superseded_one: _edit(
+        "readmission", "Readmission._is_superseded", "claim is not None and", "False and"
     ),
     wiped_node_beside_an_outdated_membership: _edit(
         "readmission", "Readmission._of_every_quorum", "if is_complete and", "if"

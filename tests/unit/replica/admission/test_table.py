@@ -28,10 +28,15 @@ def meeting(own=None, peer=None, **context):
     return Meeting(own=node("a", **own or {}), peer=node("b", **peer or {}), **{"expected": 2, **context})
 
 
+def of_epoch_1(history):
+    history = replace(history, epoch=1)
+    return {"history": history, "epoch": 1, "timeline": log()["timeline"].with_history(9, history)}
+
+
 BLANK = {"is_blank": True, "history": None, "is_bound": False, "timeline": Timeline(), "committed": Stamp()}
 FOREIGN = {"history": OTHER}
-RECOVERED = {"history": replace(OTHER, epoch=1, founders=()), "epoch": 1}
-CHILD = {"history": replace(OTHER, epoch=1, parent=OURS.id), "epoch": 1}
+RECOVERED = of_epoch_1(replace(OTHER, founders=()))
+CHILD = of_epoch_1(replace(OTHER, parent=OURS.id))
 LISTING = FOREIGN | {"records": 9}
 SERVING = LISTING | {"has_leader": True, "records_address": "a:1"}
 ESTABLISHED = {"age_ms": ESTABLISHED_MS, "is_member": False, "expected": None, "address": "a:1"}
@@ -56,9 +61,14 @@ CASES = {
     "a recovered copy at its address": (meeting(peer=CHILD | {"incarnation": 9}, is_dialled=True), "superseded"),
     "a recovered stranger": (meeting(peer=RECOVERED, is_member=False, expected=0), "foreign"),
     "a restored member": (meeting(peer=RECOVERED | {"origin": "7-ab"}), "foreign"),
+    "a member whose log does not show its origin yet": (meeting(peer=RECOVERED | log()), "foreign"),
     "a superseded peer": (meeting(own=RECOVERED, peer={"records": 9}), "foreign"),
     "an older cluster that lists the founder": (meeting(peer=FOREIGN | {"records": 9}), "usurper"),
     "a forgotten node of a predecessor": (meeting(peer=LISTING, **ESTABLISHED), "foreign"),
+    "a forgotten node, while the log that tells the age is incomplete": (
+        meeting(own={"may_have_lost_entries": True}, peer=LISTING, is_member=False, expected=None),
+        "foreign",
+    ),
     "a cluster that dials a reused address": (meeting(peer=LISTING | {"has_leader": True}, **ESTABLISHED), "foreign"),
     "a cluster that serves and has this address": (meeting(peer=SERVING, **ESTABLISHED), "usurper"),
     "an initial member that returns late": (meeting(peer=LISTING, age_ms=ESTABLISHED_MS, expected=0), "usurper"),
