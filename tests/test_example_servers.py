@@ -137,6 +137,8 @@ def test_each_job_is_done_and_one_server_at_a_time_writes_the_report(tmp_path: P
         running.kill("n1")
         assert running.ask("n2", "POST", "/mails/last")[0] == 200
         until(lambda: running.lines("a mail to last"))
+        # This takes two seconds, so the job is no longer in flight when the servers stop.
+        assert running.ask("n2", "POST", "/report")[0] == 200
 
 
 def test_one_machine_runs_the_jobs_and_another_one_goes_on_if_it_dies(tmp_path: Path) -> None:
