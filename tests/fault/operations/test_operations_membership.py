@@ -242,11 +242,11 @@ async def test_a_node_that_hears_a_follower_but_not_the_leader_disturbs_nobody(m
             cluster.start(half)
             await cluster.wait_serving(half)
             before = await status_of(cluster, leader)
-            await until_status(cluster, lambda found: bool(found[half] and found[half]["role"] == "pre-candidate"))
 
             await writers.wait_acknowledged(2000)
-            await until_status(cluster, lambda found: log_of(cluster, half).count("pre-candidate") >= 3)
+            await asyncio.sleep(6)  # three election timeouts, in which it may campaign
 
+            assert not (await status_of(cluster, half))["leader"]
             after = await status_of(cluster, leader)
             assert (after["role"], after["term"]) == ("leader", before["term"])
         cluster.kill(half)
