@@ -169,8 +169,10 @@ def test_the_scenario_finds_a_salvage_that_is_not_sealed():
     edit = Edit(
         "replog.storage.lost_hard_state", "replace_hard_state", "begin(fs, log, ", "begin(fs, log, survey.plan or "
     )
+    # Otherwise the nodes disconnect as soon as their repaired logs record the old incarnations.
+    without_recheck = Edit("replog.replica.members", "Members.announce", "seen.get(node, number)", "number")
     with (
-        planted(Mutant(name="salvage", breaks="", edits=(edit,), kills=())),
+        planted(Mutant(name="salvage", breaks="", edits=(edit, without_recheck), kills=())),
         pytest.raises(AssertionError, match="voted"),
     ):
         run(a_majority_without_its_votes_elects_no_leader(), seed=1)
