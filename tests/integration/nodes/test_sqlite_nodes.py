@@ -203,8 +203,8 @@ async def test_the_example_survives_sigkill_and_a_late_follower_gets_a_snapshot(
             with pytest.raises(CommandFailed, match="CHECK"):
                 await client.propose(b'["bob", "ann", 2]', timeout=120)
         assert sorted(balances) == list(range(1, len(balances) + 1))
+        await until(lambda: "restored" in (tmp_path / "n3.log").read_text())
         for name in members:
             await has_balance(name, len(balances))
-        assert "restored" in (tmp_path / "n3.log").read_text()
     finally:
         kill(*processes)
