@@ -220,7 +220,7 @@ def test_very_long_values_are_cut_in_the_refusal() -> None:
 def test_only_a_member_with_its_recorded_directory_can_tell_a_node_that_it_was_restored(
     recorded: int, is_believed: bool
 ) -> None:
-    """Whoever believes it gives up its number: a mix-up of addresses must not do that."""
+    """A node that trusts it takes a new incarnation, so a wrong address must not cause that."""
     told: list[str] = []
     ours = identity(
         "a", expected_incarnation=lambda _: recorded, on_restored=lambda node, reason: told.append(f"{node}: {reason}")

@@ -105,7 +105,7 @@ async def test_all_initial_members_together_begin_without_waiting() -> None:
         await cluster.stop()
 
 
-# -- shut out by a newer epoch -------------------------------------------------------------------
+# -- fenced by a newer epoch ---------------------------------------------------------------------
 
 
 async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_more() -> None:

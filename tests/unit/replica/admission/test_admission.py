@@ -30,7 +30,7 @@ def without(cluster: LocalCluster, name: str) -> None:
     cluster.passes = lambda message: name not in (message.source, message.target)
 
 
-# -- shut out by a newer epoch -------------------------------------------------------------------
+# -- fenced by a newer epoch ---------------------------------------------------------------------
 
 
 def test_a_higher_epoch_is_durable_first_and_then_everybody_is_sent_away_and_nothing_leaves() -> None:
