@@ -151,8 +151,8 @@ async def test_a_lone_node_whose_disk_stalls_refuses_new_commands_by_name() -> N
     async with stalling_nodes(1) as (cluster, stalling):
         node = cluster.nodes["n1"]
         stalling["n1"].gate.clear()
-        waiting = asyncio.ensure_future(node.propose(b"waits"))
-        await asyncio.wait([waiting], timeout=5)
+        with pytest.raises(OutcomeUnknown, match="may yet be committed"):
+            await asyncio.wait_for(node.propose(b"waits"), 5)
 
         for call in (node.propose(b"x"), node.propose_many([b"x"])):
             with pytest.raises(Unavailable, match="stalled; nothing was done"):
