@@ -19,6 +19,7 @@ from types import SimpleNamespace
 import pytest
 
 import replog
+from replog.objects.annotations import parse_source
 from replog.server import config_file
 from replog.server.local import LocalCluster
 from replog.testing.shell import VirtualCluster, run
@@ -54,7 +55,7 @@ def run_program(source, directory):
 def check_sample(source):
     """Compile it, import what it imports, and check its uses of replog's names and signatures."""
     compile(source, "sample", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    nodes = list(ast.walk(ast.parse(source)))
+    nodes = list(ast.walk(parse_source(source)))
     names = {"replog": replog}
     for node in nodes:
         if isinstance(node, ast.Import | ast.ImportFrom) and getattr(node, "module", "") not in SAMPLE_MODULES:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.objects.annotations import parse_source
 from tests import ROOT
 
 PAGES = (ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md")))
@@ -26,7 +27,7 @@ def anchors(page: Path) -> set[str]:
 def names_in(path: Path) -> frozenset[str]:
     """Functions, classes and what they have, as ``name``, ``Class.method`` and ``Class.field``."""
     found = set()
-    for node in ast.parse(path.read_text(encoding="utf-8")).body:
+    for node in parse_source(path.read_text(encoding="utf-8")).body:
         if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
             found.add(node.name)
         if isinstance(node, ast.ClassDef):

@@ -8,6 +8,7 @@ session, attributes must be annotated in the class body.
 from __future__ import annotations
 
 import ast
+import gc
 import inspect
 import sys
 from collections import deque
@@ -117,10 +118,25 @@ def _method_annotations(cls: type[Replicated]) -> Iterator[tuple[str, Any]]:
                     yield name, _evaluate(cls, name, ast.unparse(hint), scope)
 
 
+def parse_source(source: str, mode: str = "exec") -> Any:
+    """`ast.parse`, with the garbage collector paused.
+
+    Before Python 3.11.8 the parser is not reentrant, and raises `SystemError` if a finalizer parses
+    too or lets another thread do so. The finalizer of a failed task parses to format a traceback.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return ast.parse(source, mode=mode)
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 def _source_of(function: Callable[..., Any]) -> ast.FunctionDef | None:
     """The function's AST, or None if it has no source or the file changed since the import."""
     try:
-        (tree,) = ast.parse(dedent(inspect.getsource(function))).body
+        (tree,) = parse_source(dedent(inspect.getsource(function))).body
     except (OSError, SyntaxError, ValueError):
         return None
     return tree if isinstance(tree, ast.FunctionDef) and tree.name == function.__name__ else None

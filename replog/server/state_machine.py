@@ -93,6 +93,7 @@ def load_application(name: str) -> StateMachine | Objects:
 
 def _made(part: re.Match[str]) -> Any:
     """The state machine or the objects that one part of a name refers to."""
+    from replog.objects.annotations import parse_source
     from replog.objects.replicated import Replicated
 
     module, path = _imported(part["module"]), part["path"]
@@ -103,7 +104,7 @@ def _made(part: re.Match[str]) -> Any:
         found = getattr(found, word)
     if part["types"]:
         try:
-            found = found[_type(ast.parse(part["types"].strip(), mode="eval").body, module)]
+            found = found[_type(parse_source(part["types"].strip(), "eval").body, module)]
         except (SyntaxError, TypeError, AttributeError, KeyError) as error:
             raise _Unusable(f"a generic class with its types, as in Queue[str] ({error})") from error
     cls = get_origin(found) or found

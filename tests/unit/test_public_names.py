@@ -11,6 +11,7 @@ import sys
 import pytest
 
 import replog
+from replog.objects.annotations import parse_source
 
 PACKAGES = ["replog", *(f"replog.{name}" for name in replog.__all__ if inspect.ismodule(getattr(replog, name)))]
 
@@ -18,7 +19,7 @@ PACKAGES = ["replog", *(f"replog.{name}" for name in replog.__all__ if inspect.i
 @pytest.mark.parametrize("name", PACKAGES)
 def test_every_public_name_is_there_and_is_the_one_that_type_checkers_see(name) -> None:
     package = importlib.import_module(name)
-    imports = [node for node in ast.walk(ast.parse(inspect.getsource(package))) if isinstance(node, ast.ImportFrom)]
+    imports = [node for node in ast.walk(parse_source(inspect.getsource(package))) if isinstance(node, ast.ImportFrom)]
     declared = {each.asname or each.name: (node.module, each.name) for node in imports for each in node.names}
 
     for exported in package.__all__:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ast
 import copy
+import gc
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -12,6 +14,7 @@ import pytest
 
 import replog
 from replog.errors import WrongClass
+from replog.objects.annotations import attribute_types
 from replog.objects.machine import ObjectMachine
 from tests.unit.objects.samples import Accounts, Flags, alone, apply, snapshot
 
@@ -228,3 +231,26 @@ def _source(body: bytes) -> Any:
     from io import BytesIO
 
     return BytesIO(body)
+
+
+def test_annotations_are_read_while_the_garbage_collector_parses_source() -> None:
+    """The finalizer of a failed task formats a traceback, for which Python parses the source."""
+
+    class Counts(replog.Replicated):
+        def __init__(self) -> None:
+            self.counts: dict[str, int] = {}
+
+    def parse(phase, info, depth=20):
+        return parse(phase, info, depth - 1) if depth else ast.parse("1")
+
+    thresholds = gc.get_threshold()
+    gc.callbacks.append(parse)
+    gc.set_threshold(5, 1_000_000)
+    try:
+        hints = attribute_types(Counts(), {})
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.remove(parse)
+
+    assert hints == {"counts": dict[str, int]}
+    assert gc.isenabled()
