@@ -356,9 +356,9 @@ class ReplogClient(ObjectAccess):
         """
         self._connections.context = context
 
-    def _avoid(self, objection: Callable[[str], str]) -> None:
-        """Open no connection to a node for whose id `objection` returns a reason."""
-        self._connections.objection = objection
+    def _forward_for(self, history_id: Callable[[], str]) -> None:
+        """Forward a node's proposals, which only nodes of its history may accept."""
+        self._connections.forwards_for = history_id
 
     async def close(self) -> None:
         """Close all connections. Closing twice is harmless.

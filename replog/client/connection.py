@@ -22,7 +22,7 @@ from replog.net.certificates import Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, dial
 from replog.net.frames import Frames, Goodbye
 from replog.rpc import client_pb2 as pb
-from replog.rpc.methods import CLIENT_PROTOCOL, OLDEST_VERSION, PROTOCOL_VERSION
+from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER, OLDEST_VERSION, PROTOCOL_VERSION
 
 REQUESTS_BYTES_TARGET: Final = 2 * MIB
 REQUEST_OVERHEAD_BYTES: Final = 32
@@ -73,10 +73,12 @@ class Connection:
         may_leave: Callable[[], bool] = lambda: True,
         on_leader: Callable[[str, str], None] | None = None,
         certificates: Certificates | None = None,
+        forwards_for: Callable[[], str] | None = None,
     ) -> None:
         """`may_leave` tells whether there is another node to try if this one stops responding.
 
-        `on_leader` gets the id and address of a new leader that the node announces.
+        `on_leader` gets the id and address of a new leader that the node announces. If a node
+        forwards proposals on this connection, `forwards_for` returns the id of its history.
         """
         self.address = address
         self.broken = False
@@ -89,6 +91,7 @@ class Connection:
         self._on_leader = on_leader
         self._cluster_id = cluster_id
         self._certificates = certificates
+        self._forwards_for = forwards_for
         self._queue: deque[Sendable] = deque()
         self._awaited: dict[int, Sendable] = {}
         self._next_id = _HELLO_ID + 1
@@ -125,8 +128,9 @@ class Connection:
 
     async def _greet(self) -> None:
         self._greeted = asyncio.get_running_loop().create_future()
+        headers = [(FORWARDING_HEADER, "1")] if self._forwards_for is not None else []
         try:
-            await dial(self.address, CLIENT_PROTOCOL, self._frames, self._certificates)
+            await dial(self.address, CLIENT_PROTOCOL, self._frames, self._certificates, headers=headers)
         except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
         except ConnectFailed as error:
@@ -209,6 +213,8 @@ class Connection:
             self._next_id = number + 1
             awaited[number] = call
             call.take(request)
+            if self._forwards_for is not None and request.HasField("propose"):
+                request.propose.history = self._forwards_for()
             size += call.size_bytes + REQUEST_OVERHEAD_BYTES
         return requests.SerializeToString()
 

@@ -46,8 +46,8 @@ class Connections:
         A connection outlives its first caller, and would keep that caller's context variables
         alive.
         """
-        self.objection: Callable[[str], str] = lambda _node: ""
-        """Why no request may go to a node that has answered; empty if it may."""
+        self.forwards_for: Callable[[], str] | None = None
+        """As in `Connection`."""
         self.leader_announced = asyncio.Event()
         """Set, and replaced, when a node announces a new leader."""
         self._greeting_seconds = GREETING_SECONDS_MIN
@@ -59,9 +59,6 @@ class Connections:
 
     def get(self, address: str) -> Connection | None:
         connection = self._open.get(address)
-        if connection is not None and self.objection(connection.welcome.node):
-            self._close_later(self._open.pop(address))
-            return None
         return connection if connection is not None and not connection.broken else None
 
     async def to_leader(self) -> Connection:
@@ -120,13 +117,13 @@ class Connections:
             may_leave=lambda: self._tracker.knows_others,
             on_leader=self._on_leader if self._follow_leader else None,
             certificates=self._certificates,
+            forwards_for=self.forwards_for,
         )
 
         # Even if all callers time out earlier, the next one should start at another node.
         late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._tracker.failed, address)
         try:
             await connection.open(self._greeting_seconds)
-            self._check_node(connection)
         except (NotSent, PeerRefused) as error:
             self._tracker.failed(address)
             if isinstance(error, TooLate):
@@ -143,11 +140,6 @@ class Connections:
             self._tracker.learned(connection.welcome.other_addresses)
         self._open[address] = connection
         return connection
-
-    def _check_node(self, connection: Connection) -> None:
-        if objection := self.objection(connection.welcome.node):
-            self._close_later(connection)
-            raise NotSent(objection)
 
     def _on_leader(self, leader: str, address: str) -> None:
         self._tracker.announced(leader, address)

@@ -7,6 +7,7 @@ import random
 import socket
 import ssl
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -60,6 +61,7 @@ async def dial(
     certificates: Certificates | None = None,
     *,
     node: NodeId | None = None,
+    headers: Sequence[tuple[str, str]] = (),
 ) -> tuple[Credential, Trust] | None:
     """Connect `frames` to the node at `address` (`host:port`), upgrading to `protocol_name`.
 
@@ -70,7 +72,7 @@ async def dial(
     """
     transport, credential = await _connected_to(address, certificates, node)
     try:
-        await _upgraded(transport, address, protocol_name, frames)
+        await _upgraded(transport, _Asking(address, protocol_name, frames, headers))
     except ConnectFailed as error:
         transport.abort()
         if certificates is None and error.status == _FORBIDDEN:
@@ -228,8 +230,7 @@ def _no_tls(address: str, error: Exception) -> ConnectFailed:
     )
 
 
-async def _upgraded(transport: asyncio.Transport, address: str, protocol_name: str, frames: Frames | None) -> None:
-    asking = _Asking(address, protocol_name, frames)
+async def _upgraded(transport: asyncio.Transport, asking: _Asking) -> None:
     transport.set_protocol(asking)
     asking.connection_made(transport)
     await asking.done
@@ -238,7 +239,10 @@ async def _upgraded(transport: asyncio.Transport, address: str, protocol_name: s
 class _Asking(asyncio.Protocol):
     """Sends the upgrade request, and hands the connection to `frames` on success."""
 
-    def __init__(self, address: str, protocol_name: str, frames: Frames | None) -> None:
+    def __init__(
+        self, address: str, protocol_name: str, frames: Frames | None, headers: Sequence[tuple[str, str]]
+    ) -> None:
+        self._headers = headers
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._address = address
         self._name = protocol_name
@@ -250,7 +254,7 @@ class _Asking(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
-        headers = [("host", self._address)]
+        headers = [("host", self._address), *self._headers]
         if self._frames is not None:
             headers += [("connection", "Upgrade"), ("upgrade", self._name)]
         # Without frames only the status matters, so request a page that needs a certificate.

@@ -436,12 +436,13 @@ class Group:
                 tls=self.config.certificate_files or "",
             )
             self._client.connect_in(self._context)
-            self._client._avoid(self._conflict_with)
+            self._client._forward_for(self.history_id)
         return self._client
 
-    def _conflict_with(self, node: str) -> str:
-        conflict = self.started().replica.admission.conflicts().get(node)
-        return f"{node} does not share this node's history ({conflict[1]})" if conflict else ""
+    def history_id(self) -> str:
+        """The id of this node's history; empty if it has none yet."""
+        history = self.started().replica.admission.history
+        return history.id if history is not None else ""
 
 
 def _random_timeouts(cluster: ClusterConfig) -> Callable[[], int]:

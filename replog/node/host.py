@@ -175,7 +175,7 @@ class Host:
             )
             self._peer_listener = Listener(
                 handle=pages.answer,
-                upgrades=for_peers,
+                upgrades=for_peers | roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade_for_node}),
                 http2=lambda slot: Http2(of_nodes.serve, slot, of_nodes.find_small),
                 certificates=certificates,
                 slots=ConnectionSlots(of_peers, config.caller_bytes_max),

@@ -361,6 +361,9 @@ class Node(ObjectAccess):
         """
         self._group.propose_for(waiter, commands, numbers)
 
+    def _history_id(self) -> str:
+        return self._group.history_id()
+
     # -- reading ----------------------------------------------------------------------------------
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:

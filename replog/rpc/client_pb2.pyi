@@ -61,7 +61,7 @@ class Hello(_message.Message):
     def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: bool = ...) -> None: ...
 
 class Propose(_message.Message):
-    __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn")
+    __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn", "history")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     TOGETHER_FIELD_NUMBER: _ClassVar[int]
     HAND_ON_FIELD_NUMBER: _ClassVar[int]
@@ -70,6 +70,7 @@ class Propose(_message.Message):
     OPENS_FIELD_NUMBER: _ClassVar[int]
     SETTLED_FIELD_NUMBER: _ClassVar[int]
     DRAWN_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     commands: _containers.RepeatedScalarFieldContainer[bytes]
     together: bool
     hand_on: bool
@@ -78,7 +79,8 @@ class Propose(_message.Message):
     opens: bool
     settled: int
     drawn: int
-    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ...) -> None: ...
+    history: str
+    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ..., history: _Optional[str] = ...) -> None: ...
 
 class Query(_message.Message):
     __slots__ = ("requests", "consistency", "staleness_max_ms", "timeout_ms", "wanted_ms", "wants_index", "wait_ms")

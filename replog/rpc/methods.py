@@ -14,6 +14,8 @@ ADMIN_SERVICE: Final = "replog.admin.v1.Admin"
 PEER_PROTOCOL: Final = "replog-peer"
 CLIENT_PROTOCOL: Final = "replog-client"
 """The HTTP `Upgrade` tokens of peers and the Python client. The version is sent in the hello."""
+FORWARDING_HEADER: Final = "replog-forwarding"
+"""Marks the upgrade request of a node that forwards proposals, which a peer listener serves too."""
 SESSION: Final = f"/{CLIENT_SERVICE}/Session"
 
 STATUS: Final = "Status"

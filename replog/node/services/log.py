@@ -23,7 +23,7 @@ from replog.net.streams import FrameStream, Refused, Stream, StreamBroken
 from replog.node.services.interfaces import ServedForClients
 from replog.node.services.roles import Roles
 from replog.node.services.session import Session, Shared
-from replog.rpc.methods import CLIENT_PROTOCOL
+from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER
 from replog.text.loggers import named_logger
 from replog.transport.limits import WireLimits
 
@@ -91,6 +91,12 @@ class ClientService:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return stream.frames
+
+    def upgrade_for_node(self, request: Request) -> asyncio.Protocol | Response:
+        """Like `upgrade`, at the peer address, which is all that a forwarding node knows."""
+        if FORWARDING_HEADER not in request.headers:
+            return Response(421, b"this address serves only peers; use the node's bind_address\n")
+        return self.upgrade(request)
 
     async def _converse_in_frames(self, stream: FrameStream, slot: ConnectionSlot | None) -> None:
         try:

@@ -75,6 +75,10 @@ class Proposals:
         size = commands_bytes + _KEEPING_BYTES * len(commands)
         self._replies.open(size)
         numbers = _numbers_of(propose)
+        if propose.history and (own := self._node._history_id()) not in ("", propose.history):
+            error = Unavailable(f"this node is of history {own}, and the forwarding node is not; nothing was appended")
+            self._replies.fail(request_id, error, size)
+            return
         if self._is_early:
             self._is_early = not has_caught_up(self._node)
             if self._is_early:

@@ -167,7 +167,7 @@ async def test_peers_may_have_an_address_of_their_own() -> None:
         async with ReplogClient([node.bound_address]) as client:
             assert (await client.propose(b"one")).endswith(b":one")
         async with ReplogClient([peers]) as client:
-            with pytest.raises(ReplogError):
+            with pytest.raises(ReplogError, match="serves only peers"):
                 await client.propose(b"two", timeout=1.0)
 
 

@@ -9,12 +9,14 @@ import asyncio
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from prometheus_client import generate_latest
 
 from replog.errors import NodeStopped, OutcomeUnknown
 from replog.history import History
+from replog.net.dial import ConnectFailed
 from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.replica.admission import table
 from replog.storage import hard_state
@@ -711,3 +713,18 @@ async def test_a_voter_that_is_repaired_without_a_leader_counts_as_intact():
             wipe(cluster, name)
         await cluster.start()
         await whole(cluster)
+
+
+@virtual
+async def test_a_proposal_is_not_forwarded_to_another_history_before_the_first_handshake():
+    async with cluster_of() as cluster:
+        await whole(cluster)
+        await cluster.stop()
+        wipe(cluster, "n1")
+        await start(cluster, "n1", ["n1"])
+        await write(cluster, "n1", "own=1")
+        with patch("replog.transport.peer.dial", side_effect=ConnectFailed("the peer connection is late")):
+            await start(cluster, "n3", cluster.names)
+            with pytest.raises(OutcomeUnknown):
+                await cluster.nodes["n3"].propose(b"stray=1", timeout=LONG_ENOUGH)
+        assert pairs(cluster, "n1") == {"own": "1"}

@@ -275,3 +275,18 @@ def test_nodes_join_while_leaders_fail(seed):
             assert await cluster.nodes["n6"].query(b"k") == b"1"
 
     run(main(), seed=seed)
+
+
+@virtual
+async def test_a_follower_forwards_proposals_to_the_peer_address_of_its_leader():
+    cluster = Running(3)
+    for name in THREE:
+        cluster.options[name] |= {"bind_address": f"{name}:7001", "peer_bind_address": cluster.addresses[name]}
+    await cluster.start(*THREE)
+    await cluster.formed()
+
+    for name in THREE:
+        await cluster.nodes[name].propose(f"{name}=1".encode(), timeout=LONG_ENOUGH)
+
+    await until(lambda: all(set(node.state_machine.pairs) == set(THREE) for node in cluster.nodes.values()), "applied")
+    await cluster.stop()
