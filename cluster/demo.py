@@ -34,6 +34,8 @@ CATCH_UP_SECONDS_MAX = 30.0
 _POLL_SECONDS = 0.02
 _COPIES_MIN = 3
 
+Status = dict[str, Any]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DemoReport:
@@ -206,14 +208,11 @@ class Demo:
         return list(nodes)
 
     async def _show_repairs(self, node_ids: list[NodeId]) -> None:
-        await self._wait_applied(node_ids, await self._committed())
-        for node_id, status in (await self._cluster.statuses(node_ids)).items():
-            texts = [each["text"] for each in status["repairs"] if each["kind"] == "log_repaired"] if status else []
-            if texts:
-                self._note(repaired_nodes=(*self._report.repaired_nodes, node_id))
-                self._say(f"{node_id} {texts[-1].rstrip('.')}")
-            else:
-                self._fail(f"{node_id} has not reported the repair of its log")
+        """A node reports its repair only after it has compared the result with the leader's log."""
+        statuses = await self._wait_until(node_ids, _repair_of, "report the repair of the log")
+        for node_id, status in statuses.items():
+            self._note(repaired_nodes=(*self._report.repaired_nodes, node_id))
+            self._say(f"{node_id} {_repair_of(status)}")
 
     # --- The reckoning
 
@@ -285,19 +284,28 @@ class Demo:
             return await client.read_barrier(timeout=CATCH_UP_SECONDS_MAX)
 
     async def _wait_applied(self, node_ids: list[NodeId], index: int) -> None:
+        await self._wait_until(node_ids, lambda status: status["applied_index"] >= index, f"reach index {index}")
+
+    async def _wait_until(
+        self, node_ids: list[NodeId], holds: Callable[[Status], object], what: str
+    ) -> dict[NodeId, Status]:
+        """The nodes' statuses, once `holds` is true of each. Raises `OperatorError`."""
         deadline = time.monotonic() + CATCH_UP_SECONDS_MAX
         while True:
             statuses = await self._cluster.statuses(node_ids)
-            behind = [
-                node_id for node_id, status in statuses.items() if status is None or status["applied_index"] < index
-            ]
+            done = {node_id: status for node_id, status in statuses.items() if status is not None and holds(status)}
+            behind = [node_id for node_id in statuses if node_id not in done]
             if not behind:
-                return
+                return done
             for node_id in behind:
                 if not self._cluster.is_running(node_id):
                     raise OperatorError(f"{node_id} exited unexpectedly: {self._cluster.last_log_line(node_id)}")
             if time.monotonic() > deadline:
-                raise OperatorError(
-                    f"{', '.join(behind)} did not reach index {index} within {CATCH_UP_SECONDS_MAX:.0f} s"
-                )
+                raise OperatorError(f"{', '.join(behind)} did not {what} within {CATCH_UP_SECONDS_MAX:.0f} s")
             await asyncio.sleep(_POLL_SECONDS)
+
+
+def _repair_of(status: Status) -> str:
+    """The node's latest report that its log is repaired; empty if there is none."""
+    texts = [each["text"].rstrip(".") for each in status["repairs"] if each["kind"] == "log_repaired"]
+    return texts[-1] if texts else ""
