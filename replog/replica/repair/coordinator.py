@@ -201,7 +201,7 @@ class CorruptionRepair:
             self.is_due |= rebuild.has_progressed
         if self._replaced and not self.is_rebuilding:
             yield from self._disposal.step(replies, now_ticks)
-            if not (self._replaced or self._salvages or self._disposal.has_kept):
+            if not (self._replaced or self._salvages or self._disposal.is_in_doubt):
                 rebuild.report_repaired()
         problem = self._hard_state_problem() or holes.problem or rebuild.problem(now_ticks)
         if problem and problem != self.problem:

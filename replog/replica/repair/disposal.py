@@ -53,8 +53,8 @@ class Disposal:
         understands: Callable[[NodeId], bool],
         report: Callable[[RepairKind, str], None],
     ) -> None:
-        self.has_kept = False
-        """Some entries are not known to be in the log, so it must not be called repaired."""
+        self.is_in_doubt = False
+        """The log may lack acknowledged entries, so it must not be called repaired."""
         self._node_id = node_id
         self._core = core
         self._replaced = replaced
@@ -143,7 +143,7 @@ class Disposal:
         is_overwritten = term > 0 and not salvage.lineage.has(EntryId(term, first))
         is_tail = verified > 0 and first > plan.applied.index and (is_overwritten or first > plan.certain.index)
         yield Persist(Write(repair=KeepSalvage(salvage.number, tail_from=first if is_tail else 0)))
-        self.has_kept = True
+        self.is_in_doubt |= not is_tail
         named, files = name_entries(first, max(first, last)), salvage.kept_as(is_tail=is_tail)
         if is_tail:
             text = f"the log continues without the former {named}, not known to have been committed. See {files}."

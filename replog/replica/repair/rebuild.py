@@ -153,7 +153,7 @@ class Rebuild:
                 yield Persist(Write(repair=CloseSalvage(salvage.number)))
 
     def report_repaired(self) -> None:
-        """Call it when the log has been shown to have the entries of every salvage."""
+        """Call it when the log has been shown to have the committed entries of every salvage."""
         if self._is_corrupt or self._sources:
             sources = [
                 f"{count} {'entry' if count == 1 else 'entries'} from {'this disk' if node == self._node_id else node}"

@@ -117,6 +117,7 @@ async def uncommitted_when_restored():
 
         assert copies(scene, old, b"never committed") == scene.paths(old, "broken-tail") != [], "unsafe"
         assert "not known to have been committed" in scene.said(old, "log_set_aside")
+        assert scene.said(old, "log_repaired")
         assert not cluster.nodes[old].not_ready_reason()
 
 
