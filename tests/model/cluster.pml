@@ -252,13 +252,20 @@ proctype node(byte n) {
             WHEN(term[i] > x, x = term[i]);
             WHEN(IS_REPLACED(n, i) && (y == n || POSITION(log[i]) > POSITION(log[y])), y = i)
         END;
-        EACH(i, link[n]) WHEN(IS_INTACT(i) && !IS_REPLACED(i, y) && IS_REPLACED(n, i), ADD(intact, i)) END;
+        EACH(i, link[n])
+            WHEN(IS_INTACT(i) && !IS_REPLACED(i, y) && IS_REPLACED(n, i) &&
+                 (NO_WITNESSES_AGREE || RECORDED(i, n) == RECORDED(y, n)), ADD(intact, i))
+        END;
         if
         :: y != n && !IN(n, resumed) && (NO_INTACT_QUORUM || IS_IN_EVERY_QUORUM(intact, y)) ->
             printf("node %d resumes its incarnation\n", n);
             incarnation[n] = RECORDED(y, n);
             term[n] = x + 1;
-            ADD(resumed, n)
+            ADD(resumed, n);
+            if /* an empty node adopts the history and the commit of its witness */
+            :: IS_BLANK(n) && !salvage[n] && bound[y] -> known[n] = known[y]; bind(n, bound[y])
+            :: else
+            fi
         :: else
         fi
     }

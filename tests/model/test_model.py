@@ -47,6 +47,7 @@ REMOVALS = {
     "verify_again": ("no_silent_loss", ONE_FAULT),
     # Resuming and repair
     "intact_quorum": ("no_silent_loss", TWO_FAULTS),
+    "witnesses_agree": ("no_needless_fence", FOUNDING_TWO_FAULTS),
     "conditional_vote": ("no_silent_loss", ONE_FAULT),
     "limited_vote": ("no_silent_loss", ONE_FAULT),
     "salvage_kept": ("last_copy_kept", TWO_FAULTS),
