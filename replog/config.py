@@ -313,6 +313,12 @@ class NodeConfig:
     """Take a snapshot after this many entries since the last one; 0 disables this trigger."""
     snapshot_bytes: int = 256 * MIB
     """Take a snapshot after this many bytes of log since the last one; 0 disables this trigger."""
+    snapshot_replay_seconds: float = 2.0
+    """Take a snapshot once the commands since the last one have taken this long to apply.
+
+    This bounds the replay after a crash. It waits longer if snapshots are slow, and keeps as much
+    log as the two thresholds above would. 0 disables it, and so does disabling both of those.
+    """
     snapshots_retained: int = 2
     """Number of snapshots to keep. An older one is the fallback if the newest is corrupt."""
     trailing_entries: int = 100_000
@@ -422,6 +428,7 @@ class NodeConfig:
         check_whole("cluster_version_max", self.cluster_version_max, VERSION_2, NEWEST_VERSION)
         check_whole("leader_priority", self.leader_priority, 0, 100)
         check_range("scrub_interval_seconds", self.scrub_interval_seconds, 0, 2**53)
+        check_range("snapshot_replay_seconds", self.snapshot_replay_seconds, 0, 2**53)
         check_whole("snapshots_retained", self.snapshots_retained, 1, 100)
         for name in (
             "quickest_majority_after",

@@ -70,6 +70,8 @@ class Application:
         self._turn_ends = 0.0
         self.commands_at_once = COMMANDS_AT_ONCE_MAX
         """The batch size for the next `apply`."""
+        self.replay_seconds = 0.0
+        """The time spent on commands since the last snapshot, which a restart would spend again."""
         self.sessions = Sessions()
         """The session table, which is part of the replicated state and its snapshots."""
         self.cluster_version = VERSION_2
@@ -146,6 +148,7 @@ class Application:
                     assert isinstance(machine, BuiltInStateMachine)
                     results = machine._apply_some(first, term, time, given, lambda: self.is_turn_over)
                     if not (count := len(results)):
+                        self.replay_seconds += self._seconds() - began
                         return [], True
                 else:
                     results = machine.apply_batch(first, term, time, given)
@@ -223,6 +226,7 @@ class Application:
         return CommandError("TypeError", text)
 
     def _measure(self, first: Index, count: int, seconds: float) -> None:
+        self.replay_seconds += seconds
         if seconds >= _SLOW_SECONDS:
             self.failures.slow(
                 "apply", f"index {first}" if count == 1 else f"the {count} commands from index {first} on", seconds

@@ -18,7 +18,7 @@ from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.storage.interface import Storage
-from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
+from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
 
 RETRY_TICKS: Final = 50
 """The initial delay of the exponential backoff after a failed snapshot, as on a full disk."""
@@ -26,6 +26,8 @@ _RETRY_DOUBLINGS_MAX: Final = 6
 _STAGGERED_ENTRIES_MIN: Final = 10_000
 _STAGGERED_BYTES_MIN: Final = 4 * MIB
 """Snapshots that are more frequent than this are taken exactly at their thresholds."""
+_PAUSE_DURATIONS: Final = 5
+"""A snapshot that only shortens the replay waits for this many times the last one's duration."""
 
 
 class Snapshots:
@@ -81,6 +83,11 @@ class Snapshots:
         self._is_staggered = not (
             0 < config.snapshot_entries < _STAGGERED_ENTRIES_MIN or 0 < config.snapshot_bytes < _STAGGERED_BYTES_MIN
         )
+        self._tick_seconds = tick_seconds
+        self._began_tick = self._ended_tick = 0
+        """Of the last snapshot that this process has written."""
+        self._is_early = False
+        """That snapshot was taken only to shorten the replay."""
         self._failures = 0
         """Consecutive failed snapshots."""
         self._now_ticks = 0
@@ -144,9 +151,26 @@ class Snapshots:
             return False
         if not self._is_staggered:
             return grown >= 1
-        if self.is_replaying or applier.applied_index < min(self._recovered_index, self._core.committed_index):
-            return False  # a snapshot would slow down the replay after a restart
-        return grown >= (1 if self._scheduled_index == self.index else self._first_interval())
+        is_reached = grown >= (1 if self._scheduled_index == self.index else self._first_interval())
+        return is_reached and not self._is_restarting
+
+    @property
+    def _is_restarting(self) -> bool:
+        """A snapshot would slow down the replay after a restart."""
+        return self.is_replaying or self._applier.applied_index < min(self._recovered_index, self._core.committed_index)
+
+    @property
+    def _is_replay_long(self) -> bool:
+        """Whether a snapshot would save a restart more time than it takes."""
+        config, seconds = self._config, self._application.replay_seconds
+        duration_ticks = self._ended_tick - self._began_tick
+        return (
+            0 < config.snapshot_replay_seconds * self._first_interval() <= seconds
+            and bool(config.snapshot_entries or config.snapshot_bytes)
+            and seconds >= duration_ticks * self._tick_seconds
+            and self._now_ticks >= max(self._ended_tick + _PAUSE_DURATIONS * duration_ticks, self._not_before_ticks)
+            and not (self.is_writing or self._is_restarting or self._quarantine.reason())
+        )
 
     def _first_interval(self) -> float:
         """This node's share of the thresholds, above a half and at most one."""
@@ -187,7 +211,7 @@ class Snapshots:
         if self._now_ticks >= self._not_before_ticks:
             yield from self.take()
 
-    def take(self) -> Iterator[Effect]:
+    def take(self, *, is_early: bool = False) -> Iterator[Effect]:
         """Begin a snapshot of the state, unless one is being written or there is nothing new."""
         if self.is_writing:
             return
@@ -204,7 +228,9 @@ class Snapshots:
             yield from self._answer_waiters(None)
             return
         self.is_writing, self._taken_index = True, index
+        self._is_early, self._began_tick = is_early, self._now_ticks
         self._applier.bytes_since_snapshot = 0
+        self._application.replay_seconds = 0.0
         term = self._core.term_at(index)
         assert term is not None, "the applied index is in the log or at its boundary"
         meta = SnapshotMeta(
@@ -245,7 +271,7 @@ class Snapshots:
             self._finished = (meta, error)
             return
         self._writing = self._flush_error = self._finished = None
-        self.is_writing = False
+        self.is_writing, self._ended_tick = False, self._now_ticks
         self.last_error = error
         if error is None:
             self._failures = 0
@@ -255,14 +281,22 @@ class Snapshots:
         if error is None and self._is_useful(meta.index, is_full=not meta.is_checkpoint):
             self.meta = meta
             self.taken += 1
-            by_entries = self._applier.applied_index - self._config.trailing_entries
-            self._compact(meta, max(by_entries, self._storage.trailing_index(self._config.trailing_bytes)))
+            self._compact(meta, self._trailing_index())
         yield from self._answer_waiters(error)
         if self._installs or self._requests:
             yield from self._resume_transfers()
         if self._next_waiters:
             waiters, self._next_waiters = self._next_waiters, []
             yield from self.request(waiters)
+
+    def _trailing_index(self) -> Index:
+        """The last entry to remove. Followers and subscribers lose none to an early snapshot."""
+        config = self._config
+        entries, size_bytes = config.trailing_entries, config.trailing_bytes
+        if self._is_early:
+            entries = max(entries, config.snapshot_entries or INDEX_MAX)
+            size_bytes = max(size_bytes, config.snapshot_bytes or INDEX_MAX)
+        return max(self._applier.applied_index - entries, self._storage.trailing_index(size_bytes))
 
     def compact_fully(self) -> bool:
         """Compact without keeping trailing entries. Returns whether that removed any."""
@@ -348,6 +382,8 @@ class Snapshots:
                 self._application.run_background_step()
                 if self.is_due:
                     yield from self.take_due()
+        if self._is_replay_long:
+            yield from self.take(is_early=True)
         outcome = self.streams.tick(leads=core.is_leader, term=core.term)
         for target in outcome.failed:
             core.snapshot_failed(target)

@@ -1,0 +1,128 @@
+"""Snapshots keep a replay short, however slow commands are, and spare a new node old entries."""
+
+import asyncio
+
+import pytest
+
+from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.shell import run
+from tests.simulation.disks.support import Pairs, cluster_of, until, virtual, whole, wipe
+
+APPLY_SECONDS = 0.05
+
+
+class Costly(Pairs):
+    """Its commands and snapshots take virtual time. `applied` counts the former since its start."""
+
+    snapshot_seconds = 0.0
+
+    def __init__(self):
+        super().__init__()
+        self.applied = 0
+
+    def apply(self, entry):
+        asyncio.get_running_loop().block(APPLY_SECONDS)
+        self.applied += 1
+        return super().apply(entry)
+
+    def snapshot(self):
+        asyncio.get_running_loop().block(self.snapshot_seconds)
+        return super().snapshot()
+
+
+async def write(cluster, count, name="n1"):
+    for number in range(count):
+        await cluster.nodes[name].propose(b"%d=" % number)
+
+
+async def replayed_seconds(cluster):
+    await asyncio.sleep(1)
+    cluster.kill("n1")
+    await cluster.start("n1")
+    await cluster.nodes["n1"].read_barrier(timeout=60)
+    return cluster.nodes["n1"].state_machine.applied * APPLY_SECONDS
+
+
+@pytest.mark.parametrize(
+    ("options", "low", "high"),
+    [
+        ({}, 0, 2),
+        ({"snapshot_replay_seconds": 6}, 2.5, 6),
+        ({"snapshot_replay_seconds": 0}, 10, 11),
+        ({"snapshot_entries": 0, "snapshot_bytes": 0}, 10, 11),
+    ],
+)
+@virtual
+async def test_few_but_slow_commands_are_replayed_only_within_the_limit(options, low, high):
+    async with cluster_of(Costly, count=1, **options) as cluster:
+        await write(cluster, 210)
+
+        assert low <= await replayed_seconds(cluster) <= high
+        assert len(cluster.nodes["n1"].state_machine.pairs) == 210
+
+
+@pytest.mark.parametrize(("entries", "kept"), [(1_000_000, 400), (150, 150)])
+@virtual
+async def test_such_a_snapshot_keeps_as_much_log_as_the_other_thresholds_would(entries, kept):
+    options = {"snapshot_entries": entries, "trailing_entries": 0, "segment_bytes_max": 4096}
+    async with cluster_of(Costly, count=1, **options) as cluster:
+        for _ in range(400):
+            await cluster.nodes["n1"].propose(b"k=" + b"v" * 200)
+
+        status = cluster.nodes["n1"].status()
+        assert status.snapshot_index > 350
+        assert kept <= status.last_index - status.first_index <= kept + 70
+
+
+@virtual
+async def test_slow_snapshots_take_a_small_share_of_the_time_and_follow_on_an_idle_node(monkeypatch):
+    monkeypatch.setattr(Costly, "snapshot_seconds", 1.0)
+    async with cluster_of(Costly, count=1, snapshot_replay_seconds=0.1) as cluster:
+        began = asyncio.get_running_loop().time()
+        await write(cluster, 600)
+        assert 1.05 < (asyncio.get_running_loop().time() - began) / (600 * APPLY_SECONDS) < 1.3
+
+        await asyncio.sleep(10)
+        assert await replayed_seconds(cluster) <= 1.1
+
+
+# -- an empty node -------------------------------------------------------------------------------
+
+
+async def emptied_follower(before_its_start=lambda _cluster, _leader: None):
+    """Returns how many commands it has applied. The leader has a snapshot, and its whole log."""
+    async with cluster_of(Costly) as cluster:
+        leader, follower, _ = await whole(cluster)
+        await write(cluster, 10, leader)
+        await cluster.nodes[leader].take_snapshot()
+        await cluster.nodes[leader].propose(b"later=")
+        assert cluster.nodes[leader].status().first_index == 1
+        wipe(cluster, follower)
+        before_its_start(cluster, leader)
+
+        await cluster.start(follower)
+
+        machine = cluster.nodes[follower].state_machine
+        await until(lambda: machine.pairs == cluster.nodes[leader].state_machine.pairs, "it has caught up")
+        return machine.applied
+
+
+def corrupt_the_snapshot(cluster, leader):
+    disk = cluster.disks[leader]
+    (path,) = (path for path in disk.paths() if path.endswith(".snap"))
+    disk.rot(path, len(disk.files()[path]) - 2, 1)
+    cluster.nodes[leader].state_machine.snapshot = lambda: 1 / 0  # so that it is not replaced
+
+
+def test_an_empty_node_gets_a_snapshot_instead_of_old_entries():
+    assert run(emptied_follower(), seed=1) == 1
+
+
+def test_an_empty_node_gets_the_log_if_the_snapshot_cannot_be_sent():
+    assert run(emptied_follower(corrupt_the_snapshot), seed=1) >= 11
+
+
+def test_without_that_fallback_it_never_catches_up():
+    edit = Edit("replog.raft.rules.leader", "on_snapshot_failed", "peer.has_snapshot_failed = True", "pass")
+    with planted(Mutant(name="no fallback", breaks="", edits=(edit,), kills=())), pytest.raises(AssertionError):
+        run(emptied_follower(corrupt_the_snapshot), seed=1)
