@@ -356,9 +356,9 @@ class ReplogClient(ObjectAccess):
         """
         self._connections.context = context
 
-    def _forward_for(self, history_id: Callable[[], str]) -> None:
-        """Forward a node's proposals, which only nodes of its history may accept."""
-        self._connections.forwards_for = history_id
+    def _forward_for(self, history_id: Callable[[], str], objection: Callable[[str], str]) -> None:
+        """Forward a node's proposals, but not to a node for whose id `objection` gives a reason."""
+        self._connections.forwards_for, self._connections.objection = history_id, objection
 
     async def close(self) -> None:
         """Close all connections. Closing twice is harmless.

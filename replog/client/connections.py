@@ -48,6 +48,8 @@ class Connections:
         """
         self.forwards_for: Callable[[], str] | None = None
         """As in `Connection`."""
+        self.objection: Callable[[str], str] = lambda _node: ""
+        """Why no request may go to a node that has answered; empty if it may."""
         self.leader_announced = asyncio.Event()
         """Set, and replaced, when a node announces a new leader."""
         self._greeting_seconds = GREETING_SECONDS_MIN
@@ -59,6 +61,9 @@ class Connections:
 
     def get(self, address: str) -> Connection | None:
         connection = self._open.get(address)
+        if connection is not None and self.objection(connection.welcome.node):
+            self._close_later(self._open.pop(address))
+            return None
         return connection if connection is not None and not connection.broken else None
 
     async def to_leader(self) -> Connection:
@@ -124,6 +129,7 @@ class Connections:
         late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._tracker.failed, address)
         try:
             await connection.open(self._greeting_seconds)
+            self._check_node(connection)
         except (NotSent, PeerRefused) as error:
             self._tracker.failed(address)
             if isinstance(error, TooLate):
@@ -140,6 +146,11 @@ class Connections:
             self._tracker.learned(connection.welcome.other_addresses)
         self._open[address] = connection
         return connection
+
+    def _check_node(self, connection: Connection) -> None:
+        if objection := self.objection(connection.welcome.node):
+            self._close_later(connection)
+            raise NotSent(objection)
 
     def _on_leader(self, leader: str, address: str) -> None:
         self._tracker.announced(leader, address)

@@ -436,8 +436,13 @@ class Group:
                 tls=self.config.certificate_files or "",
             )
             self._client.connect_in(self._context)
-            self._client._forward_for(self.history_id)
+            self._client._forward_for(self.history_id, self._conflict_with)
         return self._client
+
+    def _conflict_with(self, node: str) -> str:
+        """The receiver cannot compare ids if it or this node has none, as after a restore."""
+        conflict = self.started().replica.admission.conflicts().get(node)
+        return f"{node} does not share this node's history ({conflict[1]})" if conflict else ""
 
     def history_id(self) -> str:
         """The id of this node's history; empty if it has none yet."""
