@@ -167,6 +167,8 @@ class HistoryRecord:
     fence: Fence | None = None
     listed_by: Name = ""
     """For an empty directory: a node that knows this node id as a member."""
+    claimants: tuple[Name, ...] = ()
+    """For an empty directory: see `replog.replica.admission.readmission`."""
 
 
 NO_RECORD: Final = HistoryRecord()

@@ -76,4 +76,6 @@ class Claim:
     """The incarnation that it knows the receiver by, as a member; 0 if it knows none."""
     records_address: Annotated[str, Meta(max_length=300)] = ""
     """The address of that member."""
+    refused_run: Run | None = None
+    """The receiver's run that it has refused as rolled back. That node may never dial this one."""
     testimony: Testimony | None = None

@@ -22,6 +22,11 @@ class Run(NamedTuple):
     keys: tuple[Annotated[int, Meta(ge=0, lt=2**32)], ...] = ()
     """The keys of the most recent runs, newest first."""
 
+    @property
+    def latest(self) -> Run:
+        """Without the keys of earlier runs."""
+        return Run(self.number, self.keys[:1])
+
     def follows(self, earlier: Run) -> bool:
         """Whether this is `earlier`, or a later run of the same directory, as far as keys show."""
         behind = self.number - earlier.number

@@ -42,6 +42,7 @@ from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import ClaimMessage, Message, SnapshotChunk
 from replog.replica.unreadable import EntriesUnreadable
 from replog.storage.interface import Reclaimed, Storage, Write
+from replog.storage.process_runs import Run
 from replog.types import EntryId, Membership, NodeId, Term, Time
 
 BOOTSTRAP_TIMEOUTS: Final = 3
@@ -52,6 +53,8 @@ _CONFLICT_MS: Final = 10_000
 """A conflict is reported for this long after the last contact with its node."""
 _NODES_MAX: Final = 100
 """Limits what is remembered of nodes that need not be members."""
+_CLAIMANTS_MAX: Final = 16
+"""So many fit into the hard state."""
 _ANY_LOG: Final = EntryId(1, 1)
 
 
@@ -111,6 +114,7 @@ class Admission:
         self.is_rolled_back = False
         """A member has shown that this directory went back in time in this incarnation."""
         self._is_renumbered = False
+        self._refused_runs: dict[NodeId, Run] = {}
         self.verified_term: Term = -1
         """The latest term whose leader has passed the table."""
         self._verified_leader = ""
@@ -194,6 +198,7 @@ class Admission:
             known=tuple(self.directories.known),
             records=self.directories.recorded(target),
             records_address=self._address_of(target),
+            refused_run=self._refused_runs.get(target),
             testimony=self.readmission.testify(target) if self.fence is None else None,
         )
 
@@ -235,12 +240,15 @@ class Admission:
             meeting = self._note_directory(meeting, has_accepted=is_dialled)
             rule = table.first_match(table.OF_DIRECTORY, meeting)
         if rule is None:
+            self._refused_runs.pop(peer.node, None)
             self.directories.accepted(peer)
             self.has_notes |= bool(self.directories.unsaved_runs)
             self._accept(peer)
             if peer.records_address and peer.records in (0, self.incarnation):  # or it sends no entries
                 self._follow(peer)
             return None
+        if rule.name in table.OF_ROLLBACK and peer.run.keys:
+            self._refused_runs[peer.node] = peer.run.latest
         if rule.name == "incarnation" and is_dialled and peer.version_max >= meeting.required_version:
             self.readmission.answered(peer.node, peer.incarnation)
         return rule.refusal(meeting)
@@ -255,13 +263,16 @@ class Admission:
         if self._compare(meeting) is not None:
             return False
         expected = self._note_directory(meeting, has_accepted=False).expected
-        # A sole voter keeps its incarnation: no other node could lead, so they follow its log.
-        may_renumber = not self._is_renumbered and self._core.membership.all_voters != {self._node_id}
-        if field in ("run", "acknowledged") and expected == peer.incarnation and may_renumber:
-            self.is_rolled_back = self.is_due = True
+        if field in table.OF_ROLLBACK and expected == peer.incarnation:
+            self._note_rollback()
         # A wiped node is refused for its incarnation too, but its own membership does not have it.
         is_replaced = field == "incarnation" and self.directories.expected(self._node_id) == self.incarnation
         return (field == "source" or is_replaced) and expected in (0, peer.incarnation)
+
+    def _note_rollback(self) -> None:
+        # A sole voter keeps its incarnation: no other node could lead, so they follow its log.
+        if not self._is_renumbered and self._core.membership.all_voters != {self._node_id}:
+            self.is_rolled_back = self.is_due = True
 
     def cluster_seen(self, node: NodeId) -> None:
         """`node` has or had data, so the cluster exists already."""
@@ -318,7 +329,9 @@ class Admission:
     def _note_directory(self, meeting: Meeting, *, has_accepted: bool) -> Meeting:
         peer, is_same = meeting.peer, meeting.relation is Relation.SAME
         self.readmission.heard(peer)
-        self.is_due |= peer.testimony is not None
+        self.is_due |= peer.testimony is not None or not meeting.own.has_data
+        if is_same and peer.records == self.incarnation and peer.refused_run == self._run.latest:
+            self._note_rollback()
         # A node of an earlier restore of the same backup refuses this one. Until it has accepted
         # it, a leader must not record its incarnation in place of the real member's.
         is_credible = has_accepted or is_same or meeting.expected or not meeting.own.origin
@@ -492,6 +505,7 @@ class Admission:
             committed=committed,
             fence=fence,
             listed_by=self._listed_by,
+            claimants=self.readmission.claimants()[:_CLAIMANTS_MAX] if not self._has_data else (),
         )
 
     def add_notes(self, write: Write) -> Write:
@@ -522,7 +536,7 @@ class Admission:
         return self.readmission.resumption(self._run)
 
     def resume(self, reclaimed: Reclaimed) -> Iterator[Effect]:
-        latest = self.readmission.latest_claim(reclaimed.incarnation)
+        latest = self.readmission.latest_claim()
         if latest is not None and not self._has_data and self._announcer.supported_version() >= VERSION_5:
             self._bound = self._followed = latest.history
             self._known_commit, self.is_due = latest.committed, True
@@ -551,7 +565,9 @@ class Admission:
         return {node: (rule, text) for node, (_, rule, text) in sorted(self._conflicts.items())}
 
     def bootstrap_pending(self) -> str:
-        """A message if the rules of founding are what prevents an election; otherwise empty."""
+        """A message if the rules for an empty directory prevent an election; otherwise empty."""
+        if not self._core.last_index and (dispute := self.readmission.dispute()):
+            return dispute
         if not self._core.waits_for_initial_members or self._core.last_index:
             return ""
         if self._holders:

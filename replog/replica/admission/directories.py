@@ -102,7 +102,7 @@ class Directories:
 
     def accepted(self, peer: Claim) -> None:
         """Note the run of a peer that has passed the handshake."""
-        run = Run(peer.run.number, peer.run.keys[:1])
+        run = peer.run.latest
         if run.keys and run != self.last_run(peer.node, peer.incarnation):
             self._runs[peer.node] = self.unsaved_runs[peer.node] = PeerRun(peer.node, peer.incarnation, run)
 

@@ -14,7 +14,11 @@ testified to bounds on what it may have promised. That needs either of these:
 - The node has lost only its hard state (`replog.storage.lost_hard_state`), and every member has
   its recorded directory or is in the same position.
 
-All must name the same members, so that none is overlooked. The bounds are:
+All must name the same members, so that none is overlooked. A node that has lost its log cannot tell
+whether those are the current ones. So every other node that claims it as a member has a veto,
+unless another claimant provably succeeds it. An empty node remembers them across restarts.
+
+The bounds are:
 
 - *Votes and terms.* A vote matters only to its candidate, which persisted that term first. If the
   candidate still has it, it has testified to it. If not, its process has ended. So the node
@@ -29,7 +33,7 @@ All must name the same members, so that none is overlooked. The bounds are:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -42,7 +46,7 @@ from replog.replica.claims import Claim, Testimony
 from replog.storage.interface import Reclaimed, Recovered
 from replog.storage.lost_hard_state import TERMS_SKIPPED
 from replog.storage.process_runs import Run
-from replog.types import INDEX_MAX, EntryId, NodeId
+from replog.types import INDEX_MAX, NodeId
 
 _ANSWER_MS_MAX: Final = 3_000
 """An answer is outdated after this long. A refused peer is redialled at least once per second."""
@@ -61,11 +65,19 @@ class _Applicant:
 
 
 class _Witness(NamedTuple):
-    tick: int
-    records: int
-    """The incarnation by which it knows this node."""
+    claim: Claim
     testimony: Testimony
-    recorded_at: EntryId
+
+
+def _succeeds(new: Claim, old: Claim) -> bool:
+    """Whether the cluster of `new` has removed the node of `old`, or was recovered without it."""
+    if new.origin != old.origin or new.epoch < old.epoch:
+        return False
+    if new.epoch > old.epoch:  # a recovery keeps the incarnation
+        return new.records == old.records or bool(new.history and old.history and new.history.parent == old.history.id)
+    is_removed = new.testimony is not None and old.node not in new.testimony.members
+    was_member = old.incarnation in new.known or bool(old.recorded_at.index and new.history == old.history is not None)
+    return was_member and is_removed and new.recorded_at > old.recorded_at
 
 
 class Readmission:
@@ -94,9 +106,12 @@ class Readmission:
         """Every node tracks them, so that a new leader need not start over."""
         self._incomplete: dict[NodeId, int] = {}
         """Members that have said that they may have lost entries, since the last leader."""
-        self._witnesses: dict[NodeId, _Witness] = {}
-        self._claims: dict[NodeId, Claim] = {}
-        """Of nodes with a final id that know this one by another incarnation, witnesses or not."""
+        self._claims: dict[int, tuple[int, Claim]] = {}
+        """By incarnation: the tick and claim of nodes that know this one by another directory."""
+        self._current: list[tuple[int, Claim]] = []
+        """Those that no other succeeds."""
+        self._unheard = set(found.history.claimants)
+        """The claimants of an earlier run that this one has not heard from."""
         self._has_resumed = False
         self._now_ticks = 0
 
@@ -105,9 +120,6 @@ class Readmission:
         self._now_ticks = now_ticks
         if self._core.leader is not None and not self._core.is_cut_off:
             self._incomplete.clear()
-        if self._witnesses:
-            oldest = now_ticks - self._answer_ticks_max
-            self._witnesses = {node: each for node, each in self._witnesses.items() if each.tick >= oldest}
         for node, applicant in sorted(self._applicants.items()):
             if self._is_outdated(node, applicant):
                 del self._applicants[node]
@@ -181,85 +193,109 @@ class Readmission:
             self._incomplete.pop(peer.node, None)
             if peer.may_have_lost_entries:
                 self._incomplete[peer.node] = peer.incarnation
-        is_replaced = peer.records not in (0, self._directories.seen[self._node_id])
-        if is_replaced and peer.is_bound and (peer.node in self._claims or len(self._claims) < _CLAIMS_MAX):
-            self._claims[peer.node] = peer
-        if is_replaced and peer.testimony is not None and self._is_enabled and not self._has_resumed:
-            self._witnesses[peer.node] = _Witness(self._now_ticks, peer.records, peer.testimony, peer.recorded_at)
-        else:
-            self._witnesses.pop(peer.node, None)
-        self._witnesses = {node: each for node, each in self._witnesses.items() if not self._is_superseded(node)}
+        if peer.incarnation in self._claims or (self._is_claimed_by(peer) and len(self._claims) < _CLAIMS_MAX):
+            self._claims[peer.incarnation] = self._now_ticks, peer
+            self._unheard.discard(peer.node)
+            claims = [claim for _, claim in self._claims.values()]
+            self._current = [
+                (tick, old)
+                for tick, old in self._claims.values()
+                if self._is_claimed_by(old) and not any(_succeeds(new, old) for new in claims)
+            ]
 
-    def _is_superseded(self, node: NodeId) -> bool:
-        """A recovery keeps the incarnation, so the members of both histories can testify to it."""
-        claim = self._claims.get(node)
-        return claim is not None and any(
-            (each.records, each.origin) == (claim.records, claim.origin) and each.epoch > claim.epoch
-            for each in self._claims.values()
-        )
+    def _is_claimed_by(self, peer: Claim) -> bool:
+        return peer.records not in (0, self._directories.seen[self._node_id])
+
+    def claimants(self) -> tuple[NodeId, ...]:
+        """The nodes that have a veto."""
+        return tuple(sorted({*self._unheard, *(claim.node for _, claim in self._current)}))
+
+    def _witnesses(self) -> list[_Witness]:
+        """The recent testimonies. There are none until every member has had the time to connect."""
+        oldest = self._now_ticks - self._answer_ticks_max
+        if oldest < 0 or self._has_resumed or not self._is_enabled:
+            return []
+        return [_Witness(claim, claim.testimony) for tick, claim in self._current if claim.testimony and tick >= oldest]
 
     def resumption(self, run: Run) -> Reclaimed | None:
         """The new hard state, if this node may resume its incarnation. `run` is the current one."""
-        if not self._witnesses:
-            return None
         core = self._core
         witnesses = self._of_every_quorum()
         end = core.last_index
         if not witnesses and self._has_lost_hard_state and not self._silent():
-            witnesses, end = list(self._of_this_log().values()), max(end, core.lost_index)
+            witnesses, end = self._of_this_log(), max(end, core.lost_index)
         if not witnesses or end == INDEX_MAX:
             return None
         testimonies = [each.testimony for each in witnesses]
         return Reclaimed(
-            incarnation=witnesses[0].records,
+            incarnation=witnesses[0].claim.records,
             term=max(core.term, *(each.term for each in testimonies)) + TERMS_SKIPPED,
             maybe_promised=max(end + 1, *(each.next_index for each in testimonies)),
             run=Run(max(run.number, *(each.run for each in testimonies)) + 1, run.keys[:1]),
         )
 
-    def latest_claim(self, incarnation: int) -> Claim | None:
-        """The claim with the latest commit, in the history in which this node resumes."""
-        names = [node for node, each in self._witnesses.items() if each.records == incarnation]
-        histories = {self._claims[node].history for node in names if node in self._claims}
-        related = [each for each in self._claims.values() if {each.history} == histories]
-        return max(related, key=lambda each: each.committed, default=None)
+    def latest_claim(self) -> Claim | None:
+        """Among the witnesses with a final id, the claim with the latest commit."""
+        bound = [each.claim for each in self._witnesses() if each.claim.is_bound and each.testimony.voters]
+        return max(bound, key=lambda each: each.committed, default=None)
 
     def resumed(self) -> None:
         """The result of `resumption` is durable."""
-        self._former, self._has_resumed, self._witnesses = 0, True, {}
+        self._former, self._has_resumed = 0, True
 
     def _of_every_quorum(self) -> list[_Witness]:
         """The intact members, if they have every committed entry but cannot elect a leader."""
-        latest = max(self._witnesses.values(), key=lambda each: each.recorded_at)
-        intact = {
-            node: each
-            for node, each in self._witnesses.items()
-            # A node that a later log has removed is treated as if it were down.
-            if each.testimony.voters and (node in latest.testimony.members or each.recorded_at == latest.recorded_at)
-        }
-        views = {(w.records, w.testimony.members, w.testimony.voters, w.testimony.replaced) for w in intact.values()}
+        intact = [each for each in self._witnesses() if each.testimony.voters]
+        views = {(claim.records, said.members, said.voters, said.replaced) for claim, said in intact}
         if len(views) != 1:
             return []
         ((_, members, voters, replaced),) = views
         lost = dict(replaced)
-        is_complete = set(members) == {*intact, *lost} and lost.keys() <= set(voters)
+        if self._outsiders(intact, lost) or self._knows_better(intact):
+            return []
+        is_complete = {*members} == {*(each.claim.node for each in intact), *lost} and lost.keys() <= {*voters}
         is_this_directory = lost.get(self._node_id) == self._directories.seen[self._node_id]
-        return list(intact.values()) if is_complete and is_this_directory and 2 * len(lost) == len(voters) else []
+        return intact if is_complete and is_this_directory and 2 * len(lost) == len(voters) else []
 
-    def _of_this_log(self) -> dict[NodeId, _Witness]:
+    def _outsiders(self, intact: list[_Witness], lost: Collection[NodeId]) -> set[NodeId]:
+        """The claimants that are neither among these witnesses nor known to them as lost."""
+        directories = {each.claim.node: each.claim.incarnation for each in intact}
+        others = {claim.node for _, claim in self._current if directories.get(claim.node) != claim.incarnation}
+        return (others | self._unheard).difference(lost)
+
+    def _knows_better(self, intact: list[_Witness]) -> bool:
+        """Whether this node's own log has changed the membership beyond the end of theirs."""
+        core = self._core
+        is_ahead = all(core.last_index >= each.testimony.next_index for each in intact)
+        return is_ahead and tuple(sorted(core.membership.members)) != intact[0].testimony.members
+
+    def _of_this_log(self) -> list[_Witness]:
         """The members that agree with this node's log on who the members are."""
         members = self._core.membership.members
-        return {
-            node: each
-            for node, each in self._witnesses.items()
-            if each.records == self._former
-            and each.testimony.members == tuple(sorted(members))
-            and node in members
-            and each.testimony.incarnation == members[node].incarnation
-        }
+        return [
+            _Witness(claim, testimony)
+            for claim, testimony in self._witnesses()
+            if claim.records == self._former
+            and testimony.members == tuple(sorted(members))
+            and claim.node in members
+            and testimony.incarnation == members[claim.node].incarnation
+        ]
 
     def _silent(self) -> list[NodeId]:
-        return sorted(self._core.membership.members.keys() - self._of_this_log().keys() - {self._node_id})
+        heard = {self._node_id, *(each.claim.node for each in self._of_this_log())}
+        return sorted(self._core.membership.members.keys() - heard)
+
+    def dispute(self) -> str:
+        """A message if a claimant is no member of a witness's cluster; otherwise empty."""
+        names = self.claimants()
+        witnesses = self._witnesses()
+        is_shared = len({each.claim.records for each in witnesses}) < 2
+        if is_shared and all({*names} <= {*each.testimony.members} for each in witnesses):
+            return ""
+        return (
+            f"this data directory is empty, and {', '.join(names)} know this node as a member, but not of the same "
+            "cluster: start the current members, stop the other nodes, and run `replog reset` here"
+        )
 
     def problem(self) -> str:
         """Names the members whose testimonies are overdue; empty if there are none."""

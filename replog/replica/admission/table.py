@@ -300,6 +300,8 @@ OF_DIRECTORY: Final = (
     Rule("acknowledged", _has_forgotten, _acknowledgements),
 )
 """These follow them when a connection is opened."""
+OF_ROLLBACK: Final = ("run", "acknowledged")
+"""The rules, and the fields of their refusals, that show a directory to have gone back in time."""
 
 
 def first_match(rules: Sequence[Rule], meeting: Meeting) -> Rule | None:

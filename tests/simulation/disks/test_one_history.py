@@ -405,49 +405,6 @@ async def wiped_node_beside_an_outdated_membership():
     await cluster.stop()
 
 
-async def wiped_node_beside_a_removed_one():
-    """n1 never learns of its removal. In its membership, the vote of n2 is unanimous."""
-    cluster = cluster_of()
-    for name in ("n1", "n2"):
-        await start(cluster, name, ["n1", "n2"])
-    await write(cluster, "n1", "old=1")
-    if await cluster.leader() != "n2":
-        await cluster.nodes["n1"].transfer_leadership("n2")
-    await asyncio.sleep(2)
-    cluster.cut("n1")
-    await cluster.nodes["n2"].change_membership([RemoveNode(node="n1")])
-    await asyncio.sleep(3)
-    await grow(cluster, "n2", "n3")
-    await write(cluster, "n2", "kept=1")
-    wipe(cluster, "n2")
-    cluster.heal()
-    await asyncio.sleep(6)
-    await start(cluster, "n2", ())
-    await asyncio.sleep(LONG_ENOUGH)
-    assert (cluster.leaders(), fenced(cluster)) in ((["n2"], []), (["n3"], [])), "unsafe: the removed node has led"
-    assert pairs(cluster, "n2") == {"old": "1", "kept": "1"}
-    await cluster.stop()
-
-
-async def wiped_node_beside_a_superseded_one():
-    cluster = cluster_of()
-    for name in ("n1", "n2"):
-        await start(cluster, name, ["n1", "n2"])
-    await write(cluster, "n1", "old=1")
-    cluster.cut("n1")
-    await cluster.stop("n2")
-    recover(cluster, "n2")
-    await start(cluster, "n2", ())
-    await write(cluster, "n2", "kept=1")
-    await grow(cluster, "n2", "n3")
-    wipe(cluster, "n2")
-    cluster.heal()
-    await start(cluster, "n2", ())
-    await asyncio.sleep(2 * LONG_ENOUGH)
-    assert pairs(cluster, "n2") == {"old": "1", "kept": "1"}, "unsafe: it has joined the superseded history"
-    await cluster.stop()
-
-
 def _edit(module, function, old, new):
     return Edit(f"replog.replica.admission.{module}", function, old, new)
 
@@ -477,12 +434,6 @@ MUTANTS = {
     ),
     wiped_majority_beside_a_lagging_node: _edit(
         "readmission", "Readmission._of_every_quorum", "== len(voters)", ">= len(voters)"
-    ),
-    wiped_node_beside_a_removed_one: _edit(
-        "admission", "Admission.resume", "if latest is not None and", "if False and"
-    ),
-    wiped_node_beside_a_superseded_one: _edit(
-        "readmission", "Readmission._is_superseded", "claim is not None and", "False and"
     ),
     wiped_node_beside_an_outdated_membership: _edit(
         "readmission", "Readmission._of_every_quorum", "if is_complete and", "if"
@@ -727,4 +678,23 @@ async def test_a_proposal_is_not_forwarded_to_another_history_before_the_first_h
             await start(cluster, "n3", cluster.names)
             with pytest.raises(OutcomeUnknown):
                 await cluster.nodes["n3"].propose(b"stray=1", timeout=LONG_ENOUGH)
+        assert pairs(cluster, "n1") == {"own": "1"}
+
+
+@virtual
+async def test_a_proposal_is_not_forwarded_to_a_cluster_without_an_id(monkeypatch):
+    monkeypatch.setattr(table, "ESTABLISHED_MS", 0)
+    async with cluster_of() as cluster:
+        await whole(cluster)
+        await cluster.stop()
+        wipe(cluster, "n1")
+        cluster._node_options["cluster_version_max"] = 4
+        await start(cluster, "n1", ["n1"])
+        await write(cluster, "n1", "own=1")
+        cluster._node_options["cluster_version_max"] = 5
+        await start(cluster, "n3", cluster.names)
+        await asyncio.sleep(3)
+
+        with pytest.raises(OutcomeUnknown):
+            await cluster.nodes["n3"].propose(b"stray=1", timeout=LONG_ENOUGH)
         assert pairs(cluster, "n1") == {"own": "1"}

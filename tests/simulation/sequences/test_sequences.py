@@ -36,6 +36,7 @@ REGRESSIONS = {
     "a second cluster continues beside a survivor": "3: crash n3, wipe n1 n2",
     "one recovered node follows another": "2: recover n1 n2",
     "a recovered node follows a removed one": "2/49: shrink n1, shorten n1, recover n1 n2",
+    "only a node that it does not list can prove a rollback": "2/10248: grow n3, crash n2, truncate n1, rewind n1",
 }
 NEEDING_EXCEPTIONS = {
     "founded in isolation": "3: partition n3, wipe n1 n2",
