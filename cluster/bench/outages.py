@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2s
-from itertools import cycle
+from itertools import cycle, product
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -214,22 +214,32 @@ async def _kill_leaders(
 async def restart(where: str, *, keys: int, etcd: str) -> AsyncIterator[str]:
     """The time from starting all nodes, after SIGKILL, until each of them serves all keys again."""
     theirs = f"etcd {etcd_version(etcd)}"
-    yield "| System | Keys | First write acknowledged | All nodes serve reads | CPU per node |"
-    yield "|---|---:|---:|---:|---:|"
-    local = LocalCluster.create(f"{where}/replog", 3, cluster_id="restart", process={"app": "kv"})
-    with local:
-        local.start_all()
-        await local.wait_serving()
-        async with KeyValueClient(local.client()) as native:
-            await _fill(keys, native.put_many)
-        async with GrpcClient({name: node.address for name, node in local.nodes.items()}, None) as client:
-            yield "| replog " + await _restart(local, lambda name: local.process(name).pid, client, keys)
+    yield "| System | Filled with | Keys | First write acknowledged | All nodes serve reads | CPU per node |"
+    yield "|---|---|---:|---:|---:|---:|"
+    for engine, fill in product(("memory", "disk"), ("puts", "transactions")):
+        yield f"| replog, {engine} | {fill} " + await _restart_replog(f"{where}/{engine}-{fill}", keys, engine, fill)
     with EtcdCluster(etcd, Path(where)) as peer:
         peer.start_all()
         async with GrpcClient(peer.addresses, None) as client:
             await _limited("etcd's start", client.until_serving())
             await _fill(keys, partial(_put_in_transaction, client, await client.leader()))
-            yield f"| {theirs} " + await _restart(peer, lambda name: peer.processes[name].pid, client, keys)
+            row = await _restart(peer, lambda name: peer.processes[name].pid, client, keys)
+            yield f"| {theirs} | transactions {row}"
+
+
+async def _restart_replog(where: str, keys: int, engine: str, fill: str) -> str:
+    with LocalCluster.create(where, 3, cluster_id="restart", process={"app": "kv", "storage": engine}) as local:
+        local.start_all()
+        await local.wait_serving()
+        async with GrpcClient({name: node.address for name, node in local.nodes.items()}, None) as client:
+            if fill == "puts":
+                async with KeyValueClient(local.client()) as native:
+                    await _fill(keys, native.put_many)
+            else:
+                await _fill(keys, partial(_put_in_transaction, client, await local.wait_leader()))
+            row = await _restart(local, lambda name: local.process(name).pid, client, keys)
+        await local.disconnect()
+        return row
 
 
 async def _fill(keys: int, put_many: Callable[[list[tuple[bytes, bytes]]], Awaitable[object]]) -> None:
