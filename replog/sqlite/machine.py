@@ -11,7 +11,8 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
-from replog.errors import LocalFailure, QueryFailed
+from replog.cluster_version import VERSION_2, VERSION_5
+from replog.errors import ApplicationOutdated, LocalFailure, QueryFailed
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.files import Copy, DatabaseFile
 from replog.statemachine import BuiltInStateMachine, Checkpoint, DiskStateMachine
@@ -45,6 +46,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     """A query that runs longer fails, because commands wait for it."""
 
     _queries_on_loop = False
+    _cluster_version = VERSION_2
     _file: DatabaseFile
     _thread: ThreadPoolExecutor | None = None
     _batch: _Batch | None = None
@@ -54,8 +56,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def execute(self, db: Database, entry: Entry) -> bytes:
         """Apply the command `entry.payload`, and return its result.
 
-        An exception rolls back this command alone, and becomes its result. It may be called again
-        for a command whose first call was rolled back.
+        An exception rolls back this command alone, and becomes its result, except that
+        `ApplicationOutdated` stops the node. It may be called again for a command whose first call
+        was rolled back.
         """
 
     def read(self, db: Database, request: bytes) -> bytes:
@@ -93,6 +96,10 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return self._failure is not None or clock.monotonic() > self._deadline
 
     # -- commands --
+
+    def set_cluster_version(self, version: int) -> None:
+        """Select the rules for the commands that follow. An override must call this."""
+        self._cluster_version = version
 
     @property
     def _can_pause(self) -> bool:
@@ -138,7 +145,10 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 results.append(self._file.command(partial(self._execute, entry)))
             except LocalFailure:
                 raise
-            except BaseException as error:  # noqa: BLE001 - any exception is the command's result
+            except BaseException as error:
+                if isinstance(error, ApplicationOutdated) and self._cluster_version >= VERSION_5:
+                    self._file.undo_batch()  # the node counts none of the batch as applied
+                    raise
                 results.append(CommandError.of(error))
         return results
 

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from replog import Entry, LocalFailure, StateCorrupt
-from replog.errors import QueryFailed
+from replog.cluster_version import VERSION_4, VERSION_5
+from replog.errors import ApplicationOutdated, QueryFailed
 from replog.sqlite import RefusedSQL, SQLiteStateMachine
 from tests.test_doc_samples import sample
 
@@ -312,3 +313,33 @@ def test_the_sample_of_the_guide_works(tmp_path):
         notes.open(str(tmp_path))
         assert [run(notes, text) for text in ("milk", "tea")] == [b"1", b"2"]
         assert notes.query(b"te") == b'[[2, "tea"]]'
+
+
+class Outdated(Scripts):
+    def execute(self, db, entry):
+        if entry.payload == b"new":
+            db.execute("INSERT INTO t VALUES ('half')")
+            raise ApplicationOutdated("this command needs release 2")
+        return super().execute(db, entry)
+
+
+def test_an_outdated_application_stops_before_its_batch_so_that_a_checkpoint_has_none_of_it(tmp_path):
+    with closing(Outdated()) as machine:
+        machine.open(str(tmp_path))
+        machine.set_cluster_version(VERSION_5)
+        run(machine, "INSERT INTO t VALUES (1)")
+        with pytest.raises(ApplicationOutdated, match="release 2"):
+            machine.apply_batch(2, 1, 0, [b"INSERT INTO t VALUES (2)", b"new", b"INSERT INTO t VALUES (3)"])
+        checkpoint(machine)()
+    with closing(Scripts()) as machine:
+        machine.open(str(tmp_path))
+        assert rows(machine) == "[(1,)]"
+
+
+def test_before_cluster_version_5_an_outdated_application_fails_the_command(tmp_path):
+    with closing(Outdated()) as machine:
+        machine.open(str(tmp_path))
+        machine.set_cluster_version(VERSION_4)
+        failed, applied = machine.apply_batch(1, 1, 0, [b"new", b"INSERT INTO t VALUES (1)"])
+
+        assert (failed.kind, applied, rows(machine)) == ("ApplicationOutdated", b"ok", "[(1,)]")
