@@ -15,6 +15,7 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from replog.errors import LocalFailure, StateCorrupt
+from replog.sqlite.index_settings import IndexSettings
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 
 RECORD_TABLE: Final = "_replog_checkpoint"
@@ -141,6 +142,7 @@ class Database:
         self._refusal = ""
         self._failure: LocalFailure | None = None
         """Kept, because the application may catch it."""
+        self._settings = IndexSettings()
         self._plain = sqlite3.connect(":memory:")
         """It still has the built-in functions."""
         connection.set_authorizer(self._authorize)
@@ -200,6 +202,8 @@ class Database:
         finally:
             if change and self._failure is None:
                 self._internally(guard_rowids)
+            if self._settings.written and self._mode == "command" and self._failure is None:
+                self._internally(self._settings.after_statement)
         return rows
 
     def _internally(self, work: Callable[[sqlite3.Connection], None]) -> None:
@@ -216,6 +220,8 @@ class Database:
     def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
         reason = self._objection(action, (first or "").lower(), (second or "").lower(), database) if self._mode else ""
         if not reason:
+            if action in _WRITES:
+                self._settings.compiling_write(first or "")
             return sqlite3.SQLITE_OK
         self._refusal = self._refusal or reason
         return sqlite3.SQLITE_DENY

@@ -12,6 +12,7 @@ import sqlite3
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
@@ -134,24 +135,29 @@ class DatabaseFile:
             raise
         except BaseException:
             with as_local_failure(self.path):
-                self._run("ROLLBACK TO command")
+                self._roll_back("command")
                 self._run("RELEASE command")
             raise
         with as_local_failure(self.path):
             self._run("RELEASE command")
         return result
 
-    def begin_batch(self) -> None:
+    def begin_batch(self, *, reloads_settings: bool) -> None:
         """Keep the previous batch. The commands from now on can be undone by `undo_batch`."""
         with as_local_failure(self.path):
             if self._has_batch:
                 self._run("RELEASE batch")
             self._run("SAVEPOINT batch")
+            self._database._internally(partial(self._database._settings.begin_batch, reloads=reloads_settings))
         self._has_batch = True
 
     def undo_batch(self) -> None:
         with as_local_failure(self.path):
-            self._run("ROLLBACK TO batch")
+            self._roll_back("batch")
+
+    def _roll_back(self, savepoint: str) -> None:
+        self._run(f"ROLLBACK TO {savepoint}")
+        self._database._internally(self._database._settings.after_rollback)
 
     # -- checkpoints and snapshots --
 

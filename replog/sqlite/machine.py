@@ -138,7 +138,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return self._batch
 
     def _execute_all(self, entries: Sequence[Entry]) -> _Results:
-        self._file.begin_batch()
+        self._file.begin_batch(reloads_settings=self._cluster_version >= VERSION_5)
         results: _Results = []
         for entry in entries:
             try:

@@ -343,3 +343,82 @@ def test_before_cluster_version_5_an_outdated_application_fails_the_command(tmp_
         failed, applied = machine.apply_batch(1, 1, 0, [b"new", b"INSERT INTO t VALUES (1)"])
 
         assert (failed.kind, applied, rows(machine)) == ("ApplicationOutdated", b"ok", "[(1,)]")
+
+
+PAGES = """
+    CREATE VIRTUAL TABLE Pages USING fts5(title, body);
+    INSERT INTO pages VALUES ('raft', 'a b c'), ('other', 'raft raft c');
+    CREATE TABLE ranks (x);
+    CREATE TRIGGER ranked AFTER INSERT ON ranks BEGIN INSERT INTO pages (pages, rank) VALUES ('rank', new.x); END
+"""
+RANKED = "SELECT title FROM pages('raft') ORDER BY rank"
+BY_TITLE = "INSERT INTO pages (pages, rank) VALUES ('rank', 'bm25(10.0, 1.0)')"
+
+
+class Forgiving(Scripts):
+    """Ignores the errors of the statements that begin with `?`."""
+
+    def execute(self, db, entry):
+        for sql in entry.payload.decode().split("|"):
+            with suppress(*[sqlite3.Error] * sql.startswith("?")):
+                db.executescript(sql.removeprefix("?"))
+        return b"ok"
+
+
+@pytest.fixture
+def pages(tmp_path):
+    """A full-text index after a checkpoint: until then, SQLite reloads it at every rollback."""
+    with closing(Forgiving()) as machine:
+        machine.open(str(tmp_path))
+        machine.set_cluster_version(VERSION_4)
+        run(machine, PAGES)
+        checkpoint(machine)()
+        yield machine
+
+
+@pytest.mark.parametrize(
+    ("commands", "best"),
+    [
+        ([f"{BY_TITLE}|SELECT misspelt"] * 2, "other"),
+        (["INSERT INTO ranks VALUES ('bm25(10.0, 1.0)')|SELECT misspelt"] * 2, "other"),
+        ([f"?{BY_TITLE}, ('rank', 'not a function')"] * 2, "other"),
+        ([f"{BY_TITLE}|?SELECT misspelt|{RANKED}|SELECT misspelt"], "other"),
+        ([f"{BY_TITLE}|?SELECT misspelt", "SELECT misspelt"], "raft"),
+        ([f"INSERT INTO pages VALUES ('raft raft', '')|{BY_TITLE}|INSERT INTO pages VALUES ('x', '')"], "raft raft"),
+        ([f"{BY_TITLE}|DELETE FROM pages|DROP TABLE ranks|DROP TABLE pages|{PAGES}"], "other"),
+        ([RANKED, "INSERT INTO pages_config VALUES ('rank', 'bm25(10.0, 1.0)')"], "raft"),
+    ],
+)
+def test_a_full_text_index_has_the_settings_that_a_restart_would_load(pages, tmp_path, commands, best):
+    pages.set_cluster_version(VERSION_5)
+    for each in commands:
+        with suppress(sqlite3.Error):
+            run(pages, each)
+    before = rows(pages, RANKED)
+    checkpoint(pages)()
+    pages.close()
+    pages.open(str(tmp_path))
+
+    assert before == rows(pages, RANKED)
+    assert before.startswith(f"[({best!r},)")
+    assert run(pages, "INSERT INTO pages (pages) VALUES ('integrity-check')") == b"ok"
+
+
+def test_a_batch_that_runs_again_after_a_checkpoint_does_not_see_its_own_later_settings(pages):
+    pages.set_cluster_version(VERSION_5)
+    batch = [f"INSERT INTO t {RANKED} LIMIT 1".encode(), BY_TITLE.encode()]
+    pages._begin([Entry(index, 1, 0, payload, 0) for index, payload in enumerate(batch, 2)])
+    checkpoint(pages)()
+
+    assert pages.apply_batch(2, 1, 0, batch) == [b"ok", b"ok"]
+    assert rows(pages) == "[('other',)]"
+
+
+def test_a_rolled_back_setting_stays_as_in_earlier_releases_until_cluster_version_5(pages):
+    with pytest.raises(sqlite3.OperationalError):
+        run(pages, f"{BY_TITLE}|SELECT misspelt")
+    run(pages, f"INSERT INTO t {RANKED} LIMIT 1")
+    pages.set_cluster_version(VERSION_5)
+    run(pages, f"INSERT INTO t {RANKED} LIMIT 1")
+
+    assert rows(pages, "SELECT x FROM t ORDER BY rowid") == "[('raft',), ('other',)]"
