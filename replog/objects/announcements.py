@@ -8,6 +8,7 @@ from functools import lru_cache
 
 import msgspec
 
+from replog.cluster_version import VERSION_4, VERSION_5
 from replog.errors import IncompatibleSchema
 from replog.objects.calls import encode
 from replog.objects.compatibility import Code
@@ -48,7 +49,7 @@ class Announcements:
         """The objects whose migrations have succeeded on a copy."""
 
     def next(
-        self, versions: Versions, members: Sequence[NodeId], known: Mapping[NodeId, bytes], *, with_schemas: bool
+        self, versions: Versions, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int
     ) -> Announcement | None:
         """The announcement to log, or None if `versions` is up to date."""
         commands: dict[NodeId, Commands] = {}
@@ -58,9 +59,11 @@ class Announcements:
                 commands[node], schema = _read(advertised)
                 if schema is not None:
                     schemas[node] = schema
-        if with_schemas:
+        if cluster_version >= VERSION_4:
             news = Announcement(list(members), {node: commands[node] for node in schemas}, schemas)
             news.migrate = self._due_migrations(versions, members, {**versions.schemas, **schemas})
+            if cluster_version >= VERSION_5 and cluster_version > versions.cluster_version:
+                news.cluster_version = cluster_version
             if not versions.schemas:
                 news.parameters = versions.parameters
         else:
@@ -72,7 +75,11 @@ class Announcements:
         is_known = (
             news.commands.items() <= versions.announced.items() and news.schemas.items() <= versions.schemas.items()
         )
-        if versions.members == news.members and is_known and not (news.migrate or news.parameters):
+        if (
+            versions.members == news.members
+            and is_known
+            and not (news.migrate or news.parameters or news.cluster_version)
+        ):
             return None
         return news if news.schemas or not versions.schemas else None
 

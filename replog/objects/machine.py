@@ -311,8 +311,7 @@ class ObjectMachine(VersionedStateMachine):
     def announcement(
         self, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int = VERSION_2
     ) -> bytes | None:
-        with_schemas = max(cluster_version, self.cluster_version) >= VERSION_4
-        news = self._announcements.next(self.versions, members, known, with_schemas=with_schemas)
+        news = self._announcements.next(self.versions, members, known, max(cluster_version, self.cluster_version))
         return encode(news) if news is not None else None
 
     def announce(self, news: bytes, time: Time = 0) -> None:

@@ -71,6 +71,8 @@ class Announcement(msgspec.Struct, omit_defaults=True):
     They admit nothing, because earlier releases ignore them. The first announcement of schemas
     repeats the leader's, so that all nodes have the same from then on.
     """
+    cluster_version: int = 0
+    """From cluster version 5 on, the first announcement under each version states it."""
 
 
 class Record(msgspec.Struct):
@@ -106,12 +108,16 @@ class Versions(msgspec.Struct, omit_defaults=True):
     """By object."""
     state_versions: dict[str, int] = {}
     """By object; 1 if absent."""
+    cluster_version: int = 0
+    """The highest that an announcement has stated. It selects the reasons to refuse code."""
 
     def copy(self) -> Versions:
         """A copy that later announcements do not change."""
         admitted = {name: dict(tags) for name, tags in self.admitted.items()}
         parts = (self.schemas, self.parameters, self.recorded, self.state_versions)
-        return Versions(self.announced, self.members, admitted, *(each.copy() for each in parts))  # type: ignore[arg-type]  # in field order
+        found = Versions(self.announced, self.members, admitted, *(each.copy() for each in parts))  # type: ignore[arg-type]  # in field order
+        found.cluster_version = self.cluster_version
+        return found
 
     def announce(self, news: Announcement) -> None:
         if self.schemas and not news.schemas:
@@ -120,6 +126,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
             self.parameters = dict(news.parameters) if news.schemas else news.parameters | self.parameters
         known, schemas = {**self.announced, **news.commands}, {**self.schemas, **news.schemas}
         self.members = news.members
+        self.cluster_version = max(self.cluster_version, news.cluster_version)
         self.announced = {node: known[node] for node in news.members if node in known}
         self.schemas = {node: schemas[node] for node in news.members if node in schemas}
         if self.schemas:
