@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
+from replog.cluster_version import VERSION_5
 from replog.errors import IncompatibleSchema
 from replog.objects import remedies, tags
 from replog.objects.calls import EXACT, Method, is_exact
@@ -224,6 +225,8 @@ class Code:
         known = {*self.by_any_name, *self.schema.removed}
         found = [remedies.missing_object(name) for name in versions.recorded if name not in known]
         found += self._learn_defaults(versions)
+        if versions.cluster_version >= VERSION_5:
+            found += self._reassigned(versions)
         for lineage in self.lineages.values():
             stored = versions.stored(lineage.names)
             if stored is None:
@@ -247,6 +250,20 @@ class Code:
                 found += _reused_signatures(versions, each)
             found += self._wrong_assumptions(versions, lineage, generation)
         return list(dict.fromkeys(found))
+
+    def _reassigned(self, versions: Versions) -> Iterator[str]:
+        """The enums, in the state or in admitted commands, that give a value to another member."""
+        for lineage in self.lineages.values():
+            stored = versions.stored(lineage.names)
+            if stored is None or (generation := lineage.at(stored.version)) is None:
+                continue
+            own = generation.schema
+            changes = list(differences(stored.state, own.state, stored.name)) if stored.state is not None else []
+            for tag, _ in versions.commands():
+                if object_of(tag) in lineage.names and tag in versions.parameters and (it := generation.method(tag)):
+                    parameters = generation.schema_of(it).parameters
+                    changes += differences(versions.parameters[tag], parameters, f"{name_of(tag)}()")
+            yield from (remedies.reassigned(each) for each in changes if each.kind == "reassigned")
 
     def _learn_defaults(self, versions: Versions) -> Iterator[str]:
         """Note the members' defaults, and report those for which this node has applied another."""
@@ -289,14 +306,14 @@ class Code:
 
     def findings(self, versions: Versions) -> list[Finding]:
         """Everything that would go wrong if this code joined the cluster of `versions`."""
-        found = [Finding(each) for each in self.refusals(versions)]
+        found = [Finding(each) for each in (*self.refusals(versions), *self._reassigned(versions))]
         held = {
             name: each.at(stored.version)
             for name, each in self.lineages.items()
             if (stored := versions.stored(each.names))
         }
         if None in held.values():
-            return found
+            return list(dict.fromkeys(found))
         found += map(
             Finding, self._ambiguities(versions, {tag for each in versions.announced.values() for tag in each})
         )

@@ -62,6 +62,14 @@ def changed_default(path: str, old: str, new: str) -> str:
     )
 
 
+def reassigned(difference: Difference) -> str:
+    """For an enum member that has taken the value of a deleted one."""
+    return (
+        f"{difference.path} changed {difference.detail}, which stood for a member that was deleted. Give the remaining"
+        " members their old values"
+    )
+
+
 def of_state(difference: Difference, version: int) -> str:
     """For a difference in an object's attributes."""
     if difference.kind == "missing":

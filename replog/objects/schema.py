@@ -122,9 +122,12 @@ def bare(shape: Shape) -> Shape:
 class Difference(NamedTuple):
     """How a new shape differs from an old one at `path`, which uses the old names."""
 
-    kind: Literal["added", "renamed", "removed", "default", "narrowed", "missing", "required", "changed", "misread"]
+    kind: Literal[
+        "added", "renamed", "removed", "default", "narrowed", "missing", "required", "changed", "misread", "reassigned"
+    ]
     """`removed` is declared and `missing` is not. `narrowed` accepts only some old values, and
-    `misread` decodes them to other values.
+    `misread` decodes them to other values. So does `reassigned`, where an enum member takes the
+    value of a deleted one; it comes with `narrowed`, and is refused from cluster version 5 on.
     """
     path: str
     detail: str = ""
@@ -177,11 +180,16 @@ def _is_untagged(shape: Shape) -> bool:
 
 
 def _renumbered(old: Mapping[str, Any], new: Mapping[str, Any], path: str) -> Iterator[Difference]:
-    """The first enum member whose stored value now stands for another member."""
-    for name, value in old.items():
-        if new.get(name, value) != value and value in new.values():
-            yield Difference("misread", path, f"the value of {name} from {value!r} to {new[name]!r}")
-            return
+    """The first enum member that has moved, if a stored value now stands for another member."""
+    moved = {
+        name: f"the value of {name} from {value!r} to {new[name]!r}"
+        for name, value in old.items()
+        if new.get(name, value) != value
+    }
+    if name := next((each for each in moved if old[each] in new.values()), None):
+        yield Difference("misread", path, moved[name])
+    elif name := next((each for each in moved if new[each] in old.values()), None):
+        yield Difference("reassigned", path, moved[name])
 
 
 def _field_differences(old: Shape, new: Shape, path: str) -> Iterator[Difference]:

@@ -20,6 +20,7 @@ from tests.unit.objects.releases import Fleet
 Status = enum.Enum("Status", "NEW PAID")
 Inserted = enum.Enum("Status", "NEW HELD PAID")
 Swapped = enum.Enum("Status", "PAID NEW")
+Shortened = enum.Enum("Status", "PAID")
 Appended = enum.Enum("Status", "NEW SETTLED SENT")
 
 
@@ -59,6 +60,7 @@ async def assert_refused(fleet, release, says):
     [
         (Status, Status.PAID, Inserted, "value of PAID from 2 to 3"),
         (Status, Status.PAID, Swapped, "value of NEW from 1 to 2"),
+        (Status, Status.NEW, Shortened, "value of PAID from 2 to 1"),
         (Decimal, Decimal("1.5"), Any, "from decimal to Any"),
         (Status, Status.PAID, Any, "to Any"),
         (tuple[int, int], (1, 2), Any, "to Any"),
@@ -88,6 +90,31 @@ async def test_a_type_that_keeps_the_stored_values_is_accepted(old, value, new, 
         await fleet.deploy(listing(new))
 
         assert await fleet.state() == {"Box": {"value": [now]}}
+
+
+@virtual
+async def test_an_enum_that_was_renumbered_before_cluster_version_5_stays_as_it_was_read():
+    async with Fleet(before := listing(Status), count=1, cluster_version_max=4) as fleet:
+        await fleet.nodes["n1"].call(before().put, Status.NEW)
+        await fleet.deploy(listing(Shortened))
+        del fleet._node_options["cluster_version_max"]
+        for _ in range(2):
+            await fleet.deploy(listing(Shortened))
+
+        assert await fleet.state() == {"Box": {"value": [Shortened.PAID]}}
+
+
+@virtual
+async def test_an_enum_from_before_cluster_version_5_is_protected_from_then_on():
+    async with Fleet(before := listing(Status), count=1, cluster_version_max=4) as fleet:
+        await fleet.nodes["n1"].call(before().put, Status.NEW)
+        del fleet._node_options["cluster_version_max"]
+        await fleet.deploy(before)
+
+        await assert_refused(fleet, listing(Shortened), "value of PAID from 2 to 1")
+
+        await fleet.deploy(before)
+        assert await fleet.state() == {"Box": {"value": [Status.NEW]}}
 
 
 Limits = make_dataclass("Limits", [("most", int, 5)])
