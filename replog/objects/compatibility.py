@@ -19,6 +19,7 @@ from replog.errors import IncompatibleSchema
 from replog.objects import remedies, tags
 from replog.objects.calls import EXACT, Method, is_exact
 from replog.objects.conversion import downgrader
+from replog.objects.defaults import is_compound
 from replog.objects.lineage import CallReader, Generation, Lineage, check_names
 from replog.objects.schema import (
     Schema,
@@ -65,6 +66,8 @@ class Code:
         """The earliest known entries of `Versions.defaults`."""
         self._assumed_defaults: dict[tuple[Tag, str], str] = {}
         """The defaults that this node applied before any member had announced one."""
+        self._extended: dict[Generation, list[Shape]] = {}
+        """The states that this node has extended. Their compound defaults may be announced later."""
         self._verified: dict[Tag, object] = {}
         """By tag, the `Versions.schemas` with which `_misreadings` last found none."""
 
@@ -109,7 +112,7 @@ class Code:
         current = versions.defaults(tag)
         for path, default in added_defaults(parameters, own, f"{name_of(tag)}()").items():
             theirs = current.get(path) or self._first_defaults.get((tag, path))
-            if theirs is None:
+            if not (theirs := _comparable(versions, default, theirs or ())):
                 self._assumed_defaults[tag, path] = default
             elif default not in theirs:
                 yield remedies.changed_default(path, min(theirs), default)
@@ -244,8 +247,12 @@ class Code:
                     old = before.stored(lineage.names)
                     had = {current_name(generation.schema.state, each) for each in names_in((old and old.state) or [])}
                     found += _initial_values(versions, stored.name, generation, had)
-                    if old is not None and old.state not in (None, stored.state):
-                        found += _changed_defaults(versions, stored.name, old.state or [], generation)
+                    if old is not None and old.state is not None and old.state != stored.state:
+                        found += _changed_defaults(versions, stored.name, old.state, generation)
+                        self._extended.setdefault(generation, []).append(old.state)
+                    if before.cluster_version < VERSION_5 <= versions.cluster_version:
+                        for state in self._extended.get(generation, ()):
+                            found += _changed_defaults(versions, stored.name, state, generation, only_compound=True)
             for each in (generation, lineage.newest):
                 found += _reused_signatures(versions, each)
             found += self._wrong_assumptions(versions, lineage, generation)
@@ -270,9 +277,11 @@ class Code:
         for tag, _ in versions.commands():
             for path, theirs in versions.defaults(tag).items():
                 self._first_defaults.setdefault((tag, path), theirs)
-                own = self._assumed_defaults.pop((tag, path), None)
-                if own is not None and own not in theirs:
-                    yield remedies.changed_default(path, min(theirs), own)
+                own = self._assumed_defaults.get((tag, path))
+                if own is not None and _comparable(versions, own, theirs):
+                    del self._assumed_defaults[tag, path]
+                    if own not in theirs:
+                        yield remedies.changed_default(path, min(theirs), own)
 
     def _wrong_assumptions(self, versions: Versions, lineage: Lineage, generation: Generation) -> Iterator[str]:
         for tag, assumed in self._assumed.items():
@@ -438,7 +447,18 @@ def _initial_values(versions: Versions, name: str, generation: Generation, skipp
             )
 
 
-def _changed_defaults(versions: Versions, name: str, old: Shape, generation: Generation) -> Iterator[str]:
+def _comparable(versions: Versions, own: str, theirs: Iterable[str]) -> set[str]:
+    """Those of the members' defaults that must equal `own`.
+
+    Before cluster version 5, a log may show a single value becoming a compound one.
+    """
+    is_exempt = versions.cluster_version < VERSION_5 and is_compound(own)
+    return {each for each in theirs if is_compound(each) or not is_exempt}
+
+
+def _changed_defaults(
+    versions: Versions, name: str, old: Shape, generation: Generation, *, only_compound: bool = False
+) -> Iterator[str]:
     """The fields added to the state `old` must get the defaults that they got on the members."""
     members = [
         added_defaults(old, each.objects[name].state, name)
@@ -446,8 +466,8 @@ def _changed_defaults(versions: Versions, name: str, old: Shape, generation: Gen
         if name in each.objects
     ]
     for path, default in added_defaults(old, generation.schema.state, name).items():
-        theirs = {each[path] for each in members if path in each}
-        if theirs and default not in theirs:
+        theirs = _comparable(versions, default, (each[path] for each in members if path in each))
+        if theirs and default not in theirs and (is_compound(default) or not only_compound):
             yield remedies.changed_default(path, min(theirs), default)
 
 

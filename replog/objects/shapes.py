@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from enum import Enum
 from functools import partial
 from typing import Annotated, Any, Final, Literal, Union
 from uuid import UUID
@@ -24,7 +23,7 @@ from msgspec import inspect as types
 
 from replog.objects import tags
 from replog.objects.declarations import declared
-from replog.objects.records import declared_defaults
+from replog.objects.defaults import default_text, field_defaults
 
 Shape = list[Any]
 RECORDS: Final = ("Map", "Fields")
@@ -113,7 +112,9 @@ def shape_of(hint: types.Type, inside: tuple[type, ...] = (), *, with_declaratio
         case types.StructType() | types.DataclassType() | types.TypedDictType() | types.NamedTupleType():
             if hint.cls in inside:
                 return ["Same", {}, len(inside) - inside.index(hint.cls)]
-            fields = [[each.encode_name, each.required, nested(each.type, (*inside, hint.cls))] for each in hint.fields]
+            fields: list[Any] = [
+                [each.encode_name, each.required, nested(each.type, (*inside, hint.cls))] for each in hint.fields
+            ]
             if isinstance(hint, types.StructType):
                 limits = {"tag_field": hint.tag_field, "tag": hint.tag, "forbids": hint.forbid_unknown_fields}
                 limits = {name: value for name, value in limits.items() if value}
@@ -122,7 +123,8 @@ def shape_of(hint: types.Type, inside: tuple[type, ...] = (), *, with_declaratio
             if with_declarations:
                 names = {each.name: each.encode_name for each in hint.fields}
                 limits |= declared(hint.cls).limits(getattr(hint.cls, "__name__", "a class"), names)
-                defaults = declared_defaults(hint.cls)
+                containers = [name for name, field in zip(names, fields, strict=True) if _is_container(field[2])]
+                defaults = field_defaults(hint.cls, containers)
                 limits |= default_limits({names[name]: defaults[name] for name in names if name in defaults})
             is_list = getattr(hint, "array_like", isinstance(hint, types.NamedTupleType))
             return ["Fields" if is_list else "Map", limits, *fields]
@@ -142,13 +144,14 @@ def shape_of(hint: types.Type, inside: tuple[type, ...] = (), *, with_declaratio
     return [word, limits]
 
 
+def _is_container(shape: Shape) -> bool:
+    word, _, *parts = shape
+    return any(map(_is_container, parts)) if word == "Union" else word in (*RECORDS, *_OF_MANY, "List", "Tuple", "Dict")
+
+
 def default_limits(defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """The entry for a record's defaults, as text. Only single values are compared."""
-    found = {}
-    for name, default in defaults.items():
-        value = default.value if isinstance(default, Enum) else default
-        if value is None or type(value) in _SIMPLE.values():
-            found[name] = f"{int(value) if type(value) is float and value.is_integer() else value!r:.200}"
+    """The entry for a record's defaults, as text."""
+    found = {name: text for name, default in defaults.items() if (text := default_text(default))}
     return {"defaults": found} if found else {}
 
 

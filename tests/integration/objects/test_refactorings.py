@@ -2,10 +2,12 @@
 
 import enum
 from collections import defaultdict, deque
+from contextlib import nullcontext
 from copy import deepcopy
-from dataclasses import make_dataclass
+from dataclasses import field, make_dataclass
 from decimal import Decimal
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pydantic
@@ -14,6 +16,7 @@ import pytest
 import replog
 from replog.errors import IncompatibleSchema, UpgradePending
 from replog.objects.machine import ObjectMachine
+from replog.objects.shapes import default_limits
 from tests.integration.objects.test_evolution import virtual
 from tests.unit.objects.releases import Fleet
 
@@ -188,6 +191,76 @@ async def test_the_default_of_an_added_field_cannot_change_while_the_log_needs_i
         await fleet.nodes["n1"].take_snapshot()
         await fleet.deploy(jobs(5))
         assert (await fleet.state())["Box"]["value"][0].tries == 1
+
+
+def rights(hint=None, default=None):
+    """A list of users, whose field `rights` was added with this default."""
+    user = make_dataclass("User", [("name", str), *([("rights", hint, default)] if hint else [])])
+    return box(list[user], [], str, lambda box, value: box.value.append(user(value)))
+
+
+@pytest.mark.parametrize("added_at", [4, 5])
+@pytest.mark.parametrize(
+    ("hint", "first", "second"),
+    [
+        (tuple[str, ...], ("read",), ("read", "write")),
+        (tuple[str, ...] | None, None, ()),
+        (list[str], field(default_factory=list), field(default_factory=lambda: ["write"])),
+    ],
+)
+@virtual
+async def test_a_container_as_the_default_of_an_added_field_cannot_change_either(hint, first, second, added_at):
+    async with Fleet(before := rights(), count=1, cluster_version_max=added_at) as fleet:
+        await fleet.nodes["n1"].call(before().put, "ann")
+        with as_in_earlier_releases() if added_at == 4 else nullcontext():
+            await fleet.deploy(rights(hint, first))
+        del fleet._node_options["cluster_version_max"]
+        await fleet.deploy(rights(hint, first))
+
+        await assert_refused(fleet, rights(hint, second), r"default of Box\.value\[\]\.rights changed")
+
+        await fleet.deploy(rights(hint, first))
+
+
+def as_in_earlier_releases():
+    """They record only the defaults that are single values."""
+
+    def single_values(defaults):
+        return default_limits({name: each for name, each in defaults.items() if each is None})
+
+    return patch("replog.objects.shapes.default_limits", single_values)
+
+
+@virtual
+async def test_a_log_in_which_a_default_became_a_container_before_cluster_version_5_still_opens():
+    hint = tuple[str, ...] | None
+    async with Fleet(before := rights(), count=1, cluster_version_max=4) as fleet:
+        await fleet.nodes["n1"].call(before().put, "ann")
+        with as_in_earlier_releases():
+            await fleet.deploy(rights(hint, None))
+            await fleet.deploy(rights(hint, ()))
+        del fleet._node_options["cluster_version_max"]
+        for _ in range(2):
+            await fleet.deploy(rights(hint, ()))
+
+        assert (await fleet.state())["Box"]["value"][0].rights == ()
+
+
+@virtual
+async def test_a_container_as_the_default_of_an_added_parameter_cannot_change_either():
+    def tagging(default):
+        class Box(listing(str)):
+            @replog.command
+            def put(self, value: str, tags: frozenset[str] = default) -> None:
+                self.value += [value, *sorted(tags)]
+
+        return Box
+
+    async with Fleet(before := listing(str), count=1) as fleet:
+        await fleet.nodes["n1"].call(before().put, "tea")
+        await fleet.deploy(tagging(frozenset("ba")))
+
+        await assert_refused(fleet, tagging(frozenset("a")), r"put\(\)\.tags changed from {'a', 'b'} to {'a'}")
 
 
 def repeating(default):

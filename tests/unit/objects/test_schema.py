@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from enum import Enum
+from itertools import count
+from pathlib import Path
+from random import random
 from typing import Annotated, Any, Literal, NamedTuple
 
+import attrs
 import msgspec
+import pydantic
 import pytest
 from msgspec import Raw
 from msgspec.msgpack import decode, encode
@@ -18,6 +23,7 @@ from replog.objects.conversion import UnknownField, downgrader, upgrade_large
 from replog.objects.machine import ObjectMachine
 from replog.objects.schema import bare, differences
 from replog.objects.shapes import shape_of
+from replog.objects.values import Codec
 
 
 def shape(hint):
@@ -150,6 +156,60 @@ def test_a_stored_field_without_a_place_is_named(hint, stored, path):
 )
 def test_each_change_of_a_type_is_classified(old, new, kinds):
     assert {each.kind for each in differences(bare(shape(old)), shape(new), "")} == kinds
+
+
+def state_shape(hint):
+    return shape_of(Codec("value", hint, "state").info, with_declarations=True)
+
+
+def with_default(kind, hint, make):
+    """A record class with one field, whose default comes from the factory `make`."""
+    if kind == "attrs":
+        return attrs.make_class("Record", {"x": attrs.field(type=hint, factory=make)})
+    if kind == "struct":
+        return msgspec.defstruct("Record", [("x", hint, msgspec.field(default_factory=make))])
+    if kind == "pydantic":
+        return pydantic.create_model("Record", x=(hint, pydantic.Field(default_factory=make)))
+    return make_dataclass("Record", [("x", hint, field(default_factory=make))])
+
+
+Size = make_dataclass("Size", [("width", int, 1)])
+Box = make_dataclass("Box", [("depth", int, 2), ("breadth", int, 1), ("id", float, field(default_factory=random))])
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "attrs", "struct", "pydantic"])
+@pytest.mark.parametrize(
+    ("old", "new", "is_changed"),
+    [
+        ((list[int], list), (list[int], lambda: [1]), True),
+        ((dict[str, list[int]], lambda: {"a": [1]}), (dict[str, list[int]], lambda: {"a": [2]}), True),
+        ((list[int], lambda: [*range(500)]), (list[int], lambda: [*range(501)]), True),
+        ((Size, Size), (Size, lambda: Size(3)), True),
+        ((list[int], lambda: [1]), (tuple[float, ...], lambda: (1.0,)), False),
+        ((set[int], lambda: {0, 8}), (set[int], lambda: {8, 0}), False),
+        ((Size, Size), (Box, Box), False),
+        ((Size, lambda: Size(3)), (Box, lambda: Box(breadth=3)), False),
+        ((list[float], lambda: [random()]), (list[float], lambda: [random()]), False),
+    ],
+)
+def test_defaults_are_compared_by_their_contents(kind, old, new, is_changed):
+    found = differences(state_shape(with_default(kind, *old)), state_shape(with_default(kind, *new)), "")
+
+    assert any(each.kind == "default" for each in found) == is_changed
+
+
+def test_a_factory_of_single_values_is_not_called_for_the_schema():
+    numbers = count()
+    inner = with_default("dataclass", int, numbers.__next__)
+    shape(with_default("dataclass", inner, inner))
+
+    assert next(numbers) == 0
+
+
+def test_a_path_is_compared_as_a_default():
+    old, new = (state_shape(make_dataclass("Record", [("x", Path, Path(each))])) for each in "ab")
+
+    assert [each.detail for each in differences(old, new, "")] == ["from <'a'> to <'b'>"]
 
 
 def counter(*decorators, **methods):

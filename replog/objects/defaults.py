@@ -1,0 +1,104 @@
+"""Describes the defaults of fields and parameters as text, which a schema records.
+
+Data from before a field was added is completed with its default, so all nodes need the same one.
+Equal defaults have equal texts in every process, also after a compatible change of their type.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import deque
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from enum import Enum
+from hashlib import blake2b
+from typing import Any, Final, get_origin
+
+import msgspec
+
+from replog.objects import records, scalars
+
+_SINGLE: Final = {type(None), bool, float, str, *(cls for cls, each in scalars.BY_CLASS.items() if not each.is_text)}
+_CHARACTERS_MAX: Final = 200
+
+
+def default_text(default: Any) -> str:
+    """Empty if `default` cannot be compared."""
+    try:
+        text = _text(default)
+    except Exception:  # noqa: BLE001 - the encoder of a registered type may raise anything
+        return ""
+    if is_compound(text) and len(text) > _CHARACTERS_MAX:
+        return f"{text[:_CHARACTERS_MAX]}... ({blake2b(text.encode(errors='replace'), digest_size=8).hexdigest()})"
+    return text[:_CHARACTERS_MAX]
+
+
+def is_compound(text: str) -> bool:
+    """Whether `text` describes a kind of default that releases before cluster version 5 omit."""
+    return text.startswith(("[", "{", "(", "<"))
+
+
+def field_defaults(hint: Any, containers: Collection[str]) -> dict[str, Any]:
+    """The defaults of a record class, including those that the factories of `containers` make.
+
+    Other factories are not called, because they are often clocks or counters.
+    """
+    found = records.declared_defaults(hint)
+    for name, make in _factories(hint).items():
+        found.pop(name, None)
+        with suppress(Exception):  # it may need arguments, or a context
+            if name in containers and isinstance(make, type) and records.is_record(make):
+                found[name] = _Unmodified()
+            elif name in containers and default_text(value := make()) == default_text(make()):
+                found[name] = value
+    return found
+
+
+@dataclasses.dataclass
+class _Unmodified:
+    """Stands for a record that is created without arguments."""
+
+
+def _factories(hint: Any) -> dict[str, Callable[[], Any]]:
+    cls: Any = get_origin(hint) or hint
+    found: dict[str, Any]
+    if issubclass(cls, msgspec.Struct):
+        found = {each.name: each.default_factory for each in msgspec.structs.fields(hint)}
+    elif records.is_model(cls):
+        found = {name: each.default_factory for name, each in cls.model_fields.items()}
+    elif dataclasses.is_dataclass(cls):
+        found = {each.name: each.default_factory for each in dataclasses.fields(cls)}
+    else:
+        found = {each.name: getattr(each.default, "factory", None) for each in getattr(cls, "__attrs_attrs__", ())}
+    return {name: make for name, make in found.items() if callable(make)}
+
+
+def _text(default: Any) -> str:
+    value = default.value if isinstance(default, Enum) else default
+    cls = type(value)
+    if cls in _SINGLE:
+        return repr(int(value) if cls is float and value.is_integer() else value)
+    if cls in scalars.REGISTERED or cls in scalars.BY_CLASS:
+        return f"<{_text(scalars.REGISTERED[cls].encode(value) if cls in scalars.REGISTERED else str(value))}>"
+    if records.is_record(cls) or records.is_named_tuple(cls):
+        return f"({', '.join(sorted(_modified_fields(value)))})"
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{_text(key)}: {_text(each)}" for key, each in value.items()) + "}"
+    if isinstance(value, set | frozenset):
+        return "{" + ", ".join(sorted(map(_text, value))) + "}"
+    if isinstance(value, list | tuple | deque):
+        return f"[{', '.join(map(_text, value))}]"
+    raise TypeError(cls)
+
+
+def _modified_fields(record: Any) -> list[str]:
+    """Without names and defaults, so that fields can be added, renamed and reordered."""
+    cls = type(record)
+    names = records.field_names(cls) or getattr(cls, "_fields", ())
+    texts = {name: _text(getattr(record, name, None)) for name in names}
+    usual, factories = field_defaults(cls, [name for name in names if is_compound(texts[name])]), _factories(cls)
+    return [
+        text
+        for name, text in texts.items()
+        if (text != default_text(usual[name]) if name in usual else name not in factories)
+    ]
