@@ -11,6 +11,7 @@ from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, Form, emit, say
+from replog.errors import WrongClass
 from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.server.state_machine import MACHINE_HELP, load_application
 
@@ -42,18 +43,24 @@ def check(
 ) -> None:
     """Check that new code for replicated objects can be deployed. Nothing is changed.
 
-    Against a cluster, it compares schemas. Against a data directory, it also restores the snapshot,
-    replays the log and runs the migrations in memory. Exits with 1 if a change is incompatible.
+    Against a data directory, it restores the snapshot, replays the log and completes the upgrade in
+    memory. Against a cluster, it compares schemas. Exits with 1 if a change can stop a node or
+    change stored data.
     """
+    from replog.objects.compatibility import Finding
     from replog.server.upgrade_check import check_cluster, check_directory, trial_machine
 
-    code = trial_machine(load_application(",".join(machine)))
-    if data_dir is not None:
-        findings = check_directory(code, data_dir)
+    try:
+        code = trial_machine(load_application(",".join(machine)))
+    except WrongClass as error:
+        findings = [Finding(str(error))]
     else:
-        where = find_cluster(endpoints, directory, certificates)
-        checking = check_cluster(code, where.addresses, cluster_id=where.cluster_id, tls=where.tls, timeout=timeout)
-        findings = asyncio.run(checking)
+        if data_dir is not None:
+            findings = check_directory(code, data_dir)
+        else:
+            where = find_cluster(endpoints, directory, certificates)
+            checking = check_cluster(code, where.addresses, cluster_id=where.cluster_id, tls=where.tls, timeout=timeout)
+            findings = asyncio.run(checking)
     errors = sum(each.is_error for each in findings)
     if as_json:
         emit(

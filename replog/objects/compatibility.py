@@ -49,6 +49,15 @@ class Finding:
         return f"{'error' if self.is_error else 'warning'}: {self.message}"
 
 
+@dataclass(slots=True)
+class Trial:
+    """What a node's data has shown when this code was started on it."""
+
+    has_snapshot: bool = False
+    has_replayed: bool = False
+    """Whether the application's code has run for log entries."""
+
+
 class Code:
     """The objects of this version of the application."""
 
@@ -67,7 +76,7 @@ class Code:
         self._assumed_defaults: dict[tuple[Tag, str], str] = {}
         """The defaults that this node applied before any member had announced one."""
         self._extended: dict[Generation, list[Shape]] = {}
-        """The states that this node has extended. Their compound defaults may be announced later."""
+        """The states that this node has extended. Compound defaults may be announced later."""
         self._verified: dict[Tag, object] = {}
         """By tag, the `Versions.schemas` with which `_misreadings` last found none."""
 
@@ -313,8 +322,12 @@ class Code:
 
     # -- before a deployment ----------------------------------------------------------------------
 
-    def findings(self, versions: Versions) -> list[Finding]:
-        """Everything that would go wrong if this code joined the cluster of `versions`."""
+    def findings(self, versions: Versions, trial: Trial | None = None) -> list[Finding]:
+        """Everything that would go wrong if this code joined the cluster of `versions`.
+
+        A change that can stop a node or change its data is an error, unless `trial` rules that out.
+        """
+        is_untried = trial is None
         found = [Finding(each) for each in (*self.refusals(versions), *self._reassigned(versions))]
         held = {
             name: each.at(stored.version)
@@ -331,9 +344,11 @@ class Code:
             if generation is not None and stored is not None and stored.state is not None:
                 for each in differences(stored.state, generation.schema.state, stored.name):
                     if each.kind == "narrowed":
-                        found.append(Finding(f"{each.path} changed {each.detail}; stored values must fit", False))
-                found += (Finding(each, False) for each in _initial_values(versions, stored.name, generation, set()))
-                found += _default_findings(versions, stored.name, generation)
+                        found.append(Finding(f"{each.path} changed {each.detail}; stored values must fit", is_untried))
+                for message in _initial_values(versions, stored.name, generation, set()):
+                    found.append(Finding(message, trial is None or not trial.has_snapshot))
+                for message in _defaults_in_use(versions, stored.name, generation):
+                    found.append(Finding(message, trial is None or trial.has_replayed))
         signatures: dict[str, tuple[Shape | Command, Shape | None]] = {
             tag: (versions.parameters.get(tag, command), None) for tag, command in versions.commands()
         }
@@ -342,11 +357,11 @@ class Code:
                 if ":" not in method.tag or versions.admits(method.tag):
                     signatures[method.tag] = (method.parameters, method.result)
         for tag, (parameters, result) in signatures.items():
-            found += self._method_findings(versions, tag, parameters, result)
+            found += self._method_findings(versions, tag, parameters, result, may_be_logged=is_untried and ":" in tag)
         return list(dict.fromkeys(found))
 
     def _method_findings(
-        self, versions: Versions, tag: Tag, parameters: Shape | Command, result: Shape | None
+        self, versions: Versions, tag: Tag, parameters: Shape | Command, result: Shape | None, *, may_be_logged: bool
     ) -> Iterator[Finding]:
         lineage, name = self.by_any_name.get(object_of(tag)), name_of(tag)
         if lineage is None:
@@ -359,18 +374,18 @@ class Code:
             if not self.schema.removes(tag):
                 yield Finding(remedies.missing_method(name))
             elif ":" in tag:
-                yield Finding(f"{name} is removed; every node needs a snapshot from after its last call", False)
+                yield Finding(f"{name} is removed; every node needs a snapshot from after its last call", may_be_logged)
             return
         own = generation.schema_of(method)
         old = by_position(parameters, method) if isinstance(parameters, Command) else parameters
         for each in differences(old, own.parameters, f"{name}()"):
             if each.is_fatal or each.kind == "narrowed":
-                yield Finding(remedies.of_parameters(each), each.is_fatal)
+                yield Finding(remedies.of_parameters(each), each.is_fatal or may_be_logged)
         theirs = versions.defaults(tag)
         for path, default in added_defaults(old, own.parameters, f"{name}()").items():
             if default not in theirs.get(path, [default]):
                 message = f"the default of {path} changed; callers and logged calls that lack it are refused"
-                yield Finding(message, False)
+                yield Finding(message, may_be_logged)
         mapped, names = [current_name(own.parameters, each) for each in names_in(old)], names_in(own.parameters)
         if ":" not in tag and method.tag == tag and mapped != names and sorted(mapped) == sorted(names):
             yield Finding(f"the parameters of the query {name} changed their order; give it a new name")
@@ -471,14 +486,16 @@ def _changed_defaults(
             yield remedies.changed_default(path, min(theirs), default)
 
 
-def _default_findings(versions: Versions, name: str, generation: Generation) -> Iterator[Finding]:
-    """Warn of changed defaults in the state. The schema does not show whether commands use them."""
+def _defaults_in_use(versions: Versions, name: str, generation: Generation) -> Iterator[str]:
+    """The changed defaults in the state. The schema does not show whether commands use them."""
     for schema in versions.schemas.values():
         theirs = schema.objects.get(name)
         for each in differences(theirs.state, generation.schema.state, name) if theirs is not None else ():
             if each.kind == "default":
-                message = f"the default of {each.path} changed {each.detail}; no existing command may rely on it"
-                yield Finding(message, False)
+                yield (
+                    f"the default of {each.path} changed {each.detail}; no existing command may rely on it, and every"
+                    " node needs a snapshot from after the last call"
+                )
 
 
 def _misread(old: Shape, own: Shape, name: str) -> Iterator[str]:

@@ -12,14 +12,25 @@ import msgspec
 
 from replog import wal
 from replog.client.client import ReplogClient
-from replog.errors import ApplicationOutdated, ConfigError, IncompatibleSchema, QueryFailed, SnapshotDamaged
+from replog.cluster_version import NEWEST_VERSION
+from replog.errors import (
+    ApplicationOutdated,
+    ConfigError,
+    IncompatibleSchema,
+    LocalFailure,
+    QueryFailed,
+    SnapshotDamaged,
+    StateMachineFailed,
+    UnknownCall,
+)
 from replog.filesystem import OS_FILE_SYSTEM, join
 from replog.objects.binding import name_in_cluster, named
-from replog.objects.compatibility import Finding
+from replog.objects.calls import EXACT, encode, tag_of
+from replog.objects.compatibility import Finding, Trial
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
 from replog.objects.snapshot import decode_snapshot
-from replog.objects.versions import VERSIONS_QUERY, Announcement, Versions
+from replog.objects.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.guards.state_digest import StateDigests
@@ -32,7 +43,8 @@ from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.snapshots import files
 from replog.storage.snapshots.format import snapshot_name
 from replog.storage.snapshots.store import newest_usable
-from replog.types import EntryFrames, Index, Membership
+from replog.text.escaping import readable
+from replog.types import CommandError, EntryFrames, Index, Membership, Term, Time
 
 _FS: Final = OS_FILE_SYSTEM
 _UNRECORDED: Final = (
@@ -40,14 +52,38 @@ _UNRECORDED: Final = (
     " checked, so check a node that has a snapshot"
 )
 
+_DEPENDS_ON_DATA: Final = "This depends on the data, so check the data directory of each node instead"
 
-class _Trial(ObjectMachine):
-    """Keeps the schema of a state that it refuses, so that the other problems are found too."""
+
+class TrialMachine(ObjectMachine):
+    """Notes what a start does. It keeps the schema of a state that it refuses, for the findings."""
+
+    def __init__(self, objects: Objects) -> None:
+        super().__init__(objects)
+        self.trial = Trial()
+        self.mistakes: dict[Tag, str] = {}
+        """For each command, its first logged call that failed as if from a bug."""
 
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
-        self.versions = decode_snapshot(body).versions
+        self.versions, self.trial.has_snapshot = decode_snapshot(body).versions, True
         super().restore(BytesIO(body))
+
+    def apply_batch(
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]
+    ) -> list[bytes | CommandError]:
+        self.trial.has_replayed = True
+        results = super().apply_batch(first_index, term, time, payloads)
+        for index, (payload, result) in enumerate(zip(payloads, results, strict=True), first_index):
+            if type(result) is CommandError and result.kind != UnknownCall.__name__:
+                tag = (tag_of(payload) or "").removesuffix(EXACT)
+                reason = readable(result.cause) if result.cause is not None else result.message
+                self.mistakes.setdefault(tag, f"at index {index} fails with {result.kind}: {reason}")
+        return results
+
+    def advance(self, time: Time) -> None:
+        self.trial.has_replayed |= any(each.advances for each in self.own_hosted)
+        super().advance(time)
 
     def preview(
         self, announcements: Sequence[tuple[Index, bytes]], commands: Callable[[Index, Index | None], Iterable[bytes]]
@@ -60,7 +96,7 @@ class _Trial(ObjectMachine):
             raise
 
 
-def trial_machine(objects: StateMachine | Objects) -> ObjectMachine:
+def trial_machine(objects: StateMachine | Objects) -> TrialMachine:
     """A machine with copies of `objects`, which the caller can thus still give to a node."""
     if isinstance(objects, StateMachine):
         raise ConfigError("objects", type(objects).__name__, "replicated objects; a StateMachine has no schema")
@@ -71,8 +107,8 @@ def trial_machine(objects: StateMachine | Objects) -> ObjectMachine:
         return named(name_in_cluster(each), deepcopy(each), renamed_from=each._replog.former if each._replog else ())
 
     if isinstance(objects, Mapping):
-        return _Trial({name: copied(each) for name, each in objects.items()})
-    return _Trial(list(map(copied, objects)) if isinstance(objects, list | tuple) else copied(objects))
+        return TrialMachine({name: copied(each) for name, each in objects.items()})
+    return TrialMachine(list(map(copied, objects)) if isinstance(objects, list | tuple) else copied(objects))
 
 
 async def check_cluster(
@@ -85,29 +121,42 @@ async def check_cluster(
         except (QueryFailed, msgspec.DecodeError) as error:
             allowed = "a cluster of replicated objects on this release; for an earlier one, check its data directory"
             raise ConfigError("cluster", ",".join(addresses), allowed) from error
-    return machine.code.findings(versions)
+    return cluster_findings(machine, versions)
 
 
-def check_directory(machine: ObjectMachine, directory: str) -> list[Finding]:
-    """Restore, replay and migrate the state in memory. The directory's node may be running.
+def cluster_findings(machine: ObjectMachine, versions: Versions) -> list[Finding]:
+    """Without the nodes' data, whatever could go wrong on one of them is an error."""
+    at_best = machine.code.findings(versions, Trial(has_snapshot=True))
+    return [
+        each if each in at_best else Finding(f"{each.message}. {_DEPENDS_ON_DATA}")
+        for each in machine.code.findings(versions)
+    ]
+
+
+def check_directory(machine: TrialMachine, directory: str) -> list[Finding]:
+    """Start on the data, and complete the upgrade, in memory. The directory's node may be running.
 
     Raises `ConfigError` or `StorageError` if the directory cannot be read.
     """
     if not hard_state.exists(_FS, directory):
         raise ConfigError("data directory", directory, "the data directory of a node, with a file hard_state")
     no_objects = ConfigError("data directory", directory, "that of a node with replicated objects")
-    problems: Sequence[str] = ()
+    problems: list[str] = []
+    versions = None
     try:
         _replay(machine, directory)
         if not machine.versions.admitted:
             raise no_objects
+        versions = machine.versions.copy()
+        problems += _lost_writes(machine)
         _rehearse(machine)
     except SnapshotDamaged as error:
         raise no_objects from error
-    except ApplicationOutdated as error:
-        problems = error.problems if isinstance(error, IncompatibleSchema) else [str(error)]
-    found = [*map(Finding, problems), *machine.code.findings(machine.versions)]
-    if machine.versions.admitted and not machine.versions.schemas:
+    except (ApplicationOutdated, LocalFailure, StateMachineFailed) as error:
+        problems += error.problems if isinstance(error, IncompatibleSchema) else [str(error)]
+    versions = versions or machine.versions
+    found = [*map(Finding, problems), *machine.code.findings(versions, machine.trial)]
+    if versions.admitted and not versions.schemas:
         found.append(Finding(_UNRECORDED, is_error=False))
     return list(dict.fromkeys(found))
 
@@ -130,12 +179,36 @@ def _replay(machine: ObjectMachine, directory: str) -> None:
             list(applier.apply_some())
 
 
+def _lost_writes(machine: TrialMachine) -> Iterator[str]:
+    """The log does not say whether a call has failed before, so suspect the changed types."""
+    versions = machine.versions
+    for tag, failure in machine.mistakes.items():
+        lineage = machine.code.by_any_name.get(object_of(tag))
+        if lineage is None or (stored := versions.stored(lineage.names)) is None:
+            continue
+        has_new_signature = tag not in machine.commands and any(tag in each for each in versions.announced.values())
+        if has_new_signature or stored.state not in (None, lineage.active.state):
+            yield (
+                f"with the changed types, the logged call of {name_of(tag)} {failure}. If it succeeded before, its"
+                " write would be lost; first run `replog snapshot take` on each node"
+            )
+
+
 def _rehearse(machine: ObjectMachine) -> None:
-    """Run the pending migrations, and take a snapshot. Raises `IncompatibleSchema`."""
-    for lineage in machine.code.lineages.values():
-        stored = machine.versions.stored(lineage.names)
-        if stored is not None and stored.version < lineage.newest.schema.version:
-            lineage.migrated(stored, lineage.newest.schema.version)
+    """Apply the announcement that all members have this code, with a snapshot on either side.
+
+    Raises `IncompatibleSchema`.
+    """
+    _take_snapshot(machine)
+    members = machine.versions.members
+    commands, schemas = dict.fromkeys(members, machine.commands), dict.fromkeys(members, machine.code.schema)
+    news = Announcement(members, commands, schemas, list(machine.code.lineages), cluster_version=NEWEST_VERSION)
+    machine.set_cluster_version(NEWEST_VERSION)
+    machine.announce(encode(news))
+    _take_snapshot(machine)
+
+
+def _take_snapshot(machine: ObjectMachine) -> None:
     try:
         machine.snapshot().write(BytesIO())
     except (TypeError, SnapshotDamaged) as error:

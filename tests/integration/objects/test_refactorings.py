@@ -327,11 +327,11 @@ async def test_a_stored_dict_gets_the_factory_of_the_defaultdict_that_replaces_i
 
 
 @virtual
-async def test_the_check_warns_of_a_changed_default_in_the_state():
+async def test_the_check_reports_a_changed_default_in_the_state():
     async with Fleet(before := box(list[job_class("dataclass", 1)], []), count=1) as fleet:
         await fleet.nodes["n1"].call(before().put, "")
         code = ObjectMachine(box(list[job_class("dataclass", 5)], [])()).code
 
         (finding,) = code.findings(fleet.nodes["n1"].state_machine.versions)
 
-    assert str(finding).startswith("warning: the default of Box.value[].tries changed from 1 to 5")
+    assert str(finding).startswith("error: the default of Box.value[].tries changed from 1 to 5")

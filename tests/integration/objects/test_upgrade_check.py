@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+from dataclasses import dataclass
 
 import pytest
 
@@ -79,12 +80,41 @@ async def test_every_incompatible_change_is_reported(check):
     ), caught.value.problems
 
 
-async def test_a_declared_removal_of_a_command_is_a_warning(check):
-    mute = replog.removed("put")(type("Store", (Store,), {"put": None}))
+async def test_only_a_directory_can_show_that_a_command_may_be_removed(node):
+    objects = [replog.removed("put")(type("Store", (Store,), {"put": None}))(), replog.removed("post")]
 
-    assert await check([mute(), replog.removed("post")]) == [
+    assert check_upgrade(objects, data_dir=node.config.directory) == [
         "Store.put is removed; every node needs a snapshot from after its last call"
     ]
+    with pytest.raises(IncompatibleSchema, match=r"Store\.put is removed.*check the data directory of each node"):
+        await asyncio.to_thread(check_upgrade, objects, endpoints=node.bound_address)
+
+
+class Unencodable(Store):
+    def __init__(self) -> None:
+        self.prices = object()
+
+
+@dataclass
+class CheckedSale(Sale):
+    def __post_init__(self) -> None:
+        raise LookupError("no such item")
+
+
+class Checking(Store):
+    def __init__(self) -> None:
+        self.prices: dict[str, float] = {}
+        self.sales: list[CheckedSale] = []
+        self.visits = 0
+
+
+@pytest.mark.parametrize(("cls", "says"), [("Unencodable", "prices"), ("Checking", "no such item")])
+async def test_the_command_exits_with_1_for_code_that_fails_as_the_node_starts(node, capsys, cls, says):
+    await node.take_snapshot()
+    objects = f"Store={__name__}:{cls}", "post=replog.objects:Queue[str]"
+
+    assert await asyncio.to_thread(run, ["check", *objects, "--data-dir", node.config.directory]) == 1
+    assert says in capsys.readouterr().out
 
 
 async def test_migrations_are_tried_on_the_data_of_a_directory_that_stays_as_it_is(node, tmp_path):
