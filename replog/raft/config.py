@@ -70,11 +70,6 @@ class CoreConfig:
     """
     quickest_majority_after: int = 0
     """Requests per tick that go to all voters before thrifty replication starts; 0 disables it."""
-    prefers_snapshots: bool = False
-    """Send a follower without entries the snapshot, even if the log is complete.
-
-    The application may have changed since the oldest entries were applied.
-    """
     quiet_after_start: bool = False
     """Refuse to vote for the minimum election timeout after a restart.
 
@@ -103,6 +98,5 @@ class CoreConfig:
             # carries the commit index anyway.
             announce_commit_at_once=False,
             quickest_majority_after=node.quickest_majority_after if cluster.tick_ms <= _SPARED_MS_MAX else 0,
-            prefers_snapshots=True,
             quiet_after_start=True,
         )

@@ -44,7 +44,6 @@ class Progress:
         "clock",
         "commit_held",
         "commit_sent",
-        "has_snapshot_failed",
         "in_flight",
         "in_flight_bytes",
         "is_spared",
@@ -72,8 +71,6 @@ class Progress:
         """In PROBE: an append is outstanding."""
         self.pending_snapshot: Index = 0
         """In SNAPSHOT: the index of the snapshot in flight. Otherwise 0."""
-        self.has_snapshot_failed = False
-        """A transfer has failed, so it gets the log if that is complete."""
         self.in_flight: deque[tuple[Index, int]] = deque()
         """In REPLICATE: (last index, bytes) of each unacknowledged append."""
         self.in_flight_bytes = 0

@@ -1,12 +1,10 @@
-"""Snapshots keep a replay short, however slow commands are, and spare a new node old entries."""
+"""Snapshots keep a replay short, however slow commands are."""
 
 import asyncio
 
 import pytest
 
-from replog.testing.mutants.planting import Edit, Mutant, planted
-from replog.testing.shell import run
-from tests.simulation.disks.support import Pairs, cluster_of, until, virtual, whole, wipe
+from tests.simulation.disks.support import Pairs, cluster_of, virtual
 
 APPLY_SECONDS = 0.05
 
@@ -84,45 +82,3 @@ async def test_slow_snapshots_take_a_small_share_of_the_time_and_follow_on_an_id
 
         await asyncio.sleep(10)
         assert await replayed_seconds(cluster) <= 1.1
-
-
-# -- an empty node -------------------------------------------------------------------------------
-
-
-async def emptied_follower(before_its_start=lambda _cluster, _leader: None):
-    """Returns how many commands it has applied. The leader has a snapshot, and its whole log."""
-    async with cluster_of(Costly) as cluster:
-        leader, follower, _ = await whole(cluster)
-        await write(cluster, 10, leader)
-        await cluster.nodes[leader].take_snapshot()
-        await cluster.nodes[leader].propose(b"later=")
-        assert cluster.nodes[leader].status().first_index == 1
-        wipe(cluster, follower)
-        before_its_start(cluster, leader)
-
-        await cluster.start(follower)
-
-        machine = cluster.nodes[follower].state_machine
-        await until(lambda: machine.pairs == cluster.nodes[leader].state_machine.pairs, "it has caught up")
-        return machine.applied
-
-
-def corrupt_the_snapshot(cluster, leader):
-    disk = cluster.disks[leader]
-    (path,) = (path for path in disk.paths() if path.endswith(".snap"))
-    disk.rot(path, len(disk.files()[path]) - 2, 1)
-    cluster.nodes[leader].state_machine.snapshot = lambda: 1 / 0  # so that it is not replaced
-
-
-def test_an_empty_node_gets_a_snapshot_instead_of_old_entries():
-    assert run(emptied_follower(), seed=1) == 1
-
-
-def test_an_empty_node_gets_the_log_if_the_snapshot_cannot_be_sent():
-    assert run(emptied_follower(corrupt_the_snapshot), seed=1) >= 11
-
-
-def test_without_that_fallback_it_never_catches_up():
-    edit = Edit("replog.raft.rules.leader", "on_snapshot_failed", "peer.has_snapshot_failed = True", "pass")
-    with planted(Mutant(name="no fallback", breaks="", edits=(edit,), kills=())), pytest.raises(AssertionError):
-        run(emptied_follower(corrupt_the_snapshot), seed=1)

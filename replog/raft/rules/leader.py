@@ -216,7 +216,6 @@ def on_snapshot_failed(state: State, target: NodeId) -> None:
     peer = state.peers.get(target)
     if peer is not None and peer.state is SNAPSHOT:
         change_progress(state, peer, "snapshot failed")
-        peer.has_snapshot_failed = True
         peer.paused = True
 
 

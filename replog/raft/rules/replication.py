@@ -95,14 +95,14 @@ def announce_commit(state: State) -> None:
 def send_append(state: State, peer: Progress, end: Index) -> bool:
     """Send one append with the entries from `next_index` to `end`, within the size limits.
 
-    The append is empty if `end` precedes `next_index`. Returns False if the follower gets a
-    snapshot instead, because those entries are compacted or it has none.
+    The append is empty if `end` precedes `next_index`. Returns False if those entries are
+    compacted; the follower then gets a snapshot instead.
     """
     log = state.log
     first = peer.next_index
     prev_index = first - 1
     prev_term = log.term_at(prev_index)
-    if prev_term is None or (not prev_index and _prefers_snapshot(state, peer)):
+    if prev_term is None:
         send_snapshot(state, peer)
         return False
     entries: EntryRange | None = None
@@ -133,10 +133,6 @@ def send_append(state: State, peer: Progress, end: Index) -> bool:
     elif peer.state is PROBE:
         peer.paused = True
     return True
-
-
-def _prefers_snapshot(state: State, peer: Progress) -> bool:
-    return state.config.prefers_snapshots and state.snapshot is not None and not peer.has_snapshot_failed
 
 
 def range_of(state: State, first: Index, end: Index, bytes_max: int) -> EntryRange:
