@@ -51,6 +51,8 @@ from replog.types import INDEX_MAX, NodeId
 _ANSWER_MS_MAX: Final = 3_000
 """An answer is outdated after this long. A refused peer is redialled at least once per second."""
 _CLAIMS_MAX: Final = 100
+_RUNS_SKIPPED: Final = 1_000_000
+"""A node that is no witness may have seen later runs, and must not take this one for a rollback."""
 _LEADERLESS_TIMEOUTS: Final = 3
 """The members get this many maximum election timeouts to elect a leader that readmits the node."""
 
@@ -231,7 +233,7 @@ class Readmission:
             incarnation=witnesses[0].claim.records,
             term=max(core.term, *(each.term for each in testimonies)) + TERMS_SKIPPED,
             maybe_promised=max(end + 1, *(each.next_index for each in testimonies)),
-            run=Run(max(run.number, *(each.run for each in testimonies)) + 1, run.keys[:1]),
+            run=Run(max(run.number, *(each.run for each in testimonies)) + _RUNS_SKIPPED, run.keys[:1]),
         )
 
     def latest_claim(self) -> Claim | None:
@@ -293,8 +295,8 @@ class Readmission:
         if is_shared and all({*names} <= {*each.testimony.members} for each in witnesses):
             return ""
         return (
-            f"this data directory is empty, and {', '.join(names)} know this node as a member, but not of the same "
-            "cluster: start the current members, stop the other nodes, and run `replog reset` here"
+            f"this data directory is empty, and {', '.join(names)} know this node as a member, but disagree on the "
+            "others: start the current members, stop the other nodes, and run `replog reset` here"
         )
 
     def problem(self) -> str:

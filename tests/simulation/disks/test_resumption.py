@@ -197,3 +197,20 @@ async def test_between_two_unrelated_clusters_it_waits_and_its_remedy_works(monk
     await start(cluster, "n2", ())
     await until(lambda: pairs(cluster, "n2") == {"kept": "1"}, "it rejoins")
     await cluster.stop()
+
+
+@virtual
+async def test_a_removed_node_that_has_seen_later_runs_does_not_undo_it():
+    cluster = await pair_without_n1("n3")
+    await cluster.stop("n3")
+    await start(cluster, "n1", ())
+    for _ in range(2):
+        await cluster.restart("n2")
+        await asyncio.sleep(3)
+    wipe(cluster, "n2")
+
+    for name in ("n3", "n2"):
+        await start(cluster, name, ())
+    await asyncio.sleep(2 * LONG_ENOUGH)
+
+    await ends_with_everything(cluster)
