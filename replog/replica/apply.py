@@ -108,7 +108,7 @@ class Applier:
         self.applied_index = meta.index
         self.membership = meta.membership
         self.bytes_since_snapshot = 0
-        self._application.replay_seconds = 0.0
+        self._application.replay_seconds = self._application.paused_seconds = 0.0
         self._begun = None
         self._digests.reset(meta.index)
 

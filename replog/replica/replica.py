@@ -177,7 +177,7 @@ class Replica:
             self._applier,
             self.state_repair,
             getattr(storage, "suspects", None),
-            is_durable=type(state_machine).durable_index is not StateMachine.durable_index,
+            is_durable=self.application.is_durable,
             understands=self._knows_version_4,
         )
         self._restorer.on_restored = self._outcomes.restored

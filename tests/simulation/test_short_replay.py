@@ -10,13 +10,13 @@ APPLY_SECONDS = 0.05
 
 
 class Costly(Pairs):
-    """Its commands and snapshots take virtual time. `applied` counts the former since its start."""
+    """Its commands and snapshots take virtual time. It counts both since its start."""
 
     snapshot_seconds = 0.0
 
     def __init__(self):
         super().__init__()
-        self.applied = 0
+        self.applied = self.snapshots = 0
 
     def apply(self, entry):
         asyncio.get_running_loop().block(APPLY_SECONDS)
@@ -25,6 +25,7 @@ class Costly(Pairs):
 
     def snapshot(self):
         asyncio.get_running_loop().block(self.snapshot_seconds)
+        self.snapshots += 1
         return super().snapshot()
 
 
@@ -59,10 +60,15 @@ async def test_few_but_slow_commands_are_replayed_only_within_the_limit(options,
         assert len(cluster.nodes["n1"].state_machine.pairs) == 210
 
 
-@pytest.mark.parametrize(("entries", "kept"), [(1_000_000, 400), (150, 150)])
+@pytest.mark.parametrize(("entries", "retained", "kept"), [(1_000_000, 2, 400), (150, 2, 150), (100, 4, 300)])
 @virtual
-async def test_such_a_snapshot_keeps_as_much_log_as_the_other_thresholds_would(entries, kept):
-    options = {"snapshot_entries": entries, "trailing_entries": 0, "segment_bytes_max": 4096}
+async def test_such_a_snapshot_keeps_as_much_log_as_the_other_thresholds_would(entries, retained, kept):
+    options = {
+        "snapshot_entries": entries,
+        "snapshots_retained": retained,
+        "trailing_entries": 0,
+        "segment_bytes_max": 4096,
+    }
     async with cluster_of(Costly, count=1, **options) as cluster:
         for _ in range(400):
             await cluster.nodes["n1"].propose(b"k=" + b"v" * 200)
@@ -74,11 +80,33 @@ async def test_such_a_snapshot_keeps_as_much_log_as_the_other_thresholds_would(e
 
 @virtual
 async def test_slow_snapshots_take_a_small_share_of_the_time_and_follow_on_an_idle_node(monkeypatch):
-    monkeypatch.setattr(Costly, "snapshot_seconds", 1.0)
-    async with cluster_of(Costly, count=1, snapshot_replay_seconds=0.1) as cluster:
+    monkeypatch.setattr(Costly, "snapshot_seconds", 0.05)
+    monkeypatch.setattr("tests.simulation.test_short_replay.APPLY_SECONDS", 0.005)
+    async with cluster_of(Costly, count=1, snapshot_replay_seconds=0.01) as cluster:
         began = asyncio.get_running_loop().time()
         await write(cluster, 600)
-        assert 1.05 < (asyncio.get_running_loop().time() - began) / (600 * APPLY_SECONDS) < 1.3
+        seconds = asyncio.get_running_loop().time() - began
 
-        await asyncio.sleep(10)
-        assert await replayed_seconds(cluster) <= 1.1
+        assert 0.05 < cluster.nodes["n1"].state_machine.snapshots * 0.05 / seconds < 0.2
+        assert await replayed_seconds(cluster) <= 0.1
+
+
+@virtual
+async def test_a_snapshot_that_blocks_the_node_is_not_repeated_early(monkeypatch):
+    monkeypatch.setattr(Costly, "snapshot_seconds", 0.2)
+    async with cluster_of(Costly, count=1) as cluster:
+        await write(cluster, 200)
+
+        assert cluster.nodes["n1"].state_machine.snapshots == 1
+
+
+@virtual
+async def test_a_state_machine_with_its_own_storage_gets_no_early_snapshot():
+    class Durable(Costly):
+        def durable_index(self):
+            return 0
+
+    async with cluster_of(Durable, count=1) as cluster:
+        await write(cluster, 100)
+
+        assert cluster.nodes["n1"].state_machine.snapshots == 0

@@ -72,6 +72,12 @@ class Application:
         """The batch size for the next `apply`."""
         self.replay_seconds = 0.0
         """The time spent on commands since the last snapshot, which a restart would spend again."""
+        self.paused_seconds = 0.0
+        """The time spent so far on a command that continues in a later turn."""
+        self.snapshot_seconds = 0.0
+        """How long the state machine's last `snapshot` blocked the node."""
+        self.is_durable = type(state_machine).durable_index is not StateMachine.durable_index
+        """Whether the state machine has its own storage, and tells where a replay begins."""
         self.sessions = Sessions()
         """The session table, which is part of the replicated state and its snapshots."""
         self.cluster_version = VERSION_2
@@ -148,7 +154,7 @@ class Application:
                     assert isinstance(machine, BuiltInStateMachine)
                     results = machine._apply_some(first, term, time, given, lambda: self.is_turn_over)
                     if not (count := len(results)):
-                        self.replay_seconds += self._seconds() - began
+                        self.paused_seconds += self._seconds() - began
                         return [], True
                 else:
                     results = machine.apply_batch(first, term, time, given)
@@ -226,7 +232,8 @@ class Application:
         return CommandError("TypeError", text)
 
     def _measure(self, first: Index, count: int, seconds: float) -> None:
-        self.replay_seconds += seconds
+        self.replay_seconds += seconds + self.paused_seconds
+        self.paused_seconds = 0.0
         if seconds >= _SLOW_SECONDS:
             self.failures.slow(
                 "apply", f"index {first}" if count == 1 else f"the {count} commands from index {first} on", seconds
@@ -380,7 +387,9 @@ class Application:
 
     def snapshot(self, index: Index) -> SnapshotWriter:
         """A view of the current state. It and its `write` raise `StateMachineFailed`."""
+        began = self._seconds()
         writer = self._call("snapshot", index, self.state_machine.snapshot)
+        self.snapshot_seconds = self._seconds() - began
         if not callable(getattr(writer, "write", None)):
             raise self._failed("snapshot", index, f"it returned {type(writer).__name__}, which has no method `write`")
         return _Writer(self, index, writer)

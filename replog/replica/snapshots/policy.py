@@ -28,6 +28,8 @@ _STAGGERED_BYTES_MIN: Final = 4 * MIB
 """Snapshots that are more frequent than this are taken exactly at their thresholds."""
 _PAUSE_DURATIONS: Final = 5
 """A snapshot that only shortens the replay waits for this many times the last one's duration."""
+_DELAY_SECONDS_MAX: Final = 0.1
+"""It is not taken if it would block the node, or repeat a command's work, for longer."""
 
 
 class Snapshots:
@@ -162,13 +164,24 @@ class Snapshots:
     @property
     def _is_replay_long(self) -> bool:
         """Whether a snapshot would save a restart more time than it takes."""
-        config, seconds = self._config, self._application.replay_seconds
-        duration_ticks = self._ended_tick - self._began_tick
+        config, application = self._config, self._application
+        seconds = application.replay_seconds
         return (
             0 < config.snapshot_replay_seconds * self._first_interval() <= seconds
             and bool(config.snapshot_entries or config.snapshot_bytes)
-            and seconds >= duration_ticks * self._tick_seconds
-            and self._now_ticks >= max(self._ended_tick + _PAUSE_DURATIONS * duration_ticks, self._not_before_ticks)
+            and seconds >= (self._ended_tick - self._began_tick) * self._tick_seconds
+            and (application.disk_machine is not None or not application.is_durable)
+        )
+
+    @property
+    def _is_cheap_now(self) -> bool:
+        """Whether a snapshot that nothing else requires would barely disturb the node."""
+        application = self._application
+        pause_ends = self._ended_tick + _PAUSE_DURATIONS * (self._ended_tick - self._began_tick)
+        blocked_seconds = application.snapshot_seconds if self._is_full_wanted() else 0
+        return (
+            self._now_ticks >= max(pause_ends, self._not_before_ticks)
+            and max(blocked_seconds, application.paused_seconds) <= _DELAY_SECONDS_MAX
             and not (self.is_writing or self._is_restarting or self._quarantine.reason())
         )
 
@@ -294,8 +307,9 @@ class Snapshots:
         config = self._config
         entries, size_bytes = config.trailing_entries, config.trailing_bytes
         if self._is_early:
-            entries = max(entries, config.snapshot_entries or INDEX_MAX)
-            size_bytes = max(size_bytes, config.snapshot_bytes or INDEX_MAX)
+            intervals = max(1, config.snapshots_retained - 1)  # since the oldest snapshot
+            entries = max(entries, intervals * config.snapshot_entries or INDEX_MAX)
+            size_bytes = max(size_bytes, intervals * config.snapshot_bytes or INDEX_MAX)
         return max(self._applier.applied_index - entries, self._storage.trailing_index(size_bytes))
 
     def compact_fully(self) -> bool:
@@ -382,7 +396,7 @@ class Snapshots:
                 self._application.run_background_step()
                 if self.is_due:
                     yield from self.take_due()
-        if self._is_replay_long:
+        if self._is_replay_long and self._is_cheap_now:
             yield from self.take(is_early=True)
         outcome = self.streams.tick(leads=core.is_leader, term=core.term)
         for target in outcome.failed:

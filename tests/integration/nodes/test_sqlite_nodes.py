@@ -73,6 +73,7 @@ class Gated(Bank):
     """Its method `slow` blocks until `release`."""
 
     query_seconds_max = 300
+    executions = 0
 
     def __init__(self):
         self.slow, self.entered, self.release, self.flushed = "", threading.Event(), threading.Event(), []
@@ -83,6 +84,7 @@ class Gated(Bank):
             assert self.release.wait(120)
 
     def execute(self, db, entry):
+        self.executions += 1
         self._pass("execute")
         return super().execute(db, entry)
 
@@ -102,6 +104,25 @@ class Gated(Bank):
         write = writer.write
         writer.write = lambda sink: (self._pass("write"), write(sink))
         return writer
+
+
+async def test_a_long_command_is_not_restarted_for_an_early_checkpoint(tmp_path):
+    cluster, (config,) = configs(tmp_path, 1, snapshot_entries=100_000, snapshot_replay_seconds=0.3)
+    bank = Gated()
+    async with AsyncExitStack() as stack:
+        node = await stack.enter_async_context(Node(cluster, config, bank))
+        stack.callback(bank.release.set)
+        await node.propose(DEPOSIT)
+        bank.slow = "execute"
+        work = asyncio.ensure_future(node.propose(DEPOSIT))
+        await until(bank.entered.is_set)
+        before = node.applied_index
+        await asyncio.sleep(1.5)
+        bank.release.set()
+        await work
+
+        await until(lambda: bank.flushed and bank.flushed[-1] > before)
+        assert bank.executions == 2
 
 
 @pytest.mark.parametrize("slow", ["execute", "read", "flush", "write"])
