@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import replog
 from replog.cluster_version import NEWEST_VERSION
-from replog.objects import Dict, Queue, Set
+from replog.objects import Queue, Set
 from replog.objects.binding import method_of
 from replog.objects.hosted import CHECKED_CALLS
 from replog.objects.machine import ObjectMachine
@@ -37,34 +37,14 @@ class Prices(replog.Replicated):
         self.prices[key] = 1
 
     @replog.command
-    def check(self, key: str) -> None:
-        if key in self.prices:
-            raise ValueError("exists")
-
-    @replog.command
     def change(self, key: str) -> None:
         self.prices[key] -= 1
         raise ValueError("too low")
-
-    @replog.command
-    def delete(self, key: str) -> None:
-        del self.prices[key]
-        raise ValueError("in use")
-
-    @replog.command
-    def scan(self, key: str) -> None:
-        if self.prices[key] <= max(self.prices.values()):
-            raise ValueError("outbid")
 
 
 class Journal(replog.Replicated):
     def __init__(self, size: int) -> None:
         self.lines: list[str] = [f"key{each}" for each in range(size)]
-
-    @replog.command
-    def check(self, key: str) -> None:
-        if self.lines[-1] != key:
-            raise ValueError("conflict")
 
     @replog.command
     def change(self, key: str) -> None:
@@ -82,20 +62,9 @@ class Bank(replog.Replicated):
         raise ValueError("overdrawn")
 
     @replog.command
-    def scan(self, key: str) -> None:
-        if key in self.accounts and min(each.balance for each in self.accounts.values()) == 0:
+    def check(self, key: str) -> None:
+        if key in self.accounts:
             raise ValueError("exists")
-
-
-class Stock(Dict[str, int]):
-    def __init__(self, size: int) -> None:
-        super().__init__()
-        self.data = Prices(size).prices
-
-    @replog.command
-    def change(self, key: str) -> None:
-        self.set(key, -1)
-        raise ValueError("sold out")
 
 
 def _set(size: int) -> Set[str]:
@@ -114,30 +83,24 @@ class Case(NamedTuple):
     name: str
     make: Callable[[int], replog.Replicated]
     method: str
-    target: int | None
-    """The highest acceptable ratio of the large state's cost to the small one's."""
     argument: Any = "key1"
+    fails: bool = True
 
 
 CASES: Final = (
-    Case("`dict`: succeeds", Prices, "put", None),
-    Case("`dict`: raises", Prices, "check", 3),
-    Case("`dict`: assigns, then raises", Prices, "change", 20),
-    Case("`dict`: deletes a key, then raises", Prices, "delete", 20),
-    Case("`dict`: iterates, then raises", Prices, "scan", 3),
-    Case("`list`: raises", Journal, "check", 3),
-    Case("`list`: appends, then raises", Journal, "change", 20),
-    Case("`dict` of dataclasses: assigns a field, then raises", Bank, "change", 20),
-    Case("`dict` of dataclasses: iterates, then raises", Bank, "scan", 3),
-    Case("`Set.remove` raises", _set, "remove", 3),
-    Case("`Queue.get` raises", _queue, "get", 3, 0),
-    Case("subclass of `Dict`: assigns, then raises", Stock, "change", 20),
+    Case("`dict`: succeeds", Prices, "put", fails=False),
+    Case("`dict`: assigns, then raises", Prices, "change"),
+    Case("`list`: appends, then raises", Journal, "change"),
+    Case("`dict` of dataclasses: raises", Bank, "check"),
+    Case("`dict` of dataclasses: assigns a field, then raises", Bank, "change"),
+    Case("`Set.remove` raises", _set, "remove"),
+    Case("`Queue.get` raises", _queue, "get", 0),
 )
 
 
 async def rollback() -> AsyncIterator[str]:
-    yield f"| command | {SMALL_ITEMS:,} items, us | {LARGE_ITEMS:,} items, us | ratio | target |"
-    yield "|---|---:|---:|---:|---|"
+    yield f"| command | {SMALL_ITEMS:,} items, us | {LARGE_ITEMS:,} items, us | ratio |"
+    yield "|---|---:|---:|---:|"
     hosted: dict[tuple[Any, int], ObjectMachine] = {}
     for case in CASES:
         hosted = {
@@ -145,8 +108,7 @@ async def rollback() -> AsyncIterator[str]:
             for size in (SMALL_ITEMS, LARGE_ITEMS)
         }
         small, large = (_microseconds(machine, case) for machine in hosted.values())
-        target = "" if case.target is None else f"{case.target}: {'met' if large <= case.target * small else 'missed'}"
-        yield f"| {case.name} | {small:,.1f} | {large:,.1f} | {large / small:,.1f} | {target} |"
+        yield f"| {case.name} | {small:,.1f} | {large:,.1f} | {large / small:,.1f} |"
 
 
 def _host(instance: replog.Replicated) -> ObjectMachine:
@@ -158,14 +120,14 @@ def _host(instance: replog.Replicated) -> ObjectMachine:
 def _microseconds(machine: ObjectMachine, case: Case) -> float:
     """The lowest CPU time per command of several rounds."""
     payload = method_of(getattr(machine.own_objects[0], case.method)).encode_exact(case.argument)
-    batch = [payload] * (1 if case.target else 10 * CHECKED_CALLS)
+    batch = [payload] * (1 if case.fails else 10 * CHECKED_CALLS)
     machine.apply_batch(1, 1, 0, batch)  # warms up, and passes the checks of the first calls
     rounds = []
     for _ in range(_ROUNDS):
         count, started = 0, time.process_time()
         while (spent := time.process_time() - started) < _SECONDS:
             results = machine.apply_batch(1, 1, 0, batch)
-            assert isinstance(results[0], bytes) == (case.target is None), results[0]
+            assert isinstance(results[0], bytes) != case.fails, results[0]
             count += len(batch)
         rounds.append(1e6 * spent / count)
     return min(rounds)

@@ -82,8 +82,6 @@ class Copier:
         if cls.__dictoffset__:
             names = (*dict.fromkeys((*vars(value), *names)),)
         names = tuple(name for name in names if hasattr(value, name))
-        for name in names if is_struct else ():
-            put(made, name, None)  # `each` may count the references
         fields = self.each([getattr(value, name) for name in names])
         if records.is_frozen(cls) and all(map(is_, fields, (getattr(value, name) for name in names))):
             return value

@@ -17,7 +17,7 @@ from replog.objects.binding import Applying, Binding
 from replog.objects.calls import CallDecoder, Method, methods_of
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.state import Attributes, StateCodec
-from replog.objects.undo import ShadowCopy, Step
+from replog.objects.undo import ShadowCopy
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.loggers import named_logger
 
@@ -228,12 +228,12 @@ class Hosted:
                     self.replace(before)()
                 raise WrongClass(f"{name} {what}, and must not change the state; do that in a @replog.command")
 
-    def undo(self, method: Method | None, step: Step, error: BaseException) -> None:
-        """Roll back after `step` has raised `error`. For `advance`, `method` is None."""
+    def undo(self, method: Method | None) -> None:
+        """Roll back after `method` has raised. For `advance`, `method` is None."""
         if self.shadow is None or (method is not None and not method.undo):
             return
         if self._by.cluster_version >= VERSION_4:
-            self.shadow.undo(step, error)
+            self.shadow.undo()
         else:
             self.shadow.undo_before_version_4()
         self.attributes_count = len(vars(self.instance))
@@ -255,8 +255,8 @@ class Hosted:
             self.instance.advance(time)
             if len(vars(self.instance)) != self.attributes_count:
                 self.check_attributes()
-        except BaseException as error:
-            self.undo(None, time, error)
+        except BaseException:
+            self.undo(None)
             raise
         if self.shadow is not None:
             self.shadow.steps.append(time)

@@ -1,25 +1,24 @@
 """Rollback of a command that raised, using a shadow copy of the object.
 
 The shadow copy lags behind the object and replays its successful commands in batches. A command
-that raises is never replayed, so the copy holds the previous state, and the parts that the command
-touched are copied back (`replog.objects.tracking`).
+that raises is never replayed, so the copy holds the previous state. Each attribute is copied back,
+unless a comparison shows that it is unchanged (`replog.objects.comparison`).
 
-The cost is a second run of each command, and memory for a second state. `@command(undo=False)` opts
-out for commands that raise before they change anything. If all commands of an object opt out, it
-has no shadow copy.
+The cost is a second run of each command, memory for a second state, and a pass over the state for
+each failure. `@command(undo=False)` opts out for commands that raise before they change anything.
+If all commands of an object opt out, it has no shadow copy.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from copy import deepcopy
-from functools import partial
 from typing import Any
 
 from replog.objects.calls import encode
+from replog.objects.comparison import unchanged_attributes
 from replog.objects.copying import Copier
 from replog.objects.replicated import Replicated, set_state
-from replog.objects.tracking import state_before
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
@@ -79,22 +78,18 @@ class ShadowCopy:
         result = encode_result(self._run(copy, step))
         return vars(copy), result
 
-    def undo(self, step: Step, error: BaseException) -> None:
-        """Restore the original's state from before `step` raised `error`."""
+    def undo(self) -> None:
+        """Restore the original's state from before the step that has just raised."""
         if not self.catch_up():
             return  # the previous state is unknown
         self._original._replog_cache = self.instance._replog_cache = None
+        now, before, copier = vars(self._original), vars(self.instance), Copier()
         try:
-            state = state_before(self._original, self.instance, partial(self._run_step, step), error)
+            unchanged = unchanged_attributes(now, before)
+            state = {name: now[name] if name in unchanged else copier.one(before[name]) for name in before}
         except Exception:  # noqa: BLE001 - deep nesting, or an application's `__eq__` or `__hash__`
             state = _copy_state(self.instance)
         set_state(self._original, state)
-
-    def _run_step(self, step: Step, instance: Replicated) -> None:
-        if isinstance(step, int):
-            instance.advance(step)
-        else:
-            self._run(instance, step)
 
     def undo_all(self) -> None:
         """Give the original a copy of the whole state."""

@@ -1,4 +1,4 @@
-"""A command that raises leaves the state that it found, at a cost that size does not affect."""
+"""A command that raises leaves the state that it found."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def _by_pattern(s, n):
             s.counts[1] = -n
 
 
-TRACKED = {
+CHANGES = {
     "nothing": lambda s, n: None,
     "set": lambda s, n: s.counts.__setitem__(n, -1),
     "set an equal value of another type": lambda s, n: s.counts.__setitem__(n, float(n)),
@@ -84,8 +84,6 @@ TRACKED = {
     "discard": lambda s, n: s.seen.discard(float(n)),
     "swap": _swap,
     "pattern": _by_pattern,
-}
-OTHERS = {
     "delete": lambda s, n: s.counts.pop(n, None),
     "delete a row": lambda s, n: s.shelf.rows.pop(n).notes.append(2),
     "delete in order": lambda s, n: s.ordered.pop(n, None),
@@ -105,7 +103,6 @@ OTHERS = {
     "new attribute": lambda s, n: setattr(s, "extra", s.counts),
     "deleted attribute": lambda s, n: delattr(s, "others"),
 }
-CHANGES = TRACKED | OTHERS
 
 
 class Store(replog.Replicated):
@@ -166,7 +163,7 @@ def shared():
 @settings(max_examples=80)
 @given(data=st.data())
 def test_any_sequence_of_changes_is_rolled_back(shared, data):
-    names = st.sampled_from(data.draw(st.sampled_from([list(TRACKED), [*TRACKED, *list(OTHERS)[:4]], list(CHANGES)])))
+    names = st.sampled_from(list(CHANGES))
 
     check_rollback(*shared, data.draw(st.lists(st.tuples(names, st.integers(0, 2)), max_size=10)))
 
@@ -187,33 +184,13 @@ def test_an_alias_that_the_state_already_had_is_kept_and_rolled_back():
     assert store.queue[0].notes == []
 
 
-def calls_of(function):
-    count = 0
+def test_a_failed_command_runs_once_and_under_the_tracer_of_the_application(monkeypatch):
+    tracers = []
+    monkeypatch.setitem(CHANGES, "trace", lambda s, n: tracers.append(sys.gettrace()))
 
-    def profile(*_):
-        nonlocal count
-        count += 1
+    check_rollback(*hosted(40), [("trace", 0)])
 
-    former = sys.getprofile()
-    sys.setprofile(profile)
-    try:
-        function()
-    finally:
-        sys.setprofile(former)
-    return count
-
-
-def test_a_rollback_does_the_same_work_at_any_size_and_keeps_the_large_containers():
-    small, large = hosted(50), hosted(1_000)
-    for name in TRACKED:
-        counts = []
-        for store, machine in (small, small, large):  # the first run fills caches
-            containers = store.counts, store.numbers, store.shelf.rows
-            counts.append(calls_of(lambda: apply(machine, store.fail, [(name, 1)])))  # noqa: B023
-            assert all(
-                map(lambda one, other: one is other, containers, (store.counts, store.numbers, store.shelf.rows))
-            ), name
-        assert counts[2] < 1.2 * counts[1], name
+    assert tracers == [sys.gettrace()]
 
 
 def test_before_cluster_version_4_an_alias_survives_as_it_did_in_earlier_releases():
