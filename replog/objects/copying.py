@@ -19,13 +19,15 @@ from replog.objects import records
 from replog.objects.converters import MAPPINGS, PLAIN
 from replog.objects.scalars import BY_CLASS
 
-IMMUTABLE: Final = PLAIN | {frozenset, *BY_CLASS} - {bytearray}
+IMMUTABLE: Final = PLAIN | {*BY_CLASS} - {bytearray}
 
 
 class Copier:
     """Copies values. One that is referenced twice is copied once."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, shares_keys: bool = False) -> None:
+        """`shares_keys` leaves set members and dict keys uncopied, although they may be mutable."""
+        self._shares_keys = shares_keys
         self.copies: dict[int, Any] = {}
         """By the `id` of the original, which must outlive the copier."""
 
@@ -49,12 +51,20 @@ class Copier:
         made = self.copies[id(value)] = value.copy()
         return made
 
+    def _set(self, value: Any) -> Any:
+        if self._shares_keys or _are_immutable(value):
+            return self._flat(value)
+        made = self.copies[id(value)] = type(value)(self.each(list(value)))
+        return made
+
     def _mapping(self, value: Any) -> Any:
-        if _are_immutable(value.values()):
+        keeps_keys = self._shares_keys or _are_immutable(value)
+        if keeps_keys and _are_immutable(value.values()):
             return self._flat(value)
         made = self.copies[id(value)] = value.copy()
         made.clear()  # only the class and the default factory remain
-        for key, each in zip(value, self.each(list(value.values())), strict=True):
+        keys = value if keeps_keys else self.each(list(value))
+        for key, each in zip(keys, self.each(list(value.values())), strict=True):
             made[key] = each
         return made
 
@@ -101,7 +111,9 @@ class Copier:
         """The fast path of `_record` for a mutable class without slots."""
         made = self.copies[id(value)] = object.__new__(type(value))
         state = value.__dict__
-        made.__dict__.update(state if _are_immutable(state.values()) else self.attributes(value))
+        made.__dict__.update(state)  # a set inside may contain this very value, and needs its hash
+        if not _are_immutable(state.values()):
+            made.__dict__.update(self.attributes(value))
         return made
 
     def _model(self, value: Any) -> Any:
@@ -133,8 +145,10 @@ def _are_immutable(values: Iterable[Any]) -> bool:
 def _method_for(cls: Any) -> Callable[[Copier, Any], Any]:
     if cls in IMMUTABLE or issubclass(cls, Enum):
         return Copier._shared
-    if cls in (set, bytearray):
+    if cls is bytearray:
         return Copier._flat
+    if cls in (set, frozenset):
+        return Copier._set
     if cls in MAPPINGS:
         return Copier._mapping
     if cls in (list, deque):

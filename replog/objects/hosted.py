@@ -238,6 +238,17 @@ class Hosted:
             self.shadow.undo_before_version_4()
         self.attributes_count = len(vars(self.instance))
 
+    def set_cluster_version(self, version: int) -> None:
+        """Select how the state is copied.
+
+        Version 4 shares mutable set members and dict keys between an object and its copies, so a
+        change to one may be applied twice or survive a rollback. Its logs must replay that way.
+        """
+        if self.shadow is not None:
+            was_sharing, self.shadow.shares_keys = self.shadow.shares_keys, version == VERSION_4
+            if was_sharing and version != VERSION_4:
+                self.shadow.reset()
+
     def normalize_numbers(self) -> None:
         """Make the state what an untagged snapshot would restore, before results become exact.
 

@@ -297,6 +297,9 @@ class ObjectMachine(VersionedStateMachine):
             for each in self.hosted.values():
                 each.normalize_numbers()
         self.cluster_version = version
+        for lineage in self.code.lineages.values():
+            for generation in lineage.generations:
+                generation.hosted.set_cluster_version(version)
         self._admit()
 
     def known_commands(self) -> bytes:

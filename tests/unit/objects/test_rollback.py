@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import replog
-from replog.cluster_version import VERSION_3, VERSION_4
+from replog.cluster_version import VERSION_2, VERSION_3, VERSION_4, VERSION_5
 from replog.objects.survey import survey
 from replog.statemachine import CommandError
 from tests.unit.objects.samples import alone, apply
@@ -130,7 +130,7 @@ class Store(replog.Replicated):
         self.queue[0] = self.shelf.rows[0]
 
 
-def hosted(size, version=VERSION_4):
+def hosted(size, version=VERSION_5):
     store = Store(size)
     machine = alone(store)
     machine.set_cluster_version(version)
@@ -209,3 +209,42 @@ def test_before_cluster_version_4_an_alias_survives_as_it_did_in_earlier_release
         machine.set_cluster_version(version)
         apply(machine, lists.fail)
         assert (lists.one is lists.other) is is_aliased
+
+
+@dataclass(unsafe_hash=True)
+class Worker:
+    name: str
+    jobs: int = field(default=0, compare=False, repr=False)
+
+
+class Pool(replog.Replicated):
+    def __init__(self) -> None:
+        self.members: set[Worker] = {Worker("a")}
+        self.frozen: frozenset[Worker] = frozenset([Worker("b")])
+        self.keys: dict[Worker, int] = {Worker("c"): 0}
+        self.pairs: set[tuple[int, Worker]] = {(0, Worker("d"))}
+        self.groups: list[frozenset[Worker]] = [frozenset([Worker("e")])]
+
+    def workers(self):
+        return [*self.members, *self.frozen, *self.keys, *(each for _, each in self.pairs), *self.groups[0]]
+
+    @replog.command
+    def assign(self, jobs: int) -> None:
+        for worker in self.workers():
+            worker.jobs += jobs
+        if jobs > 100:
+            raise ValueError("overloaded")
+
+
+@pytest.mark.parametrize("versions", [[VERSION_2], [VERSION_3], [VERSION_5], [VERSION_4, VERSION_5]], ids=str)
+def test_mutable_set_members_and_dict_keys_are_rolled_back(versions):
+    machine = alone(pool := Pool())
+    for version in versions:
+        machine.set_cluster_version(version)
+        apply(machine, pool.assign, 500)
+    start = [each.jobs for each in pool.workers()]
+
+    for done in range(1, 15):
+        assert apply(machine, pool.assign, 1) is None
+        assert apply(machine, pool.assign, 500).kind == "ValueError"
+        assert [each.jobs - done for each in pool.workers()] == start
