@@ -7,6 +7,7 @@ import inspect
 import sys
 import warnings
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 _T = TypeVar("_T")
@@ -27,6 +28,25 @@ def warn(old: str, advice: str) -> None:
         module=frame.f_globals.get("__name__", "<unknown>"),
         registry=frame.f_globals.setdefault("__warningregistry__", {}),
     )
+
+
+def warn_about(function: Callable[..., Any], old: str, advice: str) -> None:
+    """Issue a `DeprecationWarning` for the definition of `function`, and never raise it.
+
+    This is for code that applies a command, whose outcome must not depend on the warning filters.
+    """
+    message = f"{old} is deprecated: {advice}"
+    with suppress(Exception):
+        function = inspect.unwrap(function)
+        code, scope = function.__code__, function.__globals__
+        place = (DeprecationWarning, code.co_filename, code.co_firstlineno)
+        registry = scope.setdefault("__warningregistry__", {})
+        try:
+            warnings.warn_explicit(message, *place, module=scope.get("__name__", "<unknown>"), registry=registry)
+        except DeprecationWarning:  # a filter has made it an error
+            if not registry.get(old):
+                registry[old] = True
+                warnings.showwarning(message, *place)
 
 
 class Alias(property):

@@ -211,8 +211,8 @@ class ObjectAccess(ABC):
         the state is unchanged and the exception is re-raised here. It keeps its class, arguments
         and attributes. If the caller has not imported its class, it becomes `CommandFailed`.
 
-        Also raises `TypeError` for an argument that cannot arrive unchanged, `UpgradePending`, and
-        the errors of `propose`.
+        Also raises `TypeError` for an argument that does not fit its annotation, `UpgradePending`,
+        and the errors of `propose`.
         """
         return self._caller.call(method, *args, **kwargs)
 

@@ -11,6 +11,10 @@ therefore creates a different command, which old and new nodes cannot confuse
 From cluster version 4 on, callers make *exact* calls, whose tag ends with `!`. Their arguments,
 result and exception arrive unchanged (`replog.objects.values`). *Plain* calls are those of earlier
 releases, and keep their rules: msgspec converts each value to its declared type.
+
+Programs of those releases rely on that conversion. So a value that does not have its declared type
+is converted for an exact call too, with a `DeprecationWarning`: an argument by the caller, and a
+result by the node.
 """
 
 from __future__ import annotations
@@ -20,11 +24,14 @@ import re
 from collections import ChainMap, Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy, deepcopy
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Union
 
 import msgspec
 
+from replog.cluster_version import VERSION_5
+from replog.compat.deprecation import warn, warn_about
 from replog.errors import WrongClass
 from replog.objects import records, scalars, tags
 from replog.objects.annotations import (
@@ -36,7 +43,7 @@ from replog.objects.annotations import (
     type_variables,
 )
 from replog.objects.conversion import result_upgrader
-from replog.objects.converters import MAPPINGS, ORDERED, UNORDERED
+from replog.objects.converters import MAPPINGS, ORDERED, UNORDERED, Mismatch
 from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
 from replog.objects.shapes import Command, shape_of
 from replog.objects.survey import PLAIN, field_names
@@ -53,6 +60,8 @@ _CONVERTIBLE: Final = frozenset(
 _UNCHANGED: Final = PLAIN - {float}
 _WHOLE_MAX: Final = 2.0**53
 """Floats represent all integers up to this exactly."""
+_UNENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError)
+"""msgspec's errors are among these."""
 _POSITION: Final = re.compile(r" - at `\$\[(\d+)\]([^`]*)`")
 
 
@@ -133,6 +142,7 @@ class Method:
         if noted.kind == "command" and self._result.is_native and (has_sets(known) or has_floats(known)):
             # A command's result must encode identically on all nodes, which compare them.
             self._encode_plain_result = encode_in_order if has_sets(known) else encode_numbers
+        self._converting_result = self._result.converting(partial(self._convert_result, function))
         if self.is_native:
             self._decode = msgspec.msgpack.Decoder(self.arguments).decode
 
@@ -140,12 +150,26 @@ class Method:
     def call_types(self) -> tuple[type[msgspec.Struct], type[msgspec.Struct]]:
         return self.arguments, self.exact_arguments
 
-    def result_encoder(self, call_type: type[msgspec.Struct]) -> Callable[[Any], bytes]:
-        return self._result.encode if call_type is self.exact_arguments else self._encode_plain_result
+    def result_encoder(self, call_type: type[msgspec.Struct], cluster_version: int) -> Callable[[Any], bytes]:
+        """Before version 5, a result that needs a conversion makes an exact command fail."""
+        if call_type is not self.exact_arguments:
+            return self._encode_plain_result
+        converts = self.kind == "query" or cluster_version >= VERSION_5
+        return (self._converting_result if converts else self._result).encode
+
+    def _convert_result(self, function: Callable[..., Any], value: Any, refusal: Mismatch) -> bytes | None:
+        """Encode a result as for a plain call, provided that the caller can decode it."""
+        try:
+            data = self._encode_plain_result(rebuilt(value, _sorted_sets))
+            self._result.decode(data)
+        except _UNENCODABLE:
+            return None
+        warn_about(function, f"Converting the result of {self.name}", describe(refusal))
+        return data
 
     def encode_exact(self, *args: Any, **kwargs: Any) -> bytes:
-        """Encode an exact call. Raises `TypeError` unless all arguments can arrive unchanged."""
-        return self._encode_values(self.tag + EXACT, self._bind(args, kwargs))
+        """Encode an exact call. Raises `TypeError` if an argument cannot be sent or converted."""
+        return self._encode_values(self.tag + EXACT, self._bind(args, kwargs), converts=True)
 
     def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         try:
@@ -153,14 +177,15 @@ class Method:
         except TypeError as error:
             raise TypeError(f"{self.name}: {error}") from error
 
-    def _encode_values(self, tag: str, values: Sequence[Any]) -> bytes:
+    def _encode_values(self, tag: str, values: Sequence[Any], *, converts: bool = False) -> bytes:
         parts: list[Any] = [tag]
         try:
             for codec, value in zip(self._codecs, values, strict=True):
                 if type(value) in codec.always_valid:
                     parts.append(value)
                 else:
-                    codec.decode(data := codec.encode(value))  # checks the constraints
+                    data = self._encode_argument(len(parts) - 1, value) if converts else codec.encode(value)
+                    codec.decode(data)  # checks the constraints
                     parts.append(msgspec.Raw(data))
             return encode(parts)
         except OverflowError as error:
@@ -169,6 +194,23 @@ class Method:
         except (TypeError, ValueError) as error:
             name = self.parameters[len(parts) - 1] if len(parts) <= len(values) else "$"
             raise TypeError(f"{self.name}: {describe(error, name)}") from error.__cause__
+
+    def _encode_argument(self, at: int, value: Any) -> bytes:
+        """Encode an argument unchanged if it has its declared type, and otherwise convert it."""
+        codec, name = self._codecs[at], self.parameters[at]
+        misfits: list[str] = []
+        try:
+            data = codec.encode(value, misfits)
+            if not misfits:
+                return data
+            reason = f"`{name}` has a `{misfits[0]}` where its annotation names another type"
+        except Mismatch as refusal:
+            converted = _converted(codec, value)
+            if converted is None:
+                raise
+            data, reason = converted, describe(refusal, name)
+        warn(f"Converting an argument of {self.name}", reason)
+        return data
 
     def encode_call(self, call: msgspec.Struct) -> bytes:
         """The inverse of decoding."""
@@ -294,6 +336,17 @@ class Method:
             raise TypeError(
                 f"{self.name} was applied, but its result does not match its annotation: {error}"
             ) from error
+
+
+def _converted(codec: Codec, value: Any) -> bytes | None:
+    """Encode what a plain call would deliver for `value`; None if it would refuse `value`."""
+    if not codec.is_native:
+        return None
+    try:
+        delivered = codec.decode(data := encode(value))
+        return codec.encode(delivered) if brings_back(encode(delivered), data) else None
+    except _UNENCODABLE:
+        return None
 
 
 def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:
@@ -461,6 +514,10 @@ def _sorted(kind: type, items: Any) -> Any:
     if kind is dict:
         return dict(sorted(items, key=lambda item: _encode_loosely(item[0])))
     return tuple(sorted(items, key=_encode_loosely))
+
+
+def _sorted_sets(kind: type, items: Any) -> Any:
+    return kind(items) if kind in (float, dict) else _sorted(kind, items)
 
 
 def plain(value: Any) -> Any:

@@ -19,7 +19,7 @@ import msgspec
 from msgspec import inspect as types
 
 from replog.objects import records, scalars
-from replog.objects.tags import Pairs, Tagged, write
+from replog.objects.tags import Misfit, Pairs, Tagged, write
 
 PLAIN: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
 ORDERED: Final = (list, tuple, deque)
@@ -146,6 +146,8 @@ class Native(Converter):
         cls = type(value)
         if cls in self.unchecked or (cls in self.classes and scalars.needs_no_tag(value)):
             return value
+        if cls in self._substitutes and cls is not int:
+            return Misfit(cls.__name__, value)
         if cls in self.classes or cls in self._substitutes:
             return _attempt(scalars.tagged, value)
         if self._takes_enums and isinstance(value, Enum) and type(value.value) in self.classes and value == value.value:
@@ -244,10 +246,13 @@ class Items(Converter):
 
     encodings = frozenset([list])
 
-    def __init__(self, cls: type, accepted: tuple[type, ...], item: Converter, info: Any, options: Options) -> None:
+    def __init__(
+        self, declared: type, cls: type, accepted: tuple[type, ...], item: Converter, info: Any, options: Options
+    ) -> None:
         """An untagged array is decoded as `cls`. The other `accepted` containers are tagged."""
         self.name, self.info, self.classes = cls.__name__, info, (cls,)
         self._cls, self._accepted, self._item, self._options = cls, accepted, item, options
+        self._misfits = {each for each in accepted if each is not deque and not issubclass(each, declared)}
 
     def fits(self, values: list[Any]) -> bool:
         if not values:
@@ -272,7 +277,8 @@ class Items(Converter):
         if cls in UNORDERED and self._options.sorts_sets:
             items.sort(key=write)
         details = [value.maxlen] if cls is deque and value.maxlen is not None else []
-        return items if cls is self._cls and not details else Tagged(cls.__name__, items, *details)
+        tag = Misfit if cls in self._misfits else Tagged
+        return items if cls is self._cls and not details else tag(cls.__name__, items, *details)
 
     def decode(self, tree: Any) -> Any:
         cls, content, details = _container(self, tree, self._accepted)
@@ -320,7 +326,7 @@ class FixedTuple(Converter):
         if type(value) not in (tuple, list):
             raise self.expected(value)
         items = _each(lambda pair: pair[0].encode(pair[1]), self._paired(value))
-        return items if type(value) is tuple else Tagged("list", items)
+        return items if type(value) is tuple else Misfit("list", items)
 
     def decode(self, tree: Any) -> Any:
         cls, content, _ = _container(self, tree, (tuple, list))
@@ -590,7 +596,7 @@ class Anything(Converter):
     encodings = PLAIN | {list, dict}
 
     def __init__(self, options: Options) -> None:
-        self._items = Items(list, ORDERED + UNORDERED, self, types.ListType(self.info), options)
+        self._items = Items(object, list, ORDERED + UNORDERED, self, types.ListType(self.info), options)
         self._map = Map(dict, self, self, types.DictType(self.info, self.info))
 
     def fits(self, values: list[Any]) -> bool:

@@ -80,7 +80,8 @@ class Hosted:
     ) -> Runner:
         """`check` replaces `note`, and must record the command itself."""
         note = self.shadow.steps.append if self.shadow is not None else None
-        return Runner(self.instance, method.run, method.result_encoder(call_type), check or note, self)
+        encode_result = method.result_encoder(call_type, self._by.cluster_version)
+        return Runner(self.instance, method.run, encode_result, check or note, self)
 
     def check_call(self, method: Method, payload: bytes, count: int) -> None:
         """Check and record the `count`th call of `method`, which has just run.
@@ -112,7 +113,7 @@ class Hosted:
         if not (is_tiny(self.instance) and shadow.catch_up() and is_tiny(shadow.instance)):
             return
         try:
-            encode_result = method.result_encoder(type(self._decode(payload)))
+            encode_result = method.result_encoder(type(self._decode(payload)), self._by.cluster_version)
             runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in (False, True)]
             found = next(filter(None, (self._difference(state) for state, _ in runs)), "")
         except Exception as error:  # noqa: BLE001 - it did not raise before

@@ -420,7 +420,7 @@ class ObjectMachine(VersionedStateMachine):
         call = self._query_call(request)
         hosted, method = self._methods[type(call)]
         try:
-            return method.result_encoder(type(call))(hosted.query(method, _as_tuple(call)))
+            return method.result_encoder(type(call), self.cluster_version)(hosted.query(method, _as_tuple(call)))
         except Exception as error:
             if type(call) is method.arguments or isinstance(error, ReplogError):
                 raise

@@ -32,6 +32,12 @@ class Tagged:
         self.name, self.content, self.details = name, content, details
 
 
+class Misfit(Tagged):
+    """The tag of a value that is no instance of its declared type, such as a tuple for a list."""
+
+    __slots__ = ()
+
+
 class Pairs:
     """A map whose keys a dict cannot hold, because they are maps or lists themselves."""
 
@@ -77,10 +83,23 @@ def parse_extension(code: int, data: memoryview) -> Tagged | Ext:
     raise msgspec.ValidationError("malformed type tag")
 
 
-def _write_part(part: object) -> Any:
-    if type(part) is Tagged:
-        return Ext(CODE, write([part.name, part.content, *part.details]))
-    return _as_map(part, write)
+def _write_part(part: object, encode: Callable[[Any], bytes] | None = None) -> Any:
+    encode = encode or write
+    if isinstance(part, Tagged):
+        return Ext(CODE, encode([part.name, part.content, *part.details]))
+    return _as_map(part, encode)
+
+
+def write_declared(tree: Any, misfits: list[str]) -> bytes:
+    """Like `write`, but each `Misfit` is left untagged, and its name is added to `misfits`."""
+
+    def write_part(part: object) -> Any:
+        if type(part) is not Misfit:
+            return _write_part(part, lambda inside: write_declared(inside, misfits))
+        misfits.append(part.name)
+        return part.content
+
+    return msgspec.msgpack.encode(tree, enc_hook=write_part)
 
 
 def _strip_part(part: object) -> Any:

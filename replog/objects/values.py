@@ -11,6 +11,7 @@ import inspect
 import typing
 from collections import Counter, abc, deque
 from collections.abc import Callable, Iterator
+from copy import copy
 from functools import cache
 from itertools import combinations
 from pathlib import Path, PurePath
@@ -60,6 +61,8 @@ _SUBSTITUTES: Final[dict[type, tuple[type, ...]]] = {float: (int,), bytes: (byte
 _QUALIFIERS: Final = ("Final", "Required", "NotRequired", "ReadOnly")
 _encode_known: Final = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
 """Encodes what msgspec knows. The output is valid only for a value that `Converter.fits`."""
+Convert = Callable[[Any, Mismatch], bytes | None]
+"""Encodes a value that was refused for the given reason, or returns None to let that stand."""
 
 
 class Codec:
@@ -89,28 +92,45 @@ class Codec:
         """Values of these types need neither `encode` nor validation."""
         self._verifies = compiler.has_post_init and role != "state"  # the state is verified as a whole
         compiler.options.sorts_sets |= self._verifies
+        self._convert: Convert | None = None
 
-    def encode(self, value: Any) -> bytes:
+    def converting(self, convert: Convert) -> Codec:
+        """A copy that falls back on `convert` for the values that it would refuse."""
+        made = copy(self)
+        made._convert = convert if self.is_native else None
+        return made
+
+    def encode(self, value: Any, misfits: list[str] | None = None) -> bytes:
         """Raises `TypeError`, `ValueError` or `OverflowError` unless `value` can arrive unchanged.
 
-        The `ValueError` is usually a `Mismatch`, which has the path to the offending part.
+        The `ValueError` is usually a `Mismatch`, which has the path to the offending part. Given
+        `misfits`, each `tags.Misfit` arrives as its declared type, and is named in that list.
         """
         if type(value) in self._unchecked:
             return _encode_known(value)
         try:
-            data = self._encode(value)
+            data = self._encode(value, misfits)
             if self._verifies and self._encode(self.decode(data)) != data:
-                raise Mismatch("a __post_init__ would change this value; it runs again when the value is decoded")
+                raise Mismatch(  # noqa: TRY301 - converted below like the others
+                    "a __post_init__ would change this value; it runs again when the value is decoded"
+                )
         except RecursionError:
             raise Mismatch("the value contains itself, or is nested too deeply") from None
+        except Mismatch as error:
+            if self._convert is None or (converted := self._convert(value, error)) is None:
+                raise
+            return converted
         return data
 
-    def _encode(self, value: Any) -> bytes:
+    def _encode(self, value: Any, misfits: list[str] | None = None) -> bytes:
         try:
             data = _encode_known(value)  # first, because `fits` would not end on a cycle
         except (AttributeError, TypeError, ValueError, OverflowError):  # a converter may do better
             data = None
-        return data if data is not None and self._root.fits_one(value) else tags.write(self._root.encode(value))
+        if data is not None and self._root.fits_one(value):
+            return data
+        tree = self._root.encode(value)
+        return tags.write(tree) if misfits is None or not self.is_native else tags.write_declared(tree, misfits)
 
     def decode(self, data: bytes | msgspec.Raw) -> Any:
         """Decode tagged or untagged data. Raises `msgspec.DecodeError`."""
@@ -242,7 +262,7 @@ class _Compiler:
         first = self.compile(arguments[0] if arguments else Any)
         if cls in _ITEMS:
             default, accepted, info = _ITEMS[cls]
-            return Items(default, accepted, first, info(first.info, **limits), self.options)
+            return Items(cls, default, accepted, first, info(first.info, **limits), self.options)
         value = self.compile(arguments[1] if arguments[1:] else float | int if cls is Counter else Any)
         return Map(cls if cls in MAPPINGS else dict, first, value, types.DictType(first.info, value.info, **limits))
 

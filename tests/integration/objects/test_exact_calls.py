@@ -7,6 +7,7 @@ import errno
 import sys
 import types
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from io import BytesIO
@@ -88,7 +89,7 @@ class Shop(replog.Replicated):
 
     @replog.query
     def untyped(self) -> Any:
-        return Box(1)
+        return Order(Number=1)
 
     @replog.command
     def reject(self) -> None:
@@ -115,7 +116,7 @@ def test_nodes_and_clients_get_values_and_exceptions_unchanged_across_a_restart(
                 with pytest.raises(KeyError) as missing:
                     await caller.read(shop.order, Path("b"))
                 assert missing.value.args == (Path("b"),)
-                with pytest.raises(TypeError, match=r"result of Shop\.untyped cannot be encoded: `Box`"):
+                with pytest.raises(TypeError, match=r"result of Shop\.untyped cannot be encoded: `Order`"):
                     await caller.read(shop.untyped)
                 with pytest.raises(TypeError, match=r"Shop\.place: Expected `Path`, got `str` - in `path`"):
                     await caller.call(shop.place, "a", order)
@@ -207,14 +208,14 @@ def test_tagged_calls_and_state_follow_a_renamed_field():
         events: list[OldEvent] | None = None
 
         @replog.command
-        def put(self, events: list[OldEvent]) -> None:
+        def put(self, events: Sequence[OldEvent]) -> None:
             self.events = events
 
     class New(replog.Replicated):
         events: list[Event] | None = None
 
         @replog.command
-        def put(self, events: list[Event], until: Any = (1, 2)) -> Any:
+        def put(self, events: Sequence[Event], until: Any = (1, 2)) -> Any:
             self.events = events
             return until
 
