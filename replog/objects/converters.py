@@ -42,6 +42,8 @@ class Options:
     role: Role
     sorts_sets: bool
     """Equal sets must have equal encodings."""
+    nests_defaultdict: bool = False
+    """A `defaultdict` inside another value is declared, or has been encoded or decoded."""
 
 
 class Mismatch(msgspec.ValidationError):
@@ -345,9 +347,16 @@ class Map(Converter):
 
     encodings = frozenset([dict])
 
-    def __init__(self, cls: type, key: Converter, value: Converter, info: Any) -> None:
+    def __init__(self, cls: type, key: Converter, value: Converter, info: Any, nested_in: Options | None) -> None:
+        """`nested_in` is None for the root of a tree."""
         self.name, self.info, self.classes = cls.__name__, info, (cls,)
-        self._key, self._value = key, value
+        self._key, self._value, self._nested_in = key, value, nested_in
+        if cls is defaultdict:
+            self._note_defaultdict()
+
+    def _note_defaultdict(self) -> None:
+        if self._nested_in is not None:
+            self._nested_in.nests_defaultdict = True
 
     def fits(self, values: list[Any]) -> bool:
         if not values:
@@ -378,6 +387,7 @@ class Map(Converter):
             content = Pairs(zip(_each(self._key.encode, keys, keys), values, strict=True))
         if cls is not defaultdict:
             return content if cls in self.classes else Tagged(cls.__name__, content)
+        self._note_defaultdict()
         factory = value.default_factory
         name = getattr(factory, "__name__", None)
         if _FACTORIES.get(name) is not factory:
@@ -393,6 +403,7 @@ class Map(Converter):
         keys = _each(self._key.decode, [key for key, _ in pairs])
         found = _attempt(dict, zip(keys, _each(self._value.decode, [each for _, each in pairs], keys), strict=True))
         if cls is defaultdict:
+            self._note_defaultdict()
             return defaultdict(_attempt(_FACTORIES.__getitem__, *details) if details else None, found)
         return found if cls is dict else cls(found)
 
@@ -597,7 +608,7 @@ class Anything(Converter):
 
     def __init__(self, options: Options) -> None:
         self._items = Items(object, list, ORDERED + UNORDERED, self, types.ListType(self.info), options)
-        self._map = Map(dict, self, self, types.DictType(self.info, self.info))
+        self._map = Map(dict, self, self, types.DictType(self.info, self.info), options)
 
     def fits(self, values: list[Any]) -> bool:
         others = {*map(type, values)} - PLAIN

@@ -15,6 +15,8 @@ from replog.objects import tags
 from replog.objects.annotations import has_floats
 from replog.objects.binding import Applying, Binding
 from replog.objects.calls import CallDecoder, Method, methods_of
+from replog.objects.copying import Copier
+from replog.objects.imprint import Imprint
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.state import Attributes, StateCodec
 from replog.objects.undo import ShadowCopy
@@ -28,6 +30,9 @@ REPEATED_CALLS: Final = 10
 COMPARED_EVERY: Final = 16
 """The shadow copy is compared with the object once in this many catch-ups."""
 
+_READ_BUDGET: Final = 1_000
+_EARLY_READ_BUDGET: Final = 20_000
+"""How many values an `Imprint` records for each query, and for its first `CHECKED_CALLS`."""
 _ADVICE: Final = (
     "Look for random, uuid, time, datetime, set iteration order and state outside the object. Compute such values"
     " before the call and pass them as arguments, and sort what comes out of a set"
@@ -68,11 +73,12 @@ class Hosted:
         self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
         self.shadow = ShadowCopy(instance, self._run) if needs_shadow else None
         self.attributes_count = len(vars(instance))
-        self._reads_checked = Counter[str]()
+        self._reads = Counter[str]()
+        self._is_built_in = cls.__module__.startswith("replog.objects.recipes.")
         self._has_reported_failure = False
         self._catches_up = 0
         self._differed: set[str] = set()
-        """Attributes and commands that were already reported as nondeterministic."""
+        """The attributes and methods for which an error has been logged."""
         instance._replog = Binding(name, self.methods, by)
 
     def runner(
@@ -185,8 +191,8 @@ class Hosted:
         self.attributes_count = len(vars(self.instance))
 
     def query(self, method: Method, arguments: tuple[Any, ...]) -> Any:
-        """Run a query. Raises `WrongClass` if it changed the state."""
-        return self._run_read_only(method.name, "is a query", method.run, *arguments)
+        """Run a query. Raises `WrongClass` if one of its first calls changes the state."""
+        return self._run_read_only(method.name, "is a query", _READ_BUDGET, method.run, *arguments)
 
     def wakes_at(self) -> int | None:
         """Call the object's `wakes_at`.
@@ -195,7 +201,7 @@ class Hosted:
         objects still wake up.
         """
         try:
-            time: int | None = self._run_read_only(f"{self.name}.wakes_at", "is read-only", _wakes_at)
+            time: int | None = self._run_read_only(f"{self.name}.wakes_at", "is read-only", 0, _wakes_at)
         except BaseException as error:
             pass_on_ctrl_c(error)
             if self._has_reported_failure:
@@ -205,29 +211,41 @@ class Hosted:
         self._has_reported_failure = False
         return time
 
-    def _run_read_only(self, name: str, what: str, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call the read-only `function`, and roll back any change that it is seen to make.
+    def _run_read_only(self, name: str, what: str, budget: int, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Call the read-only `function`, and undo any change that it is seen to make.
 
-        Such a change would exist on this node only.
+        Among its first calls, a change raises. A later one is only logged, because the application
+        may be in production by then.
         """
-        before = None
-        if self._reads_checked[name] < CHECKED_CALLS:
-            self._reads_checked[name] += 1
-            before = self.state.encode_small(self.instance)
-        try:
+        if self._is_built_in:
             return function(self.instance, *arguments)
+        self._reads[name] += 1
+        is_early = self._reads[name] <= CHECKED_CALLS
+        budget = _EARLY_READ_BUDGET if is_early else budget
+        imprint = Imprint(vars(self.instance), budget, self.state.nesting_defaultdicts(), encodes=is_early)
+        result = None
+        try:
+            result = function(self.instance, *arguments)
         finally:
-            attributes = vars(self.instance)
-            if len(attributes) != self.attributes_count or (
-                before is not None and before != self.state.encode_small(self.instance)
-            ):
-                for attribute in list(attributes)[self.attributes_count :]:
-                    del attributes[attribute]
-                if before is not None and self.shadow is not None and self.shadow.catch_up():
-                    self.shadow.undo_all()
-                elif before is not None:
-                    self.replace(before)()
-                raise WrongClass(f"{name} {what}, and must not change the state; do that in a @replog.command")
+            imprint.drop_defaults()
+            if not imprint.matches():
+                message = f"{name} {what}, and must not change the state; do that in a @replog.command"
+                try:
+                    result = Copier().one(result)  # it may be part of what is restored
+                finally:
+                    is_undone = imprint.restore() or self._restore_from_shadow()
+                if is_early or not is_undone:
+                    raise WrongClass(message)
+                if name not in self._differed:
+                    self._differed.add(name)
+                    logger.error("%s. The change was undone", message)
+        return result
+
+    def _restore_from_shadow(self) -> bool:
+        if self.shadow is None or not self.shadow.catch_up():
+            return False
+        self.shadow.undo_all()
+        return True
 
     def undo(self, method: Method | None) -> None:
         """Roll back after `method` has raised. For `advance`, `method` is None."""

@@ -85,6 +85,10 @@ class StateCodec:
                 raise TypeError(f"{self._class}.{name} cannot be encoded: {error}") from error
         return encoded
 
+    def nesting_defaultdicts(self) -> list[str]:
+        """The attributes that are known to have a `defaultdict` inside another value."""
+        return [name for name, codec in self.codecs.items() if codec.options.nests_defaultdict]
+
     def encode_small(self, instance: Replicated) -> dict[str, msgspec.Raw] | None:
         """Like `encode`, but return None if the state is large or cannot be encoded."""
         try:

@@ -72,7 +72,7 @@ class Codec:
         """Raises `WrongClass`, which begins with `where`, if the type is not supported."""
         compiler = _Compiler(Options(role, sorts_sets=role == "result"))  # nodes compare their results
         try:
-            self._root = compiler.compile(hint)
+            self._root = compiler.compile(hint, is_root=True)
         except _Unsupported as error:
             (part,) = error.args
             because = "" if part is hint else f", because of {name_of(part)}"
@@ -92,6 +92,7 @@ class Codec:
         """Values of these types need neither `encode` nor validation."""
         self._verifies = compiler.has_post_init and role != "state"  # the state is verified as a whole
         compiler.options.sorts_sets |= self._verifies
+        self.options = compiler.options
         self._convert: Convert | None = None
 
     def converting(self, convert: Convert) -> Codec:
@@ -209,7 +210,7 @@ class _Compiler:
         self.has_post_init = self.has_constraints = False
         self._records: dict[Any, Record] = {}
 
-    def compile(self, hint: Any) -> Converter:
+    def compile(self, hint: Any, *, is_root: bool = False) -> Converter:
         bare, constraints = _unwrap(hint)
         self.has_constraints |= bool(constraints)
         cls, arguments = get_origin(bare) or bare, get_args(bare)
@@ -233,7 +234,7 @@ class _Compiler:
         if cls is tuple and bare not in (tuple, typing.Tuple) and arguments[1:] != (...,):  # noqa: UP006 - a value
             return FixedTuple([self.compile(each) for each in arguments])
         if cls in _ITEMS or cls in (*MAPPINGS, abc.Mapping, abc.MutableMapping):
-            return self._container(cls, arguments, constraints)
+            return self._container(cls, arguments, constraints, is_root=is_root)
         if isinstance(types.type_info(cls), types.CustomType):
             raise _Unsupported(hint)
         constrained = Annotated[(cls, *constraints)] if constraints else cls
@@ -252,7 +253,9 @@ class _Compiler:
             return None
         return Text(cls, default, _named_type("Path" if issubclass(cls, PurePath) else scalar.name))
 
-    def _container(self, cls: type, arguments: tuple[Any, ...], constraints: list[msgspec.Meta]) -> Converter:
+    def _container(
+        self, cls: type, arguments: tuple[Any, ...], constraints: list[msgspec.Meta], *, is_root: bool
+    ) -> Converter:
         limits = {
             name: limit
             for each in constraints
@@ -264,7 +267,8 @@ class _Compiler:
             default, accepted, info = _ITEMS[cls]
             return Items(cls, default, accepted, first, info(first.info, **limits), self.options)
         value = self.compile(arguments[1] if arguments[1:] else float | int if cls is Counter else Any)
-        return Map(cls if cls in MAPPINGS else dict, first, value, types.DictType(first.info, value.info, **limits))
+        info = types.DictType(first.info, value.info, **limits)
+        return Map(cls if cls in MAPPINGS else dict, first, value, info, None if is_root else self.options)
 
     def _record(self, hint: Any, cls: type) -> Record:
         if hint not in self._records:

@@ -74,6 +74,7 @@ CHANGES = {
     "pop the first": lambda s, n: s.queue.pop(0).notes.append(1),
     "index error": lambda s, n: s.numbers[10**9],
     "field": lambda s, n: setattr(s.shelf.rows[n], "count", 5),
+    "no field": lambda s, n: setattr(s.shelf.rows[n], "note", 5),
     "nested": lambda s, n: s.shelf.rows[n].notes.append(1),
     "item": lambda s, n: s.queue[n].notes.append(1),
     "alias": lambda s, n: s.queue.append(s.shelf.rows[n]),

@@ -1,0 +1,149 @@
+"""`Imprint`: finds and undoes what a query has changed, which would exist on one node only.
+
+Python's containers do not report changes, so an imprint holds a shallow copy of each. A budget
+bounds the time that this takes: of a container that exceeds it, only the length is recorded.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from inspect import ismemberdescriptor
+from itertools import chain, repeat
+from operator import is_
+from typing import Any, Final
+
+import msgspec
+
+from replog.objects import records, scalars
+from replog.objects.calls import comparable
+from replog.objects.copying import IMMUTABLE
+
+_CONTAINER_COST: Final = 10
+"""Recording a container or a record takes about as long as recording this many items."""
+_MODEL_PARTS: Final = ("__pydantic_extra__", "__pydantic_private__", "__pydantic_fields_set__")
+_COLLECTIONS: Final = (dict, list, deque, set, frozenset, tuple, bytearray)
+_ABSENT: Final = object()
+
+
+class Imprint:
+    """The state of an object before a query."""
+
+    def __init__(self, state: dict[str, Any], budget: int, nesting: Iterable[str], *, encodes: bool) -> None:
+        """`nesting` names the attributes that are searched for `defaultdict`s at any cost.
+
+        `encodes` includes the values of registered types, whose cost is unknown.
+        """
+        self._copies: list[tuple[Any, Callable[[Any], list[Any]], list[Any]]] = []
+        """A container or record, the function that lists its parts, and those parts."""
+        self._measures: list[tuple[Any, Callable[[Any], object], object]] = []
+        """The same for a value that was only measured."""
+        self._defaultdicts = [each for name in nesting for each in _defaultdicts_in([state.get(name)])]
+        todo = [state]
+        for value in todo:
+            cls, is_root = type(value), not self._copies
+            if cls is defaultdict:
+                self._defaultdicts.append(value)
+            parts_of = _parts_function(cls)
+            if parts_of is None:
+                if encodes and cls in scalars.REGISTERED:
+                    self._measures.append((value, _encoded, _encoded(value)))
+            elif not is_root and isinstance(value, _COLLECTIONS) and len(value) > budget:
+                self._measures.append((value, len, len(value)))
+            else:
+                parts = parts_of(value)
+                self._copies.append((value, parts_of, parts))
+                budget -= len(parts)
+                if not IMMUTABLE.issuperset(map(type, parts)):
+                    inside = [each for each in parts if type(each) not in IMMUTABLE]
+                    if is_root or _CONTAINER_COST * len(inside) <= budget:
+                        budget -= _CONTAINER_COST * len(inside)
+                        todo += inside
+        self._lengths = list(map(len, self._defaultdicts))
+
+    def drop_defaults(self) -> None:
+        """Remove the keys that a `defaultdict` has added when they were read."""
+        if self._defaultdicts and self._lengths != list(map(len, self._defaultdicts)):
+            for mapping, length in zip(self._defaultdicts, self._lengths, strict=True):
+                while len(mapping) > length:
+                    mapping.popitem()
+
+    def matches(self) -> bool:
+        for value, parts_of, parts in self._copies:
+            if not _are_identical(parts_of(value), parts):
+                return False
+        return not self._measures or self._measures_match()
+
+    def _measures_match(self) -> bool:
+        return all(measure(value) == before for value, measure, before in self._measures)
+
+    def restore(self) -> bool:
+        """Undo the changes in place. Returns False if a value that was only measured has one."""
+        for value, parts_of, parts in self._copies:
+            if not _are_identical(parts_of(value), parts):
+                _refill(value, parts)
+        return self._measures_match()
+
+
+def _are_identical(one: list[Any], other: list[Any]) -> bool:
+    return len(one) == len(other) and all(map(is_, one, other))
+
+
+def _encoded(value: object) -> bytes | None:
+    with suppress(Exception):  # the application's function; the next snapshot reports it
+        return comparable(value)
+    return None
+
+
+def _attribute_names(cls: type) -> tuple[str, ...]:
+    """The `__dict__` of a frozen record is left out, because a `cached_property` may add to it."""
+    names = records.field_names(cls)
+    if names and cls.__dictoffset__ and not records.is_frozen(cls):
+        names = ("__dict__", *(name for name in names if ismemberdescriptor(getattr(cls, name, None))))
+    return (*names, *_MODEL_PARTS) if records.is_model(cls) else names
+
+
+@records.cached_per_class
+def _parts_function(cls: type) -> Callable[[Any], list[Any]] | None:
+    """The function that lists the parts of a container or record; None for other types."""
+    if issubclass(cls, dict):
+        return lambda value: [*value, *value.values()]
+    if issubclass(cls, _COLLECTIONS):
+        return list
+    names = _attribute_names(cls)
+    return (lambda value: list(map(getattr, repeat(value), names, repeat(_ABSENT)))) if names else None
+
+
+def _refill(value: Any, parts: list[Any]) -> None:
+    """The inverse of `_parts_function`."""
+    if isinstance(value, dict):
+        value.clear()
+        for key, each in zip(parts, parts[len(parts) // 2 :], strict=False):
+            value[key] = each
+    elif isinstance(value, set | list | deque | bytearray):
+        value.clear()
+        (value.update if isinstance(value, set) else value.extend)(parts)
+    else:
+        put: Any = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
+        for name, each in zip(_attribute_names(type(value)), parts, strict=True):
+            if each is not _ABSENT:
+                put(value, name, each)
+
+
+def _defaultdicts_in(values: list[Any]) -> Iterator[defaultdict[Any, Any]]:
+    """Search level by level, which keeps the loops in C. A state with a cycle is searched once."""
+    seen: set[int] = set()
+    while classes := set(map(type, values)) - IMMUTABLE:
+        count = len(seen)
+        seen.update(map(id, values))
+        if len(seen) == count:
+            return
+        below: list[Any] = []
+        for cls in classes:
+            same = [each for each in values if type(each) is cls]
+            if cls is defaultdict:
+                yield from same
+            if (parts_of := dict.values if issubclass(cls, dict) else _parts_function(cls)) is not None:
+                below += chain.from_iterable(map(parts_of, same))
+        values = below

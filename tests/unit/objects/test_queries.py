@@ -1,0 +1,186 @@
+"""A query leaves the state that it found, however often it has been called."""
+
+from __future__ import annotations
+
+import copy
+from collections import defaultdict
+from dataclasses import dataclass, field
+from functools import cached_property
+from io import BytesIO
+
+import pytest
+
+import replog
+from replog.cluster_version import VERSION_5
+from replog.errors import WrongClass
+from replog.objects.binding import method_of
+from replog.objects.hosted import CHECKED_CALLS
+from tests.unit.objects.samples import alone, apply, snapshot
+from tests.unit.objects.test_rollback import CHANGES, Store
+from tests.unit.objects.value_samples import exact
+
+HARMLESS = {"nothing", "missing key", "index error", "scan without a change"}
+
+
+def hosted(instance):
+    machine = alone(instance)
+    machine.set_cluster_version(VERSION_5)
+    return machine
+
+
+def read(machine, method, *args):
+    known = method_of(method)
+    return known.decode_result(machine.query(known.encode_exact(*args)))
+
+
+def warm_up(machine, method, *args):
+    for _ in range(CHECKED_CALLS):
+        read(machine, method, *args)
+
+
+class Careless(Store):
+    @replog.query
+    def change(self, name: str) -> list[int]:
+        CHANGES[name](self, 1)
+        return list(self.numbers[:3])
+
+    @replog.query
+    def descending(self, sorts: bool) -> list[int]:
+        if sorts:
+            self.numbers.sort(reverse=True)
+        return self.numbers
+
+
+class WithoutShadow(Careless):
+    fail = share = None
+
+
+@pytest.mark.parametrize("cls", [Careless, WithoutShadow])
+def test_each_kind_of_change_by_a_late_query_is_undone_and_logged_once(cls, caplog):
+    machine = hosted(store := cls(3))
+    warm_up(machine, store.change, "nothing")
+    before = exact(copy.deepcopy(vars(store)))
+
+    for name in sorted(CHANGES.keys() - HARMLESS):
+        read(machine, store.change, name)
+        assert exact(vars(store)) == before, name
+
+    assert caplog.text.count("change is a query, and must not change the state") == 1
+
+
+def test_each_kind_of_change_by_one_of_the_first_queries_raises():
+    machine = hosted(store := Careless(3))
+    before = exact(copy.deepcopy(vars(store)))
+
+    for name in sorted(CHANGES.keys() - HARMLESS - {"default", "insert"}):
+        with pytest.raises(WrongClass, match="must not change the state"):
+            read(machine, store.change, name)
+        assert exact(vars(store)) == before, name
+
+
+def test_a_late_query_keeps_its_answer_although_its_change_is_undone():
+    machine = hosted(store := Careless(3))
+    warm_up(machine, store.descending, False)
+
+    assert read(machine, store.descending, True) == [2, 1, 0]
+    assert store.numbers == [0, 1, 2]
+
+
+def test_in_a_large_state_assignments_and_changes_of_length_are_undone():
+    machine = hosted(store := Careless(1_100))
+    warm_up(machine, store.change, "nothing")
+    before = exact(copy.deepcopy(vars(store)))
+
+    for name in ("insert", "append", "pop", "delete", "add", "swap", "new attribute", "deleted attribute"):
+        read(machine, store.change, name)
+
+    assert exact(vars(store)) == before
+
+
+@dataclass
+class Team:
+    scores: dict[str, int] = field(default_factory=lambda: defaultdict(int))
+
+
+class Groups(replog.Replicated):
+    def __init__(self) -> None:
+        self.members: dict[int, list[str]] = defaultdict(list)
+        self.counts: dict[int, defaultdict[str, int]] = {}
+        self.teams: list[Team] = []
+
+    @replog.command
+    def grow(self, size: int) -> None:
+        for each in range(len(self.teams), size):
+            self.members[each].append("ann")
+            self.counts[each] = defaultdict(int)
+            self.teams.append(Team())
+
+    @replog.query
+    def missing(self) -> tuple[list[str], int, int]:
+        return self.members[-1], self.counts[len(self.teams) - 1]["typo"], self.teams[-1].scores["typo"]
+
+
+@pytest.mark.parametrize(("size", "is_restored"), [(1, False), (1_100, False), (1_100, True)])
+def test_reading_a_missing_key_of_a_defaultdict_gives_the_default_and_stores_nothing(size, is_restored, caplog):
+    machine = hosted(groups := Groups())
+    apply(machine, groups.grow, 1)
+    apply(machine, groups.grow, size)
+    if is_restored:
+        body, machine = snapshot(machine), hosted(groups := Groups())
+        machine.restore(BytesIO(body))
+
+    for _ in range(CHECKED_CALLS + 2):
+        assert read(machine, groups.missing) == ([], 0, 0)
+
+    assert (len(groups.members), groups.counts[size - 1], groups.teams[-1].scores) == (size, {}, {})
+    assert not caplog.records
+
+
+@dataclass(frozen=True)
+class Square:
+    side: int
+
+    @cached_property
+    def area(self) -> int:
+        return self.side**2
+
+
+class Label:
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+replog.register_type(Label, str, encode=lambda label: label.text, decode=Label)
+
+
+class Drawing(replog.Replicated):
+    def __init__(self) -> None:
+        self.square = Square(2)
+        self.label = Label("a")
+
+    @replog.command
+    def resize(self, side: int) -> None:
+        self.square = Square(side)
+
+    @replog.query
+    def area(self) -> int:
+        return self.square.area
+
+    @replog.query
+    def relabel(self) -> None:
+        self.label.text = "b"
+
+
+def test_a_cached_property_is_no_change():
+    machine = hosted(drawing := Drawing())
+
+    assert read(machine, drawing.area) == 4
+
+
+def test_one_of_the_first_queries_cannot_change_a_registered_type():
+    machine = hosted(drawing := Drawing())
+
+    with pytest.raises(WrongClass, match="must not change the state"):
+        read(machine, drawing.relabel)
+
+    assert drawing.label.text == "a"
