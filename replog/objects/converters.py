@@ -19,7 +19,7 @@ import msgspec
 from msgspec import inspect as types
 
 from replog.objects import records, scalars
-from replog.objects.tags import Misfit, Pairs, Tagged, write
+from replog.objects.tags import CODE, Misfit, Pairs, Tagged, write
 
 PLAIN: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
 ORDERED: Final = (list, tuple, deque)
@@ -44,6 +44,8 @@ class Options:
     """Equal sets must have equal encodings."""
     nests_defaultdict: bool = False
     """A `defaultdict` inside another value is declared, or has been encoded or decoded."""
+    takes_extensions: bool = False
+    """`Any` accepts a `msgspec.msgpack.Ext`."""
 
 
 class Mismatch(msgspec.ValidationError):
@@ -607,6 +609,7 @@ class Anything(Converter):
     encodings = PLAIN | {list, dict}
 
     def __init__(self, options: Options) -> None:
+        self._options = options
         self._items = Items(object, list, ORDERED + UNORDERED, self, types.ListType(self.info), options)
         self._map = Map(dict, self, self, types.DictType(self.info, self.info), options)
 
@@ -625,6 +628,8 @@ class Anything(Converter):
         cls = type(value)
         if cls in PLAIN:
             return value
+        if cls is msgspec.msgpack.Ext and self._options.takes_extensions and 0 <= value.code != CODE:
+            return value  # negative codes are reserved by msgpack
         if cls in scalars.BY_CLASS:
             return _attempt(scalars.tagged, value)
         if cls in MAPPINGS:

@@ -63,12 +63,18 @@ class StateCodec:
         }
         self._initial: dict[str, msgspec.Raw] = {}
         self._may_tag: Callable[[], bool] = lambda: True
+        self.allow_extensions(allowed=True)
         try:
             self._initial = self.encode(instance)
             self.check_restored(self.survey(instance), self._initial)
         except (TypeError, SnapshotDamaged) as error:
             raise WrongClass(f"{error}; this is the initial state") from error
         self._may_tag = may_tag
+
+    def allow_extensions(self, *, allowed: bool) -> None:
+        """Set whether a `msgspec.msgpack.Ext` under `Any` can be encoded."""
+        for codec in self.codecs.values():
+            codec.options.takes_extensions = allowed
 
     def encode(self, instance: Replicated) -> dict[str, msgspec.Raw]:
         """Encode each attribute. Raises `TypeError`, naming one that cannot be encoded."""

@@ -71,6 +71,8 @@ class Codec:
     def __init__(self, where: str, hint: Any, role: Role = "argument") -> None:
         """Raises `WrongClass`, which begins with `where`, if the type is not supported."""
         compiler = _Compiler(Options(role, sorts_sets=role == "result"))  # nodes compare their results
+        # Whether a state or a command's result can be encoded decides the outcome of commands.
+        compiler.options.takes_extensions = role in ("argument", "response")
         try:
             self._root = compiler.compile(hint, is_root=True)
         except _Unsupported as error:

@@ -6,18 +6,20 @@ import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from io import BytesIO
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
+from msgspec.msgpack import Ext
 
 import replog
-from replog.cluster_version import VERSION_4, VERSION_5
+from replog.cluster_version import VERSION_2, VERSION_4, VERSION_5
 from replog.objects.binding import method_of
 from replog.statemachine import CommandError
 from tests.compat.support import deprecated
-from tests.unit.objects.samples import Kind, alone
+from tests.unit.objects.samples import Kind, alone, snapshot
 from tests.unit.objects.test_values import Seasonal
 from tests.unit.objects.value_samples import exact, holder
 
@@ -141,3 +143,25 @@ def test_cluster_version_4_converts_the_result_of_a_query_but_not_of_a_command()
     assert (call(machine, shop.add, "a").kind, shop.names) == ("TypeError", set())
     with pytest.warns(DeprecationWarning, match=r"result of Shop\.summary"):
         assert summary.decode_result(machine.query(summary.encode_exact())) == {"kind": "cash"}
+
+
+def test_a_msgpack_extension_under_any_is_stored_and_returned():
+    value, earlier = Ext(5, b"raw"), at_version(VERSION_2, holder(Any)())
+    earlier.apply_batch(1, 1, 0, [method_of(earlier.own_objects[0].put).encode(value)])
+    machine = at_version(VERSION_5, held := holder(Any)())
+    echo = method_of(held.echo)
+
+    machine.restore(BytesIO(snapshot(earlier)))
+    machine.restore(BytesIO(snapshot(machine)))
+
+    assert held.values == [value]
+    assert echo.decode_result(machine.query(echo.encode_exact((value,)))) == (value,)
+
+
+def test_cluster_version_4_refuses_a_command_that_stores_a_msgpack_extension():
+    for version, count in ((VERSION_4, 0), (VERSION_5, 1)):
+        machine = at_version(version, held := holder(Any)())
+
+        machine.apply_batch(1, 1, 0, [method_of(held.put).encode(Ext(5, b"raw"))])
+
+        assert len(held.values) == count
