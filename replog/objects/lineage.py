@@ -278,10 +278,14 @@ def _as_decoded(schema: ObjectSchema) -> ObjectSchema:
     return msgspec.msgpack.decode(encode(schema), type=ObjectSchema)
 
 
+class _NotMigrated(UpgradePending, AttributeError):
+    """Also an `AttributeError`, so that `hasattr` and `getattr` with a default work."""
+
+
 def _missing_attribute(instance: Replicated, name: str) -> NoReturn:
     binding = None if name.startswith(("__", "_replog")) else instance._replog
     if binding is not None and binding.is_hosted and not vars(instance):
-        raise UpgradePending(
+        raise _NotMigrated(
             f"{binding.name} has not been migrated yet, so its previous class holds the state; use `read` until every"
             " member is upgraded"
         )

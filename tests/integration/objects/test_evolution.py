@@ -100,6 +100,7 @@ async def test_the_previous_class_runs_until_every_member_can_migrate(caplog):
             await node.read(new.history, "tea")
         with pytest.raises(UpgradePending, match="has not been migrated yet"):
             node.state_machine.own_objects[0].history("tea")
+        assert getattr(node.state_machine.own_objects[0], "catalog", None) is None
         with pytest.raises(UnknownCall, match=r"mails\.put was removed"):
             await client.call(release_2()[1].put, "too late")
 
