@@ -17,6 +17,7 @@ from typing import Literal, ParamSpec, Self, TypeVar, overload
 
 from replog.blocking.calls import wait_in_slices
 from replog.blocking.wrappers import Proxy, Wrapper, blocking
+from replog.compat import attributes
 from replog.errors import LeaseLost, ReplogError
 from replog.objects import changes
 from replog.objects.recipes import barriers, lease, lock, queue
@@ -218,6 +219,7 @@ class Election:
                 lock.release()
 
 
+@attributes.of_blocking_changes
 class Changes(Proxy[changes.Changes]):
     """An iterator over the commands applied after `index`. See `BlockingAccess.changes`."""
 

@@ -117,6 +117,11 @@ def of_raft_core(cls: _Class) -> _Class:
     return cls
 
 
+def of_blocking_changes(cls: _Class) -> _Class:
+    cls.__init__ = accept_keywords(cls.__init__, "Changes", {"following": "inner"})
+    return cls
+
+
 def of_identity(cls: _Class) -> _Class:
     add_renamed(cls, "judge", "validate_hello")
     add_renamed(cls, "judge_accepted", "validate_accepted")

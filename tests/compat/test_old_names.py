@@ -12,6 +12,7 @@ import pytest
 from prometheus_client import generate_latest
 
 import replog
+import replog.blocking
 from replog import wal
 from replog.client.cluster_report import report_of
 from replog.compat.imports import MODULES, NAMES, REMOVED
@@ -222,3 +223,10 @@ def test_the_handshake_is_still_validated_under_its_former_method_names():
         assert member.judge(identity("a", cluster_id="other").hello("b")) is not None
     with deprecated("validate_accepted"), pytest.raises(replog.errors.PeerRefused):
         caller.judge_accepted(member.accepted(), "c")
+
+
+def test_blocking_changes_take_the_former_name_of_their_argument():
+    inner = replog.objects.Changes(None, 7, None)
+    with deprecated("use inner="):
+        changes = replog.blocking.Changes(None, following=inner)
+    assert changes.index == 7

@@ -15,7 +15,7 @@ ACCEPTED = {
     "replog.StateMachine.apply_batch": "the old signature is adapted: test_old_apply_batch.py",
     "replog.statemachine.StateMachine.apply_batch": "as above",
     "replog.storage.DiskStorage.__init__": "instances have always come from DiskStorage.open",
-    "replog.blocking.Changes.__init__": "instances have always come from a node's or client's `changes`",
+    "replog.blocking.Changes.__init__": "one position has two names: test_old_names.py",
     "replog.testing.storage_suite.StorageSuite.test_": "the names of test cases, which pytest discovers",
 }
 """Prefixes of reported paths that are not treated as a break, each with the reason."""
