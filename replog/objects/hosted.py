@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_4
+from replog.cluster_version import VERSION_4, VERSION_5
 from replog.errors import SnapshotDamaged, WrongClass
 from replog.objects import tags
 from replog.objects.annotations import has_floats
@@ -18,13 +18,13 @@ from replog.objects.calls import CallDecoder, Method, methods_of
 from replog.objects.copying import Copier
 from replog.objects.imprint import Imprint
 from replog.objects.replicated import Replicated, set_state
-from replog.objects.state import Attributes, StateCodec
+from replog.objects.state import SMALL, Attributes, StateCodec
 from replog.objects.undo import ShadowCopy
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.loggers import named_logger
 
 CHECKED_CALLS: Final = 100
-"""The first calls of each method are checked for mistakes, at about 0.1 ms each."""
+"""The first calls of each method are checked for mistakes."""
 REPEATED_CALLS: Final = 10
 """This many of the checked calls are also rerun, to detect nondeterminism."""
 COMPARED_EVERY: Final = 16
@@ -94,16 +94,17 @@ class Hosted:
 
         Raises `TypeError` if the call violated a rule; it is then rolled back.
         """
-        self._check_state()
+        # The shrinking limit keeps all checks of one method together at about `SMALL` values.
+        self._check_state(SMALL // count if self._by.cluster_version >= VERSION_5 else SMALL)
         if self.shadow is not None:
             if count <= REPEATED_CALLS:
                 self._check_repeatable(self.shadow, method, payload)
             self.shadow.steps.append(payload)
 
-    def _check_state(self) -> None:
+    def _check_state(self, values_max: int) -> None:
         """Raise `TypeError` if the last command made the state stop round-tripping a snapshot."""
         try:
-            self.state.check_small(self.instance)
+            self.state.check_small(self.instance, values_max)
         except TypeError:
             if self.shadow is not None and self.shadow.catch_up() and self.state.is_exact(self.shadow.instance):
                 self.shadow.undo_all()

@@ -27,8 +27,8 @@ from replog.objects.tags import is_extension
 from replog.objects.values import Codec, describe
 
 Attributes = Mapping[str, msgspec.Raw]
-_SMALL: Final = 10_000
-"""The number of values that can be verified in a few milliseconds."""
+SMALL: Final = 10_000
+"""The number of values that can be verified in a few milliseconds, or 50 with pydantic models."""
 _TINY: Final = 1_000
 """The number of values that can be copied in a millisecond or two."""
 
@@ -98,7 +98,7 @@ class StateCodec:
     def encode_small(self, instance: Replicated) -> dict[str, msgspec.Raw] | None:
         """Like `encode`, but return None if the state is large or cannot be encoded."""
         try:
-            return self.encode(instance) if survey(self._class, vars(instance), _SMALL) is not None else None
+            return self.encode(instance) if survey(self._class, vars(instance), SMALL) is not None else None
         except TypeError:
             return None
 
@@ -143,12 +143,12 @@ class StateCodec:
             return brings_back_tagged(codec.encode(value), encoded)
         return False
 
-    def check_small(self, instance: Replicated) -> bool:
+    def check_small(self, instance: Replicated, values_max: int) -> bool:
         """Raise `TypeError` if the state of `instance` would not round-trip through a snapshot.
 
-        Returns False for a large state, which is not checked.
+        Returns False for a state with more than `values_max` values, which is not checked.
         """
-        now = survey(self._class, vars(instance), _SMALL)
+        now = survey(self._class, vars(instance), values_max)
         if now is None:
             return False
         try:
@@ -174,7 +174,7 @@ class StateCodec:
     def is_exact(self, instance: Replicated) -> bool:
         """Whether the state is small enough to check, and round-trips through a snapshot."""
         try:
-            return self.check_small(instance)
+            return self.check_small(instance, SMALL)
         except TypeError:
             return False
 

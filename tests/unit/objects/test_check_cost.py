@@ -1,0 +1,67 @@
+"""The checks of a command's first calls do a bounded amount of work."""
+
+from dataclasses import dataclass
+
+import pytest
+
+import replog
+from replog.cluster_version import VERSION_4, VERSION_5
+from replog.objects.hosted import CHECKED_CALLS
+from replog.statemachine import CommandError
+from tests.unit.objects.samples import alone, apply
+
+
+class Visits(replog.Replicated):
+    def __init__(self, size: int) -> None:
+        self.numbers: list[int] = list(range(size))
+
+    @replog.command
+    def visit(self, spoils: bool) -> None:
+        self.numbers[0] = "no int" if spoils else 0
+
+
+@pytest.mark.parametrize("size", [100, 1_000, 3_000])
+def test_the_checks_of_a_command_decode_about_ten_thousand_values_in_total(size):
+    decoded = []
+
+    @dataclass(frozen=True)
+    class Row:
+        number: int
+
+        def __post_init__(self):
+            decoded.append(None)
+
+    class Table(replog.Replicated):
+        def __init__(self) -> None:
+            self.rows: list[Row] = [Row(each) for each in range(size)]
+
+        @replog.command
+        def visit(self) -> None: ...
+
+    machine = alone(table := Table())
+    machine.set_cluster_version(VERSION_5)
+    decoded.clear()
+
+    for _ in range(CHECKED_CALLS):
+        apply(machine, table.visit)
+
+    assert 0 < 2 * len(decoded) <= 10_000
+
+
+@pytest.mark.parametrize(
+    ("version", "size", "call", "is_refused"),
+    [
+        (VERSION_4, 9_000, 3, True),
+        (VERSION_5, 9_000, 1, True),
+        (VERSION_5, 9_000, 2, False),
+        (VERSION_5, 900, 10, True),
+        (VERSION_5, 90, 100, True),
+    ],
+)
+def test_the_size_of_the_state_decides_how_many_calls_are_checked(version, size, call, is_refused):
+    machine = alone(visits := Visits(size))
+    machine.set_cluster_version(version)
+    for _ in range(call - 1):
+        apply(machine, visits.visit, False)
+
+    assert isinstance(apply(machine, visits.visit, True), CommandError) is is_refused
