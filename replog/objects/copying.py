@@ -25,9 +25,7 @@ IMMUTABLE: Final = PLAIN | {*BY_CLASS} - {bytearray}
 class Copier:
     """Copies values. One that is referenced twice is copied once."""
 
-    def __init__(self, *, shares_keys: bool = False) -> None:
-        """`shares_keys` leaves set members and dict keys uncopied, although they may be mutable."""
-        self._shares_keys = shares_keys
+    def __init__(self) -> None:
         self.copies: dict[int, Any] = {}
         """By the `id` of the original, which must outlive the copier."""
 
@@ -52,13 +50,13 @@ class Copier:
         return made
 
     def _set(self, value: Any) -> Any:
-        if self._shares_keys or _are_immutable(value):
+        if _are_immutable(value):
             return self._flat(value)
         made = self.copies[id(value)] = type(value)(self.each(list(value)))
         return made
 
     def _mapping(self, value: Any) -> Any:
-        keeps_keys = self._shares_keys or _are_immutable(value)
+        keeps_keys = _are_immutable(value)
         if keeps_keys and _are_immutable(value.values()):
             return self._flat(value)
         made = self.copies[id(value)] = value.copy()

@@ -258,18 +258,6 @@ class Hosted:
             self.shadow.undo_before_version_4()
         self.attributes_count = len(vars(self.instance))
 
-    def set_cluster_version(self, version: int) -> None:
-        """Keep two defects of version 4, which decide the outcomes in its logs.
-
-        It refuses a msgpack extension in the state. And it shares mutable set members and dict keys
-        between an object and its copies, so a change may be applied twice or survive a rollback.
-        """
-        self.state.allow_extensions(allowed=version != VERSION_4)
-        if self.shadow is not None:
-            was_sharing, self.shadow.shares_keys = self.shadow.shares_keys, version == VERSION_4
-            if was_sharing and version != VERSION_4:
-                self.shadow.reset()
-
     def normalize_numbers(self) -> None:
         """Make the state what an untagged snapshot would restore, before results become exact.
 

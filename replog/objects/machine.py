@@ -297,9 +297,10 @@ class ObjectMachine(VersionedStateMachine):
             for each in self.hosted.values():
                 each.normalize_numbers()
         self.cluster_version = version
+        # Under version 4, a command that stored a msgpack extension failed its check.
         for lineage in self.code.lineages.values():
             for generation in lineage.generations:
-                generation.hosted.set_cluster_version(version)
+                generation.hosted.state.allow_extensions(allowed=version != VERSION_4)
         self._admit()
 
     def known_commands(self) -> bytes:

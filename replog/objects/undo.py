@@ -33,8 +33,6 @@ class ShadowCopy:
     def __init__(self, original: Replicated, run: Callable[[Replicated, bytes], object]) -> None:
         """`run` applies an encoded command to an object."""
         self.steps: list[Step] = []
-        self.shares_keys = False
-        """Copies share set members and dict keys with their source, as cluster version 4 requires."""
         self._original = original
         self._run = run
         self.instance = type(original).__new__(type(original))
@@ -43,7 +41,7 @@ class ShadowCopy:
     def reset(self, attributes: dict[str, Any] | None = None) -> None:
         """Restart from the original's state. `attributes` is a copy of it, if there is one."""
         self.steps.clear()
-        set_state(self.instance, self._copy_state(self._original) if attributes is None else attributes)
+        set_state(self.instance, _copy_state(self._original) if attributes is None else attributes)
 
     def catch_up(self) -> bool:
         """Replay the pending steps.
@@ -76,7 +74,7 @@ class ShadowCopy:
         Exceptions propagate. `reorder_sets` simulates another node.
         """
         copy = type(self._original).__new__(type(self._original))
-        set_state(copy, self._copy_state(self.instance, _SetReorderer if reorder_sets else Copier))
+        set_state(copy, _copy_state(self.instance, _SetReorderer if reorder_sets else Copier))
         result = encode_result(self._run(copy, step))
         return vars(copy), result
 
@@ -85,17 +83,17 @@ class ShadowCopy:
         if not self.catch_up():
             return  # the previous state is unknown
         self._original._replog_cache = self.instance._replog_cache = None
-        now, before, copier = vars(self._original), vars(self.instance), Copier(shares_keys=self.shares_keys)
+        now, before, copier = vars(self._original), vars(self.instance), Copier()
         try:
             unchanged = unchanged_attributes(now, before)
             state = {name: now[name] if name in unchanged else copier.one(before[name]) for name in before}
         except Exception:  # noqa: BLE001 - deep nesting, or an application's `__eq__` or `__hash__`
-            state = self._copy_state(self.instance)
+            state = _copy_state(self.instance)
         set_state(self._original, state)
 
     def undo_all(self) -> None:
         """Give the original a copy of the whole state."""
-        set_state(self._original, self._copy_state(self.instance))
+        set_state(self._original, _copy_state(self.instance))
 
     def undo_before_version_4(self) -> None:
         """Copy back the attributes whose encoding differs. This misses types and aliases."""
@@ -108,11 +106,12 @@ class ShadowCopy:
             if name not in now or not _encode_alike(now[name], value):
                 now[name] = Copier().one(value)
 
-    def _copy_state(self, instance: Replicated, copier: type[Copier] = Copier) -> dict[str, Any]:
-        try:
-            return copier(shares_keys=self.shares_keys).attributes(instance)
-        except RecursionError:  # `deepcopy` needs fewer frames for each level
-            return deepcopy(vars(instance))
+
+def _copy_state(instance: Replicated, copier: type[Copier] = Copier) -> dict[str, Any]:
+    try:
+        return copier().attributes(instance)
+    except RecursionError:  # `deepcopy` needs fewer frames for each level
+        return deepcopy(vars(instance))
 
 
 def _encode_alike(one: object, other: object) -> bool:

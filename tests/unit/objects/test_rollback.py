@@ -237,15 +237,12 @@ class Pool(replog.Replicated):
             raise ValueError("overloaded")
 
 
-@pytest.mark.parametrize("versions", [[VERSION_2], [VERSION_3], [VERSION_5], [VERSION_4, VERSION_5]], ids=str)
-def test_mutable_set_members_and_dict_keys_are_rolled_back(versions):
+@pytest.mark.parametrize("version", [VERSION_2, VERSION_3, VERSION_4, VERSION_5])
+def test_mutable_set_members_and_dict_keys_are_rolled_back(version):
     machine = alone(pool := Pool())
-    for version in versions:
-        machine.set_cluster_version(version)
-        apply(machine, pool.assign, 500)
-    start = [each.jobs for each in pool.workers()]
+    machine.set_cluster_version(version)
 
     for done in range(1, 15):
         assert apply(machine, pool.assign, 1) is None
         assert apply(machine, pool.assign, 500).kind == "ValueError"
-        assert [each.jobs - done for each in pool.workers()] == start
+        assert [each.jobs for each in pool.workers()] == [done] * 5
