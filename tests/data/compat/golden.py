@@ -8,7 +8,9 @@ depends on all steps before it.
 
 import hashlib
 import io
+import warnings
 from collections import OrderedDict, defaultdict, deque
+from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from ipaddress import IPv4Address
@@ -19,7 +21,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from replog import named
+from replog import Replicated, command, named
 from replog.kv.store import KeyValueStore
 from replog.objects.binding import method_of
 from replog.objects.machine import ObjectMachine
@@ -237,6 +239,53 @@ def exact_log():
     yield calls(locks.enter_as_reader, ["l", "d", 2000])
 
 
+@dataclass(unsafe_hash=True)
+class Worker:
+    name: str
+    jobs: int = field(default=0, compare=False)
+
+
+class Crew(Replicated):
+    def __init__(self) -> None:
+        self.workers: set[Worker] = {Worker("ann")}
+        self.notes: list[Any] = []
+        self.numbers: list[int] = list(range(6_000))
+
+    @command
+    def assign(self, jobs: int):
+        (worker,) = self.workers
+        worker.jobs += jobs
+        if jobs > 100:
+            raise ValueError("overloaded")
+        return worker
+
+    @command
+    def letters(self, text: str) -> list[str]:
+        return set(text)
+
+    @command
+    def note(self, value: Any) -> int:
+        self.notes.append(value)
+        return len(self.notes)
+
+    @command
+    def spoil(self) -> None:
+        self.numbers[0] = None
+
+
+def conversion_log():
+    """The converted results, the extensions and the check limits of cluster version 5."""
+    crew = Crew()
+    for method, *arguments in (
+        *((crew.assign, jobs) for jobs in (1, 500, 1)),
+        (crew.letters, "qwerty"),
+        (crew.note, msgspec.msgpack.Ext(5, b"raw")),
+        *[(crew.assign, 1)] * 5,
+        *[(crew.spoil,)] * 2,
+    ):
+        yield method.__qualname__, method_of(method).encode_exact(*arguments)
+
+
 def replay(make, log, state, version, *, restores=False):
     """One line for each step. `restores`: continue from a snapshot now and then."""
 
@@ -286,4 +335,13 @@ def outcomes(version, *, restores=False):
         found["exact calls"] = replay(
             exact_machine, exact_log(), lambda machine: f"wakes at {machine.wakes_at()}", version, restores=restores
         )
+    if version >= 5:
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            found["conversions"] = replay(
+                lambda: ObjectMachine(Crew(), announced=True),
+                conversion_log(),
+                lambda machine: str(machine.own_objects[0].workers),
+                version,
+                restores=restores,
+            )
     return found

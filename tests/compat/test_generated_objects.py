@@ -1,0 +1,62 @@
+"""Generated programs and values do on this release what they did on the earlier ones."""
+
+import json
+import os
+import subprocess
+import sys
+from functools import cache
+
+import pytest
+
+from tests.compat import generated_objects as generated
+from tests.compat.releases import RELEASES, extract
+
+VALUES, PROGRAMS = 300, 30
+SHARE_SET_MEMBERS = ("dd21ca85", "ef75da4a")
+"""These corrupt mutable set members and dict keys, in a way that depends on their snapshots."""
+
+calls_now = cache(generated.calls)
+
+
+@pytest.fixture(scope="module", params=RELEASES[1:])  # the first one has no replicated objects
+def release(request, tmp_path_factory):
+    tree = extract(request.param, tmp_path_factory.mktemp(request.param))
+    command = [sys.executable, "-P", generated.__file__, str(VALUES), str(PROGRAMS)]
+    environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONHASHSEED": "1"}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    found = json.loads(done.stdout)
+    assert found["package"].startswith(str(tree))
+    return {**found, "commit": request.param}
+
+
+@pytest.mark.long
+@pytest.mark.xdist_group("generated_objects")
+def test_a_call_that_worked_delivers_the_same_content_and_warns_of_a_conversion(release):
+    converted = 0
+    for seed, then in enumerate(release["calls"]):
+        for use, before in then["arrived"].items():
+            now = calls_now(seed)["arrived"].get(use)
+            assert now is not None, (seed, use)
+            assert now["content"] == before["content"], (seed, use)
+            assert now["warned"] or now["value"] in (before["value"], then["given"]), (seed, use)
+            converted += now["warned"]
+    assert converted >= 20
+
+
+@pytest.mark.long
+@pytest.mark.xdist_group("generated_objects")
+def test_the_log_and_snapshot_of_a_release_give_the_state_that_it_reads_from_them(release):
+    compared = 0
+    for written, then in release["data"]:
+        now, expected = generated.read(written), generated.expected(written["seed"])
+        if then == expected or release["commit"] not in SHARE_SET_MEMBERS:
+            assert now == then, written["seed"]
+            compared += 1
+        assert now["replayed"] == expected["replayed"], written["seed"]
+    assert compared >= 5
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_generated_program_ends_as_if_its_failed_commands_had_not_run(seed):
+    assert generated.read(generated.write(seed)) == generated.expected(seed)
