@@ -1,11 +1,12 @@
-"""The CPU time of a command that raises, in a small and in a large state.
+"""The CPU time of a command that raises and of a query, in a small and in a large state.
 
-Commands are applied to the state machine directly, so the log and the network do not hide the cost.
+Calls go to the state machine directly, so the log and the network do not hide the cost.
 """
 
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -41,6 +42,10 @@ class Prices(replog.Replicated):
         self.prices[key] -= 1
         raise ValueError("too low")
 
+    @replog.query
+    def get(self, key: str) -> int:
+        return self.prices[key]
+
 
 class Journal(replog.Replicated):
     def __init__(self, size: int) -> None:
@@ -65,6 +70,19 @@ class Bank(replog.Replicated):
     def check(self, key: str) -> None:
         if key in self.accounts:
             raise ValueError("exists")
+
+    @replog.query
+    def get(self, key: str) -> int:
+        return self.accounts[key].balance
+
+
+class Votes(replog.Replicated):
+    def __init__(self, size: int) -> None:
+        self.votes: dict[str, defaultdict[str, int]] = {f"key{each}": defaultdict(int) for each in range(size)}
+
+    @replog.query
+    def get(self, key: str) -> int:
+        return self.votes[key]["yes"]
 
 
 def _set(size: int) -> Set[str]:
@@ -95,11 +113,14 @@ CASES: Final = (
     Case("`dict` of dataclasses: assigns a field, then raises", Bank, "change"),
     Case("`Set.remove` raises", _set, "remove"),
     Case("`Queue.get` raises", _queue, "get", 0),
+    Case("query of a `dict`", Prices, "get", fails=False),
+    Case("query of a `dict` of dataclasses", Bank, "get", fails=False),
+    Case("query of a `dict` of `defaultdict`s", Votes, "get", fails=False),
 )
 
 
 async def rollback() -> AsyncIterator[str]:
-    yield f"| command | {SMALL_ITEMS:,} items, us | {LARGE_ITEMS:,} items, us | ratio |"
+    yield f"| call | {SMALL_ITEMS:,} items, us | {LARGE_ITEMS:,} items, us | ratio |"
     yield "|---|---:|---:|---:|"
     hosted: dict[tuple[Any, int], ObjectMachine] = {}
     for case in CASES:
@@ -118,16 +139,22 @@ def _host(instance: replog.Replicated) -> ObjectMachine:
 
 
 def _microseconds(machine: ObjectMachine, case: Case) -> float:
-    """The lowest CPU time per command of several rounds."""
-    payload = method_of(getattr(machine.own_objects[0], case.method)).encode_exact(case.argument)
-    batch = [payload] * (1 if case.fails else 10 * CHECKED_CALLS)
-    machine.apply_batch(1, 1, 0, batch)  # warms up, and passes the checks of the first calls
+    """The lowest CPU time per call of several rounds."""
+    method = method_of(getattr(machine.own_objects[0], case.method))
+    payload = method.encode_exact(case.argument)
+    batch = [payload] * (1 if case.fails or method.kind == "query" else 10 * CHECKED_CALLS)
+
+    def run() -> None:
+        result = machine.query(payload) if method.kind == "query" else machine.apply_batch(1, 1, 0, batch)[0]
+        assert isinstance(result, bytes) != case.fails, result
+
+    for _ in range(CHECKED_CALLS if method.kind == "query" else 1):  # passes the checks of the first calls
+        run()
     rounds = []
     for _ in range(_ROUNDS):
         count, started = 0, time.process_time()
         while (spent := time.process_time() - started) < _SECONDS:
-            results = machine.apply_batch(1, 1, 0, batch)
-            assert isinstance(results[0], bytes) != case.fails, results[0]
+            run()
             count += len(batch)
         rounds.append(1e6 * spent / count)
     return min(rounds)
