@@ -123,8 +123,9 @@ class Method:
             function.__name__, fields, tag=self.tag, array_like=True, forbid_unknown_fields=True
         )
         """The struct of a call. It has a value for every parameter, including defaults."""
+        self._exact_tag = self.tag + EXACT
         self.exact_arguments: type[msgspec.Struct] = msgspec.defstruct(
-            function.__name__, [], bases=(self.arguments,), tag=self.tag + EXACT
+            function.__name__, [], bases=(self.arguments,), tag=self._exact_tag
         )
         self.is_native = all(each.is_native for each in self._codecs)
         """Whether msgspec supports the types of all parameters."""
@@ -142,6 +143,10 @@ class Method:
         if noted.kind == "command" and self._result.is_native and (has_sets(known) or has_floats(known)):
             # A command's result must encode identically on all nodes, which compare them.
             self._encode_plain_result = encode_in_order if has_sets(known) else encode_numbers
+        self._converting_codecs = [
+            codec.converting(partial(self._convert_argument, at), partial(self._warn_of_misfit, at))
+            for at, codec in enumerate(self._codecs)
+        ]
         self._converting_result = self._result.converting(partial(self._convert_result, function))
         if self.is_native:
             self._decode = msgspec.msgpack.Decoder(self.arguments).decode
@@ -169,7 +174,7 @@ class Method:
 
     def encode_exact(self, *args: Any, **kwargs: Any) -> bytes:
         """Encode an exact call. Raises `TypeError` if an argument cannot be sent or converted."""
-        return self._encode_values(self.tag + EXACT, self._bind(args, kwargs), converts=True)
+        return self._encode_values(self._exact_tag, self._bind(args, kwargs), self._converting_codecs)
 
     def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         try:
@@ -177,15 +182,14 @@ class Method:
         except TypeError as error:
             raise TypeError(f"{self.name}: {error}") from error
 
-    def _encode_values(self, tag: str, values: Sequence[Any], *, converts: bool = False) -> bytes:
+    def _encode_values(self, tag: str, values: Sequence[Any], codecs: list[Codec]) -> bytes:
         parts: list[Any] = [tag]
         try:
-            for codec, value in zip(self._codecs, values, strict=True):
+            for codec, value in zip(codecs, values, strict=True):
                 if type(value) in codec.always_valid:
                     parts.append(value)
                 else:
-                    data = self._encode_argument(len(parts) - 1, value) if converts else codec.encode(value)
-                    codec.decode(data)  # checks the constraints
+                    codec.decode(data := codec.encode(value))  # checks the constraints
                     parts.append(msgspec.Raw(data))
             return encode(parts)
         except OverflowError as error:
@@ -195,28 +199,28 @@ class Method:
             name = self.parameters[len(parts) - 1] if len(parts) <= len(values) else "$"
             raise TypeError(f"{self.name}: {describe(error, name)}") from error.__cause__
 
-    def _encode_argument(self, at: int, value: Any) -> bytes:
-        """Encode an argument unchanged if it has its declared type, and otherwise convert it."""
-        codec, name = self._codecs[at], self.parameters[at]
-        misfits: list[str] = []
+    def _convert_argument(self, at: int, value: Any, refusal: Mismatch) -> bytes | None:
+        """Encode what a plain call would deliver for `value`; None if it would refuse `value`."""
+        codec = self._codecs[at]
         try:
-            data = codec.encode(value, misfits)
-            if not misfits:
-                return data
-            reason = f"`{name}` has a `{misfits[0]}` where its annotation names another type"
-        except Mismatch as refusal:
-            converted = _converted(codec, value)
-            if converted is None:
-                raise
-            data, reason = converted, describe(refusal, name)
-        warn(f"Converting an argument of {self.name}", reason)
+            delivered = codec.decode(given := encode(value))
+            if not brings_back(encode(delivered), given):
+                return None
+            data = codec.encode(delivered)
+        except _UNENCODABLE:
+            return None
+        warn(f"Converting an argument of {self.name}", describe(refusal, self.parameters[at]))
         return data
+
+    def _warn_of_misfit(self, at: int, found: str) -> None:
+        reason = f"`{self.parameters[at]}` has a `{found}` where its annotation names another type"
+        warn(f"Converting an argument of {self.name}", reason)
 
     def encode_call(self, call: msgspec.Struct) -> bytes:
         """The inverse of decoding."""
         if type(call) is self.arguments and self.is_native:
             return encode(call)
-        return self._encode_values(str(call.__struct_config__.tag), _as_tuple(call))
+        return self._encode_values(str(call.__struct_config__.tag), _as_tuple(call), self._codecs)
 
     def decode_arguments(self, arguments: Sequence[bytes | msgspec.Raw], *, exact: bool) -> msgspec.Struct:
         """Decode each argument with its codec. Raises `msgspec.DecodeError`."""
@@ -237,7 +241,7 @@ class Method:
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
         """Encode a plain call. Raises `TypeError` for arguments that a node would reject."""
         if not self.is_native:  # no earlier release has such a method
-            return self._encode_values(self.tag, self._bind(args, kwargs))
+            return self._encode_values(self.tag, self._bind(args, kwargs), self._codecs)
         try:
             if self._has_names:
                 args, kwargs = self.arranged(args, kwargs), {}
@@ -336,17 +340,6 @@ class Method:
             raise TypeError(
                 f"{self.name} was applied, but its result does not match its annotation: {error}"
             ) from error
-
-
-def _converted(codec: Codec, value: Any) -> bytes | None:
-    """Encode what a plain call would deliver for `value`; None if it would refuse `value`."""
-    if not codec.is_native:
-        return None
-    try:
-        delivered = codec.decode(data := encode(value))
-        return codec.encode(delivered) if brings_back(encode(delivered), data) else None
-    except _UNENCODABLE:
-        return None
 
 
 def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:

@@ -90,13 +90,13 @@ def _write_part(part: object, encode: Callable[[Any], bytes] | None = None) -> A
     return _as_map(part, encode)
 
 
-def write_declared(tree: Any, misfits: list[str]) -> bytes:
-    """Like `write`, but each `Misfit` is left untagged, and its name is added to `misfits`."""
+def write_declared(tree: Any, on_misfit: Callable[[str], None]) -> bytes:
+    """Like `write`, but each `Misfit` is left untagged, and its name is passed to `on_misfit`."""
 
     def write_part(part: object) -> Any:
         if type(part) is not Misfit:
-            return _write_part(part, lambda inside: write_declared(inside, misfits))
-        misfits.append(part.name)
+            return _write_part(part, lambda inside: write_declared(inside, on_misfit))
+        on_misfit(part.name)
         return part.content
 
     return msgspec.msgpack.encode(tree, enc_hook=write_part)

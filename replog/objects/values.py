@@ -96,23 +96,28 @@ class Codec:
         compiler.options.sorts_sets |= self._verifies
         self.options = compiler.options
         self._convert: Convert | None = None
+        self._on_misfit: Callable[[str], None] | None = None
 
-    def converting(self, convert: Convert) -> Codec:
-        """A copy that falls back on `convert` for the values that it would refuse."""
+    def converting(self, convert: Convert, on_misfit: Callable[[str], None] | None = None) -> Codec:
+        """A copy that falls back on `convert` for the values that it would refuse.
+
+        With `on_misfit`, each `tags.Misfit` arrives as its declared type, and is reported by name.
+        Only a type that msgspec supports has conversions.
+        """
         made = copy(self)
-        made._convert = convert if self.is_native else None
+        if self.is_native:
+            made._convert, made._on_misfit = convert, on_misfit
         return made
 
-    def encode(self, value: Any, misfits: list[str] | None = None) -> bytes:
+    def encode(self, value: Any) -> bytes:
         """Raises `TypeError`, `ValueError` or `OverflowError` unless `value` can arrive unchanged.
 
-        The `ValueError` is usually a `Mismatch`, which has the path to the offending part. Given
-        `misfits`, each `tags.Misfit` arrives as its declared type, and is named in that list.
+        The `ValueError` is usually a `Mismatch`, which has the path to the offending part.
         """
         if type(value) in self._unchecked:
             return _encode_known(value)
         try:
-            data = self._encode(value, misfits)
+            data = self._encode(value)
             if self._verifies and self._encode(self.decode(data)) != data:
                 raise Mismatch(  # noqa: TRY301 - converted below like the others
                     "a __post_init__ would change this value; it runs again when the value is decoded"
@@ -125,7 +130,7 @@ class Codec:
             return converted
         return data
 
-    def _encode(self, value: Any, misfits: list[str] | None = None) -> bytes:
+    def _encode(self, value: Any) -> bytes:
         try:
             data = _encode_known(value)  # first, because `fits` would not end on a cycle
         except (AttributeError, TypeError, ValueError, OverflowError):  # a converter may do better
@@ -133,7 +138,7 @@ class Codec:
         if data is not None and self._root.fits_one(value):
             return data
         tree = self._root.encode(value)
-        return tags.write(tree) if misfits is None or not self.is_native else tags.write_declared(tree, misfits)
+        return tags.write(tree) if self._on_misfit is None else tags.write_declared(tree, self._on_misfit)
 
     def decode(self, data: bytes | msgspec.Raw) -> Any:
         """Decode tagged or untagged data. Raises `msgspec.DecodeError`."""
