@@ -223,7 +223,8 @@ class Hosted:
         self._reads[name] += 1
         is_early = self._reads[name] <= CHECKED_CALLS
         budget = _EARLY_READ_BUDGET if is_early else budget
-        imprint = Imprint(vars(self.instance), budget, self.state.nesting_defaultdicts(), encodes=is_early)
+        nesting = self.state.nesting_defaultdicts() if budget else ()  # `wakes_at` runs too often for a search
+        imprint = Imprint(vars(self.instance), budget, nesting, encodes=is_early)
         result = None
         try:
             result = function(self.instance, *arguments)
