@@ -78,7 +78,7 @@ class Hosted:
         self._has_reported_failure = False
         self._catches_up = 0
         self._differed: set[str] = set()
-        """The attributes and methods for which an error has been logged."""
+        """The attributes, commands and messages that were already logged."""
         instance._replog = Binding(name, self.methods, by)
 
     def runner(
@@ -213,11 +213,7 @@ class Hosted:
         return time
 
     def _run_read_only(self, name: str, what: str, budget: int, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call the read-only `function`, and undo any change that it is seen to make.
-
-        Among its first calls, a change raises. A later one is only logged, because the application
-        may be in production by then.
-        """
+        """Call the read-only `function`, and undo any change that it is seen to make."""
         if self._is_built_in:
             return function(self.instance, *arguments)
         self._reads[name] += 1
@@ -231,17 +227,30 @@ class Hosted:
         finally:
             imprint.drop_defaults()
             if not imprint.matches():
-                message = f"{name} {what}, and must not change the state; do that in a @replog.command"
                 try:
                     result = Copier().one(result)  # it may be part of what is restored
                 finally:
-                    is_undone = imprint.restore() or self._restore_from_shadow()
-                if is_early or not is_undone:
-                    raise WrongClass(message)
-                if name not in self._differed:
-                    self._differed.add(name)
-                    logger.error("%s. The change was undone", message)
+                    self._undo_read(f"{name} {what}", imprint, is_early=is_early)
         return result
+
+    def _undo_read(self, subject: str, imprint: Imprint, *, is_early: bool) -> None:
+        """Raise `WrongClass` if an early call has left another value in a small state.
+
+        Any other change is only logged, because the application may be in production by then.
+        """
+        message = f"{subject}, and must not change the state; do that in a @replog.command"
+
+        def contents() -> object:
+            return is_early and (len(vars(self.instance)), self.state.encode_small(self.instance))
+
+        changed = contents()
+        is_undone = imprint.restore() or self._restore_from_shadow()
+        if changed != contents():
+            raise WrongClass(message)
+        message += ". The change was undone" if is_undone else ". The change could not be undone, so this node differs"
+        if message not in self._differed:
+            self._differed.add(message)
+            logger.error("%s", message)
 
     def _restore_from_shadow(self) -> bool:
         if self.shadow is None or not self.shadow.catch_up():

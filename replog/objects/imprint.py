@@ -40,7 +40,7 @@ class Imprint:
         self._measures: list[tuple[Any, Callable[[Any], object], object]] = []
         """The same for a value that was only measured."""
         self._defaultdicts = [each for name in nesting for each in _defaultdicts_in([state.get(name)])]
-        todo = [state]
+        todo: list[Any] = [state]
         for value in todo:
             cls, is_root = type(value), not self._copies
             if cls is defaultdict:
@@ -140,8 +140,9 @@ def _defaultdicts_in(values: list[Any]) -> Iterator[defaultdict[Any, Any]]:
         if len(seen) == count:
             return
         below: list[Any] = []
+        parts_of: Callable[[Any], Iterable[Any]] | None
         for cls in classes:
-            same = [each for each in values if type(each) is cls]
+            same: list[Any] = [each for each in values if type(each) is cls]
             if cls is defaultdict:
                 yield from same
             if (parts_of := dict.values if issubclass(cls, dict) else _parts_function(cls)) is not None:

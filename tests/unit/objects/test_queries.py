@@ -71,8 +71,9 @@ def test_each_kind_of_change_by_a_late_query_is_undone_and_logged_once(cls, capl
 def test_each_kind_of_change_by_one_of_the_first_queries_raises():
     machine = hosted(store := Careless(3))
     before = exact(copy.deepcopy(vars(store)))
+    same_encoding = {"swap", "set an equal value of another type"}
 
-    for name in sorted(CHANGES.keys() - HARMLESS - {"default", "insert"}):
+    for name in sorted(CHANGES.keys() - HARMLESS - same_encoding - {"default"}):
         with pytest.raises(WrongClass, match="must not change the state"):
             read(machine, store.change, name)
         assert exact(vars(store)) == before, name
@@ -84,6 +85,22 @@ def test_a_late_query_keeps_its_answer_although_its_change_is_undone():
 
     assert read(machine, store.descending, True) == [2, 1, 0]
     assert store.numbers == [0, 1, 2]
+
+
+def test_a_query_that_assigns_an_equal_value_is_not_refused(monkeypatch):
+    monkeypatch.setitem(CHANGES, "rebuild", lambda s, n: setattr(s, "numbers", sorted(s.numbers)))
+    machine = hosted(store := Careless(3))
+
+    assert read(machine, store.change, "rebuild") == [0, 1, 2]
+
+
+def test_a_change_that_cannot_be_undone_is_reported_as_such(caplog):
+    machine = hosted(store := WithoutShadow(1_100))
+    warm_up(machine, store.change, "nothing")
+
+    read(machine, store.change, "append")
+
+    assert "could not be undone" in caplog.text
 
 
 def test_in_a_large_state_assignments_and_changes_of_length_are_undone():
