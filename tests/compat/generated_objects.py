@@ -1,7 +1,7 @@
 """Seeded programs and values for replicated objects. Every release since 62e0f62 can run this file.
 
-`python generated_objects.py VALUES PROGRAMS` prints as JSON what arrives for each value, and the log
-and snapshot of each program with the state that the release reads from them.
+`python generated_objects.py VALUES PROGRAMS` prints as JSON what arrives for each value, and the
+log and snapshot of each program with the state that the release reads from them.
 """
 
 import copy
@@ -228,7 +228,7 @@ FIELDS = {
 
 
 def generate_program(seed):
-    """A class, and the arguments of its calls. Some calls raise after they have changed the state."""
+    """A class, and the arguments of its calls. Some raise after they have changed the state."""
     rng = random.Random(seed)
     names = rng.sample(sorted(FIELDS), 3)
     padding = list(range(rng.choice([0, 0, 40, 1_100])))  # the checks and the rollback depend on the size

@@ -6,11 +6,11 @@ spelled as plain msgpack, so their encoding is pinned too. Only append to these 
 depends on all steps before it.
 """
 
+import dataclasses
 import hashlib
 import io
 import warnings
 from collections import OrderedDict, defaultdict, deque
-from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from ipaddress import IPv4Address
@@ -239,10 +239,10 @@ def exact_log():
     yield calls(locks.enter_as_reader, ["l", "d", 2000])
 
 
-@dataclass(unsafe_hash=True)
+@dataclasses.dataclass(unsafe_hash=True)
 class Worker:
     name: str
-    jobs: int = field(default=0, compare=False)
+    jobs: int = dataclasses.field(default=0, compare=False)
 
 
 class Crew(Replicated):
