@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from inspect import ismemberdescriptor
-from itertools import chain, repeat
+from itertools import chain, islice, repeat
 from operator import is_
 from typing import Any, Final
 
@@ -22,6 +22,8 @@ from replog.objects.copying import IMMUTABLE
 
 _CONTAINER_COST: Final = 10
 """Recording a container or a record takes about as long as recording this many items."""
+_SEARCHED_MAX: Final = 5_000
+"""The search for `defaultdict`s ends at a level with more values, or every query would be slow."""
 _MODEL_PARTS: Final = ("__pydantic_extra__", "__pydantic_private__", "__pydantic_fields_set__")
 _COLLECTIONS: Final = (dict, list, deque, set, frozenset, tuple, bytearray)
 _ABSENT: Final = object()
@@ -31,7 +33,7 @@ class Imprint:
     """The state of an object before a query."""
 
     def __init__(self, state: dict[str, Any], budget: int, nesting: Iterable[str], *, encodes: bool) -> None:
-        """`nesting` names the attributes that are searched for `defaultdict`s at any cost.
+        """`nesting` names the attributes that are searched for `defaultdict`s beyond the budget.
 
         `encodes` includes the values of registered types, whose cost is unknown.
         """
@@ -145,6 +147,9 @@ def _defaultdicts_in(values: list[Any]) -> Iterator[defaultdict[Any, Any]]:
             same: list[Any] = [each for each in values if type(each) is cls]
             if cls is defaultdict:
                 yield from same
-            if (parts_of := dict.values if issubclass(cls, dict) else _parts_function(cls)) is not None:
-                below += chain.from_iterable(map(parts_of, same))
-        values = below
+            if issubclass(cls, _COLLECTIONS):
+                parts_of = dict.values if issubclass(cls, dict) else iter
+            elif (parts_of := _parts_function(cls)) is None:
+                continue
+            below += islice(chain.from_iterable(map(parts_of, same)), _SEARCHED_MAX + 1)
+        values = below if len(below) <= _SEARCHED_MAX else []

@@ -15,6 +15,7 @@ from replog.cluster_version import VERSION_5
 from replog.errors import WrongClass
 from replog.objects.binding import method_of
 from replog.objects.hosted import CHECKED_CALLS
+from replog.objects.imprint import Imprint
 from tests.unit.objects.samples import alone, apply, snapshot
 from tests.unit.objects.test_rollback import CHANGES, Store
 from tests.unit.objects.value_samples import exact
@@ -201,3 +202,11 @@ def test_one_of_the_first_queries_cannot_change_a_registered_type():
         read(machine, drawing.relabel)
 
     assert drawing.label.text == "a"
+
+
+def test_the_search_for_nested_defaultdicts_does_not_grow_with_the_state():
+    state = {"votes": [[defaultdict(int)] for _ in range(20_000)], "few": [[defaultdict(int)]]}
+
+    imprint = Imprint(state, 0, ["votes", "few"], encodes=False)
+
+    assert imprint._defaultdicts == [state["few"][0][0]]
