@@ -52,7 +52,10 @@ class Copier:
     def _set(self, value: Any) -> Any:
         if _are_immutable(value):
             return self._flat(value)
-        made = self.copies[id(value)] = type(value)(self.each(list(value)))
+        members = self.each(list(value))
+        if all(map(is_, members, value)):
+            return self._flat(value)  # which keeps the order of a frozenset
+        made = self.copies[id(value)] = type(value)(members)
         return made
 
     def _mapping(self, value: Any) -> Any:

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 import replog
+from replog.objects.copying import Copier
 from replog.statemachine import CommandError
 from replog.testing import check_state_machine, encode_call
 from tests.unit.objects.samples import alone, apply, encoded, snapshot
@@ -142,3 +143,11 @@ def test_a_command_that_returns_a_set_in_its_own_order_is_named_in_the_log(caplo
     (line,) = caplog.messages
     assert "Listed.add does not return the same on every node" in line
     assert "sort what comes out of a set" in line
+
+
+def test_a_copy_of_a_frozenset_of_immutable_values_keeps_its_order() -> None:
+    """A rollback or a rerun would otherwise change what a later command reads from it."""
+    cells = frozenset()
+    for number in range(30):
+        cells |= {(number, number * 7 % 5)}
+        assert list(Copier().one(cells)) == list(cells)
