@@ -7,10 +7,11 @@ Equal defaults have equal texts in every process, also after a compatible change
 from __future__ import annotations
 
 import dataclasses
+import inspect
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from enum import Enum
+from enum import Enum, EnumType
 from hashlib import blake2b
 from typing import Any, Final, get_origin
 
@@ -39,19 +40,38 @@ def is_compound(text: str) -> bool:
 
 
 def field_defaults(hint: Any, containers: Collection[str]) -> dict[str, Any]:
-    """The defaults of a record class, including those that the factories of `containers` make.
+    """The defaults of a record class, including those that constant factories of `containers` make.
 
     Other factories are not called, because they are often clocks or counters.
     """
     found = records.declared_defaults(hint)
     for name, make in _factories(hint).items():
         found.pop(name, None)
-        with suppress(Exception):  # it may need arguments, or a context
+        with suppress(Exception):  # it may need arguments
             if name in containers and isinstance(make, type) and records.is_record(make):
                 found[name] = _Unmodified()
-            elif name in containers and default_text(value := make()) == default_text(make()):
-                found[name] = value
+            elif name in containers and _is_constant(make):
+                found[name] = make()
     return found
+
+
+def _is_constant(make: Any) -> bool:
+    """Whether calling `make` has no effect, and gives an equal value in every process."""
+    if inspect.isfunction(make):
+        used = inspect.getclosurevars(make)
+        values = [*used.nonlocals.values(), *used.globals.values(), *used.builtins.values()]
+        members = {name for each in values if isinstance(each, EnumType) for name in each.__members__}
+        is_flat = not (make.__defaults__ or any(map(inspect.iscode, make.__code__.co_consts)))
+        return (
+            is_flat
+            and used.unbound <= members
+            and all(isinstance(each, type) and _is_constant(each) for each in values)
+        )
+    if not isinstance(make, type):
+        return False
+    if records.is_record(make) or records.is_named_tuple(make):
+        return not (_factories(make) or hasattr(make, "__post_init__") or hasattr(make, "__attrs_post_init__"))
+    return isinstance(make, EnumType) or make.__module__ in ("builtins", "collections")
 
 
 @dataclasses.dataclass

@@ -206,6 +206,21 @@ def test_a_factory_of_single_values_is_not_called_for_the_schema():
     assert next(numbers) == 0
 
 
+def test_a_factory_that_depends_on_anything_outside_is_not_called_for_the_schema():
+    numbers, channels = count(), {"mail", "sms"}
+    numbered = with_default("dataclass", int, numbers.__next__)
+    factories = [
+        (Size, lambda: Size(next(numbers))),
+        (list[int], lambda: [next(numbers) for _ in range(2)]),
+        (list[numbered], lambda: [numbered()]),
+        (list[str], lambda: list(channels)),
+    ]
+
+    for hint, make in factories:
+        assert "defaults" not in state_shape(with_default("dataclass", hint, make))[1]
+    assert next(numbers) == 0
+
+
 def test_a_path_is_compared_as_a_default():
     old, new = (state_shape(make_dataclass("Record", [("x", Path, Path(each))])) for each in "ab")
 
