@@ -37,6 +37,7 @@ REGRESSIONS = {
     "one recovered node follows another": "2: recover n1 n2",
     "a recovered node follows a removed one": "2/49: shrink n1, shorten n1, recover n1 n2",
     "only a node that it does not list can prove a rollback": "2/10248: grow n3, crash n2, truncate n1, rewind n1",
+    "the same, after a second rollback": "2/11267: grow n3, flip n3, rollback n1 n3, rollback n1 n2",
 }
 NEEDING_EXCEPTIONS = {
     "founded in isolation": "3: partition n3, wipe n1 n2",

@@ -17,10 +17,12 @@ from replog import BytesSnapshot, Node, StateMachine
 from replog.backup.archive import ArchiveWriter
 from replog.backup.location import parse_location
 from replog.backup.store import open_store
+from replog.cluster_version import VERSION_4
 from replog.config import NodeConfig
 from replog.errors import ReplogError
 from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.restore.plan import RestorePlan, plan_restore, restore_node
+from replog.storage import hard_state
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.shell import VirtualCluster
@@ -41,6 +43,7 @@ _IDLE_SECONDS = 0.7
 """After the last write of a round, for the nodes to record how far they have applied their logs."""
 _POLL_SECONDS = 0.2
 _FIRST_ENTRY_OFFSET = 40
+_NEED_AN_OPERATOR = {"replaced", "too early to repair"}
 _WRITE = re.compile(rb"<(w\d+)>")
 
 
@@ -349,6 +352,9 @@ class World:
         if (found := self._last_write(name)) is None:
             raise NoEffect
         self._faults[name].add(fault)
+        # A cluster keeps its first version until all initial members have been up together.
+        if hard_state.load(self.cluster.disks[name], "data").cluster_version < VERSION_4:
+            self._faults[name].add("too early to repair")
         return found
 
     def _truncate(self, name: str) -> None:
@@ -552,7 +558,7 @@ class World:
     def _why_it_can_heal(self) -> str:
         """Why every member must serve again without an operator; empty if that is not certain."""
         oracle, members, faults = self.oracle, self._members, self._faults
-        if self._is_in_doubt or oracle.has_branched or any("replaced" in faults[name] for name in members):
+        if self._is_in_doubt or oracle.has_branched or any(faults[name] & _NEED_AN_OPERATOR for name in members):
             return ""
         intact = sorted(name for name in members if not faults[name])
         if 2 * len(intact) >= len(members):
