@@ -19,6 +19,7 @@ from replog.objects.copying import Copier
 from replog.objects.imprint import Imprint
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.state import SMALL, Attributes, StateCodec
+from replog.objects.survey import has_more_values
 from replog.objects.undo import ShadowCopy
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.loggers import named_logger
@@ -31,8 +32,7 @@ COMPARED_EVERY: Final = 16
 """The shadow copy is compared with the object once in this many catch-ups."""
 
 _READ_BUDGET: Final = 1_000
-_EARLY_READ_BUDGET: Final = 20_000
-"""How many values an `Imprint` records for each query, and for its first `CHECKED_CALLS`."""
+"""How many values an `Imprint` records for each query."""
 _ADVICE: Final = (
     "Look for random, uuid, time, datetime, set iteration order and state outside the object. Compute such values"
     " before the call and pass them as arguments, and sort what comes out of a set"
@@ -94,17 +94,19 @@ class Hosted:
 
         Raises `TypeError` if the call violated a rule; it is then rolled back.
         """
-        # The shrinking limit keeps all checks of one method together at about `SMALL` values.
-        self._check_state(SMALL // count if self._by.cluster_version >= VERSION_5 else SMALL)
+        # The shrinking limit keeps all checks of one method together at about `SMALL` values. They
+        # are counted first, because the order in which a survey finds errors differs between nodes.
+        if self._by.cluster_version < VERSION_5 or not has_more_values(vars(self.instance), SMALL // count):
+            self._check_state()
         if self.shadow is not None:
             if count <= REPEATED_CALLS:
                 self._check_repeatable(self.shadow, method, payload)
             self.shadow.steps.append(payload)
 
-    def _check_state(self, values_max: int) -> None:
+    def _check_state(self) -> None:
         """Raise `TypeError` if the last command made the state stop round-tripping a snapshot."""
         try:
-            self.state.check_small(self.instance, values_max)
+            self.state.check_small(self.instance)
         except TypeError:
             if self.shadow is not None and self.shadow.catch_up() and self.state.is_exact(self.shadow.instance):
                 self.shadow.undo_all()
@@ -218,34 +220,41 @@ class Hosted:
             return function(self.instance, *arguments)
         self._reads[name] += 1
         is_early = self._reads[name] <= CHECKED_CALLS
-        budget = _EARLY_READ_BUDGET if is_early else budget
+        before = self._contents() if is_early else None
         nesting = self.state.nesting_defaultdicts() if budget else ()  # `wakes_at` runs too often for a search
-        imprint = Imprint(vars(self.instance), budget, nesting, encodes=is_early)
+        imprint = Imprint(vars(self.instance), budget, nesting)
         result = None
         try:
             result = function(self.instance, *arguments)
         finally:
             imprint.drop_defaults()
-            if not imprint.matches():
-                try:
+            is_refused = is_early and before != self._contents()
+            if is_refused or not imprint.matches():
+                with suppress(Exception):  # such as a RecursionError; the undo matters more
                     result = Copier().one(result)  # it may be part of what is restored
-                finally:
-                    self._undo_read(f"{name} {what}", imprint, is_early=is_early)
+                is_undone = self._undo_read(imprint, before[1] if before is not None and is_refused else None)
+                self._report_read(f"{name} {what}", is_refused=is_refused, is_undone=is_undone)
         return result
 
-    def _undo_read(self, subject: str, imprint: Imprint, *, is_early: bool) -> None:
-        """Raise `WrongClass` if an early call has left another value in a small state.
+    def _contents(self) -> tuple[int, Attributes | None]:
+        return len(vars(self.instance)), self.state.encode_small(self.instance)
 
-        Any other change is only logged, because the application may be in production by then.
-        """
+    def _undo_read(self, imprint: Imprint, encoded: Attributes | None) -> bool:
+        """Undo all of a change or none, since half of one could corrupt the object."""
+        if imprint.restore() and (encoded is None or encoded == self.state.encode_small(self.instance)):
+            return True
+        if self._restore_from_shadow():
+            return True
+        if encoded is not None:
+            self.replace(encoded)()
+            return True
+        imprint.keep_change()
+        return False
+
+    def _report_read(self, subject: str, *, is_refused: bool, is_undone: bool) -> None:
+        """A late change is only logged, because the application may be in production by then."""
         message = f"{subject}, and must not change the state; do that in a @replog.command"
-
-        def contents() -> object:
-            return is_early and (len(vars(self.instance)), self.state.encode_small(self.instance))
-
-        changed = contents()
-        is_undone = imprint.restore() or self._restore_from_shadow()
-        if changed != contents():
+        if is_refused:
             raise WrongClass(message)
         message += ". The change was undone" if is_undone else ". The change could not be undone, so this node differs"
         if message not in self._differed:

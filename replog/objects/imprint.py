@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from inspect import ismemberdescriptor
 from itertools import chain, islice, repeat
 from operator import is_
@@ -16,8 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.objects import records, scalars
-from replog.objects.calls import comparable
+from replog.objects import records
 from replog.objects.copying import IMMUTABLE
 
 _CONTAINER_COST: Final = 10
@@ -32,15 +30,14 @@ _ABSENT: Final = object()
 class Imprint:
     """The state of an object before a query."""
 
-    def __init__(self, state: dict[str, Any], budget: int, nesting: Iterable[str], *, encodes: bool) -> None:
-        """`nesting` names the attributes that are searched for `defaultdict`s beyond the budget.
-
-        `encodes` includes the values of registered types, whose cost is unknown.
-        """
+    def __init__(self, state: dict[str, Any], budget: int, nesting: Iterable[str]) -> None:
+        """`nesting` names the attributes that are searched for `defaultdict`s beyond the budget."""
         self._copies: list[tuple[Any, Callable[[Any], list[Any]], list[Any]]] = []
         """A container or record, the function that lists its parts, and those parts."""
-        self._measures: list[tuple[Any, Callable[[Any], object], object]] = []
-        """The same for a value that was only measured."""
+        self._measured: list[tuple[Any, int]] = []
+        """A container that exceeds the budget, and its length."""
+        self._is_complete = True
+        self._dropped: list[tuple[dict[Any, Any], Any, Any]] = []
         self._defaultdicts = [each for name in nesting for each in _defaultdicts_in([state.get(name)])]
         todo: list[Any] = [state]
         for value in todo:
@@ -49,19 +46,20 @@ class Imprint:
                 self._defaultdicts.append(value)
             parts_of = _parts_function(cls)
             if parts_of is None:
-                if encodes and cls in scalars.REGISTERED:
-                    self._measures.append((value, _encoded, _encoded(value)))
-            elif not is_root and isinstance(value, _COLLECTIONS) and len(value) > budget:
-                self._measures.append((value, len, len(value)))
-            else:
-                parts = parts_of(value)
-                self._copies.append((value, parts_of, parts))
-                budget -= len(parts)
-                if not IMMUTABLE.issuperset(map(type, parts)):
-                    inside = [each for each in parts if type(each) not in IMMUTABLE]
-                    if is_root or _CONTAINER_COST * len(inside) <= budget:
-                        budget -= _CONTAINER_COST * len(inside)
-                        todo += inside
+                continue
+            if not is_root and isinstance(value, _COLLECTIONS) and len(value) > budget:
+                self._measured.append((value, len(value)))
+                continue
+            parts = parts_of(value)
+            self._copies.append((value, parts_of, parts))
+            budget -= len(parts)
+            if not IMMUTABLE.issuperset(map(type, parts)):
+                inside = [each for each in parts if type(each) not in IMMUTABLE]
+                if is_root or _CONTAINER_COST * len(inside) <= budget:
+                    budget -= _CONTAINER_COST * len(inside)
+                    todo += inside
+                else:
+                    self._is_complete = False
         self._lengths = list(map(len, self._defaultdicts))
 
     def drop_defaults(self) -> None:
@@ -69,33 +67,34 @@ class Imprint:
         if self._defaultdicts and self._lengths != list(map(len, self._defaultdicts)):
             for mapping, length in zip(self._defaultdicts, self._lengths, strict=True):
                 while len(mapping) > length:
-                    mapping.popitem()
+                    self._dropped.append((mapping, *mapping.popitem()))
 
     def matches(self) -> bool:
         for value, parts_of, parts in self._copies:
             if not _are_identical(parts_of(value), parts):
                 return False
-        return not self._measures or self._measures_match()
-
-    def _measures_match(self) -> bool:
-        return all(measure(value) == before for value, measure, before in self._measures)
+        return not self._measured or all(len(value) == length for value, length in self._measured)
 
     def restore(self) -> bool:
-        """Undo the changes in place. Returns False if a value that was only measured has one."""
+        """Undo the changes in place. Returns False, and does nothing, if it may have missed one."""
+        if self._measured or not self._is_complete:
+            return False
         for value, parts_of, parts in self._copies:
             if not _are_identical(parts_of(value), parts):
                 _refill(value, parts)
-        return self._measures_match()
+        return True
+
+    def keep_change(self) -> None:
+        """Leave the query's whole change in place, except that the set of attributes is fixed."""
+        for mapping, key, value in reversed(self._dropped):
+            mapping[key] = value
+        state, _, parts = self._copies[0]
+        before = dict(zip(parts, parts[len(parts) // 2 :], strict=False))
+        _refill(state, [*before, *(state.get(name, value) for name, value in before.items())])
 
 
 def _are_identical(one: list[Any], other: list[Any]) -> bool:
     return len(one) == len(other) and all(map(is_, one, other))
-
-
-def _encoded(value: object) -> bytes | None:
-    with suppress(Exception):  # the application's function; the next snapshot reports it
-        return comparable(value)
-    return None
 
 
 def _attribute_names(cls: type) -> tuple[str, ...]:

@@ -143,12 +143,12 @@ class StateCodec:
             return brings_back_tagged(codec.encode(value), encoded)
         return False
 
-    def check_small(self, instance: Replicated, values_max: int) -> bool:
+    def check_small(self, instance: Replicated) -> bool:
         """Raise `TypeError` if the state of `instance` would not round-trip through a snapshot.
 
-        Returns False for a state with more than `values_max` values, which is not checked.
+        Returns False for a large state, which is not checked.
         """
-        now = survey(self._class, vars(instance), values_max)
+        now = survey(self._class, vars(instance), SMALL)
         if now is None:
             return False
         try:
@@ -174,7 +174,7 @@ class StateCodec:
     def is_exact(self, instance: Replicated) -> bool:
         """Whether the state is small enough to check, and round-trips through a snapshot."""
         try:
-            return self.check_small(instance, SMALL)
+            return self.check_small(instance)
         except TypeError:
             return False
 

@@ -86,6 +86,16 @@ def survey(name: str, attributes: Mapping[str, object], values_max: int | None =
     return found
 
 
+def has_more_values(attributes: Mapping[str, object], values_max: int) -> bool:
+    """Whether a survey would end at `values_max`, if it raised no error before that."""
+    values = list(attributes.values())
+    while values and (values_max := values_max - len(values)) >= 0:
+        by_kind = ((kind, [each for each in values if type(each) is kind]) for kind in set(map(type, values)) - PLAIN)
+        parts = (inside for kind, same in by_kind for _, inside in _parts(kind, same))
+        values = list(islice(chain.from_iterable(parts), values_max + 1))
+    return values_max < 0
+
+
 def difference(now: Survey, restored: Survey) -> str | None:
     """Describe the first path at which the restored state differs, or return None."""
     for place in sorted(now):

@@ -65,3 +65,26 @@ def test_the_size_of_the_state_decides_how_many_calls_are_checked(version, size,
         apply(machine, visits.visit, False)
 
     assert isinstance(apply(machine, visits.visit, True), CommandError) is is_refused
+
+
+@pytest.mark.parametrize("order", [("numbers", "lists"), ("lists", "numbers")])
+def test_whether_a_call_is_checked_does_not_depend_on_the_order_of_the_survey(order):
+    """Within one container, that order differs between processes."""
+
+    class Shared(replog.Replicated):
+        numbers: list[int]
+        lists: list[list[int]]
+
+        def __init__(self) -> None:
+            for name in order:
+                setattr(self, name, [0] * 6_000 if name == "numbers" else [[]])
+
+        @replog.command
+        def add(self, is_alias: bool) -> None:
+            self.lists.append(self.lists[0] if is_alias else [])
+
+    machine = alone(shared := Shared())
+    machine.set_cluster_version(VERSION_5)
+    apply(machine, shared.add, False)
+
+    assert apply(machine, shared.add, True) is None

@@ -207,6 +207,56 @@ def test_one_of_the_first_queries_cannot_change_a_registered_type():
 def test_the_search_for_nested_defaultdicts_does_not_grow_with_the_state():
     state = {"votes": [[defaultdict(int)] for _ in range(20_000)], "few": [[defaultdict(int)]]}
 
-    imprint = Imprint(state, 0, ["votes", "few"], encodes=False)
+    imprint = Imprint(state, 0, ["votes", "few"])
 
     assert imprint._defaultdicts == [state["few"][0][0]]
+
+
+def totals(*, undo):
+    class Totals(replog.Replicated):
+        def __init__(self) -> None:
+            self.totals: dict[int, int] = defaultdict(int, dict.fromkeys(range(25_000), 0))
+            self.pending: list[int] = []
+
+        @replog.command(undo=undo)
+        def add(self, key: int) -> None:
+            self.pending.append(key)
+
+        @replog.query
+        def get(self, key: int) -> int:
+            while self.pending:
+                self.totals[self.pending.pop()] += 1
+            return self.totals[key]
+
+    return Totals()
+
+
+@pytest.mark.parametrize("key", [1, -1])
+@pytest.mark.parametrize("undo", [True, False])
+def test_a_change_to_a_large_state_is_undone_completely_or_not_at_all(undo, key):
+    machine = hosted(lazy := totals(undo=undo))
+    apply(machine, lazy.add, key)
+
+    assert [read(machine, lazy.get, key) for _ in range(3)] == [1, 1, 1]
+    assert (lazy.pending, lazy.totals.get(key, 0)) == (([key], 0) if undo else ([], 1))
+
+
+@dataclass
+class Page:
+    hits: int = 0
+
+
+def test_one_of_the_first_queries_cannot_change_one_of_thousands_of_records():
+    class Pages(replog.Replicated):
+        def __init__(self) -> None:
+            self.pages: list[Page] = [Page() for _ in range(2_000)]
+
+        @replog.query
+        def visit(self) -> None:
+            self.pages[-1].hits += 1
+
+    machine = hosted(pages := Pages())
+
+    with pytest.raises(WrongClass, match="must not change the state"):
+        read(machine, pages.visit)
+    assert pages.pages[-1].hits == 0
