@@ -313,7 +313,7 @@ class NodeConfig:
     """Take a snapshot after this many entries since the last one; 0 disables this trigger."""
     snapshot_bytes: int = 256 * MIB
     """Take a snapshot after this many bytes of log since the last one; 0 disables this trigger."""
-    snapshot_replay_seconds: float = 2.0
+    snapshot_replay_seconds: float = 4.0
     """Take a snapshot once the commands since the last one have taken this long to apply.
 
     This bounds the replay after a crash. It waits longer if snapshots are slow, and keeps as much

@@ -45,8 +45,8 @@ async def replayed_seconds(cluster):
 @pytest.mark.parametrize(
     ("options", "low", "high"),
     [
-        ({}, 0, 2),
-        ({"snapshot_replay_seconds": 6}, 2.5, 6),
+        ({}, 0, 4),
+        ({"snapshot_replay_seconds": 6}, 4, 6),
         ({"snapshot_replay_seconds": 0}, 10, 11),
         ({"snapshot_entries": 0, "snapshot_bytes": 0}, 10, 11),
     ],
@@ -64,6 +64,7 @@ async def test_few_but_slow_commands_are_replayed_only_within_the_limit(options,
 @virtual
 async def test_such_a_snapshot_keeps_as_much_log_as_the_other_thresholds_would(entries, retained, kept):
     options = {
+        "snapshot_replay_seconds": 2,
         "snapshot_entries": entries,
         "snapshots_retained": retained,
         "trailing_entries": 0,
