@@ -132,6 +132,13 @@ def _refill(value: Any, parts: list[Any]) -> None:
                 put(value, name, each)
 
 
+def _values_function(cls: type) -> Callable[[Any], Iterable[Any]] | None:
+    """Like `_parts_function`, but it omits keys and copies no container."""
+    if issubclass(cls, dict):
+        return dict.values
+    return iter if issubclass(cls, _COLLECTIONS) else _parts_function(cls)
+
+
 def _defaultdicts_in(values: list[Any]) -> Iterator[defaultdict[Any, Any]]:
     """Search level by level, which keeps the loops in C. A state with a cycle is searched once."""
     seen: set[int] = set()
@@ -141,14 +148,11 @@ def _defaultdicts_in(values: list[Any]) -> Iterator[defaultdict[Any, Any]]:
         if len(seen) == count:
             return
         below: list[Any] = []
-        parts_of: Callable[[Any], Iterable[Any]] | None
         for cls in classes:
             same: list[Any] = [each for each in values if type(each) is cls]
             if cls is defaultdict:
                 yield from same
-            if issubclass(cls, _COLLECTIONS):
-                parts_of = dict.values if issubclass(cls, dict) else iter
-            elif (parts_of := _parts_function(cls)) is None:
-                continue
-            below += islice(chain.from_iterable(map(parts_of, same)), _SEARCHED_MAX + 1)
+            parts_of = _values_function(cls)
+            if parts_of is not None:
+                below += islice(chain.from_iterable(map(parts_of, same)), _SEARCHED_MAX + 1)
         values = below if len(below) <= _SEARCHED_MAX else []
