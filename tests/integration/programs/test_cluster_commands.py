@@ -320,4 +320,4 @@ def test_bench_kills_leaders_and_measures_the_gap() -> None:
 def test_bench_restarts_both_systems_with_all_keys() -> None:
     said = bench("--scale", "restart", "--entries", "1000")
 
-    assert len(re.findall(r"\n\| (replog|etcd [\d.]+) \| 1,000 \| \d+\.\d s \|", said)) == 2
+    assert len(re.findall(r"\n\| (replog, \w+|etcd [\d.]+) \| \w+ \| 1,000 \| \d+\.\d s \|", said)) == 5
