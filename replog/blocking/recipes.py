@@ -14,14 +14,17 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import TracebackType
 from typing import Literal, ParamSpec, Self, TypeVar, overload
+from weakref import WeakKeyDictionary
 
 from replog.blocking.calls import wait_in_slices
+from replog.blocking.loop_thread import LoopThread
 from replog.blocking.wrappers import Proxy, Wrapper, blocking
 from replog.compat import attributes
 from replog.errors import LeaseLost, ReplogError
 from replog.objects import changes
 from replog.objects.recipes import barriers, lease, lock, queue
 from replog.objects.recipes.blocks import Blocks
+from replog.objects.recipes.holds import Users
 from replog.types import Index
 
 _T = TypeVar("_T")
@@ -40,6 +43,7 @@ class Lease:
         self.lost = threading.Event()
         """Set when the lock is lost or released. `lease.lost.wait(5)` is an interruptible sleep."""
         self._held = held
+        self._thread: LoopThread | None = None
         self._loss_watcher: asyncio.Task[None] | None = None
         self._ahead = time.monotonic() - asyncio.get_running_loop().time()
         """The offset of `time.monotonic` from the loop's clock, which only the loop may read."""
@@ -52,6 +56,12 @@ class Lease:
         if self.lost.is_set() or self._held.lost.is_set():
             return 0.0
         return max(0.0, self._held._ends + self._ahead - time.monotonic())
+
+    def release(self) -> None:
+        """End exactly this hold, from any thread. Further calls do nothing."""
+        if self._thread is not None:
+            with suppress(ReplogError):  # the node has stopped
+                self._thread.run_to_end(self._held.release)
 
     def check(self) -> None:
         """Raise `LeaseLost` unless the lock is still held. Call it between steps of long work."""
@@ -84,8 +94,8 @@ class Lock(Proxy[lock.Lock]):
     def __init__(self, access: Wrapper, inner: lock.Lock) -> None:
         super().__init__(access, inner)
         self.name = inner.name
-        self._leases: dict[threading.Thread, Lease] = {}
-        self._blocks = Blocks[tuple[threading.Thread, Lease]]()
+        self._leases = WeakKeyDictionary[threading.Thread, Lease]()
+        self._blocks = Blocks[threading.Thread]()
 
     @overload
     def acquire(self, blocking: Literal[True] = True, timeout: float | None = None) -> Lease: ...
@@ -103,14 +113,14 @@ class Lock(Proxy[lock.Lock]):
         except Exception:
             raise
         except BaseException:  # Ctrl-C may race with the grant of the lock
-            thread.run_later(lambda: self._inner._release_for(user))
+            thread.run_later(lambda: self._inner._release_own(user))
             raise
         if lease is not None:
-            self._leases[user] = lease
+            self._leases[user], lease._thread = lease, thread
         return lease
 
     async def _acquire(self, user: threading.Thread, blocking: bool, timeout: float | None) -> Lease | None:
-        held = await self._inner._acquire_for(user, blocking, timeout)
+        held = await self._inner._acquire_for(Users(user, user), blocking, timeout)
         if held is None:
             return None
         mine = Lease(held)
@@ -118,31 +128,30 @@ class Lock(Proxy[lock.Lock]):
         return mine
 
     def release(self) -> None:
-        """Release the lock. If no node is reachable, it expires after its TTL.
+        """Release this thread's hold. If no node is reachable, it expires after its TTL.
 
-        Any thread may release the lock if exactly one thread holds it through this object.
+        A thread without a hold ends the only hold of this object, or raises `RuntimeError` if that
+        is evidently a mistake. To hand a hold to another thread, use `Lease.release`.
         """
         user = threading.current_thread()
-        if user in self._leases or len(self._leases) == 1:
-            self._release(user if user in self._leases else next(iter(self._leases)))
-
-    def _release(self, user: threading.Thread) -> None:
         self._leases.pop(user, None)
         with suppress(ReplogError):  # the node has stopped
-            self._loop_thread.run_to_end(lambda: self._inner._release_for(user))
+            self._loop_thread.run_to_end(lambda: self._inner._release_for(Users(user, user)))
 
     def __enter__(self) -> Lease:
         lease, user = self.acquire(), threading.current_thread()
-        self._blocks.enter(user, (user, lease))
+        lease._held._is_in_block = True
+        self._blocks.enter(user, user)
         return lease
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        user, lease = self._blocks.leave(threading.current_thread())
-        was_lost = self._leases.get(user) is lease and not lease
-        if user in self._leases:
-            self._release(user)
+        user = self._blocks.leave(threading.current_thread())
+        latest = self._leases.pop(user, None)  # the block may have acquired the lock again
+        was_lost = latest is not None and not latest and latest._held._release is not None
+        if latest is not None:
+            latest.release()
         if was_lost and kind is None:
             raise LeaseLost(f"the lock {self.name!r}")
 

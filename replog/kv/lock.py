@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import aclosing
+from contextvars import ContextVar
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from replog.errors import ClientClosed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
 from replog.kv.commands import (
@@ -33,6 +34,9 @@ from replog.validation.arguments import check_number
 if TYPE_CHECKING:
     from replog.kv.client import KeyValueClient
 
+_ENTERED: Final[ContextVar[tuple[tuple[KeyValueLock, _Contender], ...]]] = ContextVar("replog_kv_locks", default=())
+"""The blocks that the current task is in, or was started in."""
+
 
 def place_of(name: bytes, lease: int) -> bytes:
     """The key under which the owner of `lease` queues for the lock."""
@@ -54,7 +58,8 @@ class KeyValueLock:
     The same happens as soon as the holder learns that its key was deleted or its lease revoked. The
     next waiter may hold the lock by then, so fence the protected resource with `token`.
 
-    Tasks may share one `KeyValueLock`; they exclude each other.
+    Tasks may share one `KeyValueLock`; they exclude each other. A block that has lost the lock, and
+    the tasks that it has started, keep seeing its own `key`, `token` and `is_lost`.
     """
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:
@@ -67,19 +72,25 @@ class KeyValueLock:
         self._blocks = Blocks[_Contender]()
 
     @property
+    def _own(self) -> _Contender:
+        """A former holder must not pass the fence with its successor's token."""
+        entered = dict(_ENTERED.get()).get(self)
+        return entered if entered is not None and entered.is_lost else self._contender
+
+    @property
     def key(self) -> bytes:
         """The holder's key, which exists for as long as the lock is held."""
-        return self._contender.key
+        return self._own.key
 
     @property
     def token(self) -> int:
         """A fencing token, larger than that of every earlier holder."""
-        return self._contender.token
+        return self._own.token
 
     @property
     def is_lost(self) -> bool:
         """Whether the holder's key is gone, or may expire within a tenth of `ttl`."""
-        return self._contender.is_lost
+        return self._own.is_lost
 
     async def __aenter__(self) -> Self:
         contender = _Contender(self._client, self.name, self.ttl)
@@ -89,11 +100,13 @@ class KeyValueLock:
         self._contender = contender
         contender.enter_block()
         self._blocks.enter(asyncio.current_task(), contender)
+        _ENTERED.set((*_ENTERED.get(), (self, contender)))
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        _ENTERED.set(tuple(each for each in _ENTERED.get() if each[0] is not self))
         await self._blocks.leave(asyncio.current_task()).leave_block(error)
 
 

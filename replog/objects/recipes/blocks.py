@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from typing import Generic, TypeVar
 
 _T = TypeVar("_T")
+
+
+def is_running(user: object) -> bool:
+    """Whether a task or a thread has not finished."""
+    if isinstance(user, threading.Thread):
+        return user.is_alive()
+    return isinstance(user, asyncio.Future) and not user.done()
 
 
 class Blocks(Generic[_T]):
@@ -16,16 +25,22 @@ class Blocks(Generic[_T]):
     def enter(self, user: object, taken: _T) -> None:
         self._by_user.setdefault(user, []).append(taken)
 
+    def innermost(self, user: object) -> _T | None:
+        return self._by_user[user][-1] if user in self._by_user else None
+
     def leave(self, user: object) -> _T:
         """Pop the resource that `user` acquired last.
 
         A block may be exited by a user that did not enter it, as test fixtures do. That pops from
-        the stack of the earliest user.
+        the stack of the earliest user that has finished, or else of the only one.
         """
         if not self._by_user:
             raise RuntimeError("this is the end of a `with` block that nobody has entered")
         if user not in self._by_user:
-            user = next(iter(self._by_user))
+            finished = [each for each in self._by_user if not is_running(each)]
+            if not finished and len(self._by_user) > 1:
+                raise RuntimeError("this task or thread has not entered the `with` block, and several others have")
+            user = next(iter(finished or self._by_user))
         taken = self._by_user[user].pop()
         if not self._by_user[user]:
             del self._by_user[user]

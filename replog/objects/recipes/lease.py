@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 from uuid import uuid4
@@ -27,7 +27,9 @@ RENEWALS: Final = 3
 _CONNECT_SECONDS: Final = 2.0
 """Minimum timeout of an attempt to acquire, which may have to connect and find the leader."""
 _LEAVE_SECONDS: Final = 1.0
-"""Timeout for releasing a lock. If the release fails, the lock expires."""
+"""How long a caller waits for its release, which then continues in the background."""
+_LEAVE_SECONDS_MAX: Final = 60.0
+"""Timeout for that release. If it fails, the lock expires."""
 
 
 class Lease:
@@ -41,6 +43,14 @@ class Lease:
         """Set when the lock is lost or released."""
         self._seconds = seconds
         self._ends = 0.0
+        self._is_in_block = False
+        self._release: Callable[[], Awaitable[None]] | None = None
+        """None once the hold has been released."""
+
+    async def release(self) -> None:
+        """End exactly this hold, from any task. Further calls do nothing."""
+        if self._release is not None:
+            await self._release()
 
     @property
     def remaining(self) -> float:
@@ -67,6 +77,7 @@ class LeaseKeeper(ABC):
         self.name = name
         self.lease: Lease | None = None
         """None while the lock is not held."""
+        self.on_release: Callable[[], None] = lambda: None
         self._ttl = ttl
         self._description = description
         self._tasks: list[asyncio.Task[None]] = []
@@ -88,6 +99,7 @@ class LeaseKeeper(ABC):
     def _hold(self, token: int, sent: float) -> Lease:
         loop = asyncio.get_running_loop()
         lease = self.lease = Lease(self.name, token, loop.time)
+        lease._release = self.release
         self._extend(lease, sent)
         self._tasks.append(loop.create_task(self._renew(lease, sent), name=f"replog-lock-{self.name}"))
         return lease
@@ -109,7 +121,8 @@ class LeaseKeeper(ABC):
             while not lease.lost.is_set():
                 sent = clock()
                 try:
-                    if not await self._renew_once(max(lease.remaining, 0.001)):
+                    # After a stall the holder may have seen the lease false, so it stays false.
+                    if not await self._renew_once(max(lease.remaining, 0.001)) or not lease:
                         self._lose()
                         return
                 except NodeStopped:
@@ -134,6 +147,7 @@ class LeaseKeeper(ABC):
 
     async def release(self) -> None:
         """Release the lock. If no node is reachable, it expires after its TTL."""
+        self.on_release()
         await to_its_end(self._release())
 
     async def _release(self) -> None:
@@ -146,15 +160,26 @@ class LeaseKeeper(ABC):
         if tasks:
             await asyncio.wait(tasks)
         if lease is not None:
+            lease._release = None
             lease.lost.set()
+        await asyncio.wait([in_background(self._try_to_leave())], timeout=_LEAVE_SECONDS)
+
+    async def _try_to_leave(self) -> None:
         with suppress(ReplogError):
-            await self._leave(min(self._ttl, _LEAVE_SECONDS))
+            await self._leave(min(self._ttl, _LEAVE_SECONDS_MAX))
 
     def enter_block(self) -> None:
         """Arrange for the current task to be cancelled if the lock is lost."""
         self._block = asyncio.current_task()
         self._has_cancelled = False
         self._cancelling = self._block.cancelling() if self._block is not None else 0
+        assert self.lease is not None
+        self.lease._is_in_block = True
+
+    def continue_block(self, earlier: LeaseKeeper) -> None:
+        """Take over the block that has released `earlier` and acquired the lock again."""
+        self.enter_block()
+        self._block, self._cancelling, self._has_cancelled = earlier._block, earlier._cancelling, earlier._has_cancelled
 
     async def leave_block(self, error: BaseException | None) -> None:
         """Release the lock. Raises `LeaseLost` if it was lost before."""
@@ -179,6 +204,8 @@ class Holder(LeaseKeeper):
         self, access: ObjectCalls, name: str, *, ttl: float, limit: int, identifier: str, is_reader: bool = False
     ) -> None:
         super().__init__(name, ttl, f"the lock {name!r}")
+        self.attempt = 0
+        """Its position among the attempts to acquire through one lock object."""
         self._access = access
         self._locks = named(LOCKS_NAME, Locks())
         self._ttl_ms = int(ttl * 1000)

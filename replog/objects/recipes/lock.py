@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from types import TracebackType
-from typing import Literal, overload
+from types import MethodType, TracebackType
+from typing import TYPE_CHECKING, Literal, overload
 
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.blocks import Blocks
+from replog.objects.recipes.holds import Holds, KnowsCaller, Users, current_users
 from replog.objects.recipes.lease import Holder, Lease
 from replog.objects.recipes.locks import LOCKS_NAME, Locks, check_ttl
 from replog.validation.arguments import check_number, check_timeout, check_type
@@ -52,11 +53,19 @@ class Lock:
             access, name, ttl=ttl, limit=limit, identifier=identifier, is_reader=is_reader
         )
         self._locks = named(LOCKS_NAME, Locks())
-        self._holders: dict[object, Holder] = {}
-        """The tasks or threads that hold or wait for the lock."""
+        self._holds = Holds(name)
         self._other_side: Lock | None = None
         """In a `ReadWriteLock`, the write lock of a read lock and vice versa."""
-        self._blocks = Blocks[tuple[object, Holder]]()
+        self._blocks = Blocks[Holder]()
+
+    if not TYPE_CHECKING:  # it would let any attribute pass
+
+        def __getattribute__(self, name: str) -> object:
+            # An `async def` cannot see its caller, and on Python 3.11 a plain `def` or a descriptor
+            # cannot pass for one with tools that inspect the class, such as `mock.create_autospec`.
+            found = super().__getattribute__(name)
+            is_wrapped = name in ("acquire", "release") and type(found) is MethodType
+            return MethodType(KnowsCaller(found.__func__), found.__self__) if is_wrapped else found
 
     @overload
     async def acquire(self, blocking: Literal[True] = True, timeout: float | None = None) -> Lease: ...
@@ -68,65 +77,72 @@ class Lock:
         Raises `TimeoutError` after `timeout` seconds (None uses the lock's own timeout, 0 does not
         wait). With `blocking=False`, returns None instead of waiting if the lock is held.
         """
-        return await self._acquire_for(asyncio.current_task(), blocking, timeout)
+        users = current_users()
+        lease = await self._acquire_for(users, blocking, timeout)
+        holder, earlier = self._holds.acquired_by(users.runner), self._blocks.innermost(users.caller)
+        if holder is not None and earlier is not None and earlier not in self._holds:
+            holder.continue_block(self._blocks.leave(users.caller))
+            self._blocks.enter(users.caller, holder)
+        return lease
 
-    async def _acquire_for(self, user: object, blocking: bool, timeout: float | None) -> Lease | None:
-        """`user`: the task or thread that wants the lock."""
+    async def _acquire_for(self, users: Users, blocking: bool, timeout: float | None) -> Lease | None:
         check_timeout(timeout)
-        if user in self._holders or (self._other_side is not None and user in self._other_side._holders):
+        if any(side is not None and side._holds.is_run_by(users.runner) for side in (self, self._other_side)):
             if not blocking:
                 return None
             raise RuntimeError(
                 f"{self.name}: this task or thread already holds the lock and would deadlock; call `release`"
                 " first, or create another lock"
             )
-        holder = self._holders[user] = self._make_holder()
+        holder = self._make_holder()
+        self._holds.add(holder, users)
         try:
-            return await holder.acquire((self._timeout if timeout is None else timeout) if blocking else 0)
+            lease = await holder.acquire((self._timeout if timeout is None else timeout) if blocking else 0)
         except BaseException as error:
-            self._holders.pop(user, None)
+            holder.on_release()
             if isinstance(error, TimeoutError) and not blocking:
                 return None
+            self._holds.gave_up(users)
             raise
+        self._holds.granted(holder, users)
+        return lease
 
     async def release(self) -> None:
-        """Release the lock. If no node is reachable, it expires after its TTL.
+        """Release this task's hold. If no node is reachable, it expires after its TTL.
 
-        Any task may release the lock if exactly one task holds it through this object.
+        A task without a hold ends the only hold of this object, or raises `RuntimeError` if that is
+        evidently a mistake. To hand a hold to another task, use `Lease.release`.
         """
-        await self._release_for(asyncio.current_task())
+        await self._release_for(current_users())
 
-    async def _release_for(self, user: object) -> None:
-        if user not in self._holders:
-            holding = [each for each, holder in self._holders.items() if holder.lease is not None]
-            if len(holding) != 1:
-                return
-            (user,) = holding
-        await self._holders.pop(user).release()
+    async def _release_for(self, users: Users) -> None:
+        if (holder := self._holds.released_by(users)) is not None:
+            await holder.release()
+
+    async def _release_own(self, user: object) -> None:
+        if (holder := self._holds.acquired_by(user)) is not None:
+            await holder.release()
 
     async def __aenter__(self) -> Lease:
         task = asyncio.current_task()
         lease = await self.acquire()
-        holder = self._holders[task]
+        holder = self._holds.acquired_by(task)
+        assert holder is not None
         holder.enter_block()
-        self._blocks.enter(task, (task, holder))
+        self._blocks.enter(task, holder)
         return lease
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        user, holder = self._blocks.leave(asyncio.current_task())
-        newer = self._holders.pop(user, None)
-        if newer is not None and newer is not holder:  # the block has released the lock and acquired it again
-            await newer.release()
-        await holder.leave_block(error)
+        await self._blocks.leave(asyncio.current_task()).leave_block(error)
 
     # -- queries ----------------------------------------------------------------------------------
 
     @property
     def is_acquired(self) -> bool:
         """Whether any task currently holds the lock through this object."""
-        return any(holder.lease for holder in self._holders.values())
+        return bool(self._holds)
 
     async def contenders(self) -> list[str]:
         """Return the identifiers of all holders and waiters, in queue order."""
