@@ -5,11 +5,14 @@ from __future__ import annotations
 import hashlib
 import io
 import struct
+from contextlib import aclosing
 from random import Random
 
 import pytest
 
+from replog.client import ReplogClient
 from replog.errors import BackupCorrupt, BackupError, FormatUnknown
+from replog.kv.client import KeyValueClient
 from replog.kv.etcd.database.bolt import BoltWriter
 from replog.kv.mirror.etcd_client import EtcdRefused
 from replog.restore import plan_restore
@@ -112,6 +115,7 @@ def database(storage_version=b"3.6.0"):
             (position(3, b"t"), pb.KeyValue(key=b"gone").SerializeToString()),
             version(b"a", 4, 2, 2),
             version(b"a", 5, 2, 3, lease=7),
+            (position(5)[:-1] + b"\1t", pb.KeyValue(key=b"deleted").SerializeToString()),
             version(b"orphan", 6, 6, 1, lease=8),
             (position(1000), b""),  # from --bump-revision
         ],
@@ -141,6 +145,25 @@ async def test_the_layout_of_etcd_3_6_is_restored(tmp_path):
         assert revision == 1000
         assert sorted((item.key, item.version, item.lease) for item in items) == [(b"a", 3, 7), (b"orphan", 1, 0)]
         assert await leases_of(store) == [(7, 600, [b"a"])]
+
+
+@pytest.mark.parametrize("engine", ["memory", "disk"])
+async def test_a_watch_from_the_compacted_revision_sees_its_deletion(engine, tmp_path):
+    (tmp_path / "db").write_bytes(hashed(database()))
+    (config,) = configure(tmp_path / "new", "x")
+    config.write_text(config.read_text().replace("[process]", f'[process]\nstorage = "{engine}"'))
+
+    restore_all(tmp_path / "db", [config], "--keep-revisions")
+
+    async with (
+        running([config]) as ((node,), store),
+        KeyValueClient(ReplogClient([node.bound_address], cluster_id="new")) as client,
+    ):
+        async with aclosing(client.watch(b"a", b"z", since=5)) as watch:
+            events = [await anext(watch) for _ in range(2)]
+        assert [(each.key, each.revision, each.version) for each in events] == [(b"a", 5, 3), (b"deleted", 5, 0)]
+        await store.call("KV/Compact", pb.CompactionRequest(revision=1000, physical=True), pb.CompactionResponse)
+        assert [item.key for item in (await store.content())[1]] == [b"a", b"orphan"]
 
 
 @pytest.mark.parametrize(

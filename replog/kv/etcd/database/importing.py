@@ -102,8 +102,9 @@ class EtcdDatabase:
                     raise self._corrupt(f"key {key[:64]!r} has an invalid version at revision {revision}")
                 live.add(key)
                 yield Item(key, revision, found.value, found.create_revision, found.version, found.lease)
-            elif key in live:  # a compaction may have removed what it deletes
-                live.remove(key)
+            elif key in live or revision >= self.compacted:
+                # A compaction may have removed what it deletes, but a watch can still start there.
+                live.discard(key)
                 yield Item(key, revision, b"", 0, 0)
         self.key_count = len(live)
 
