@@ -163,6 +163,7 @@ class Demo:
         await asyncio.sleep(AGAIN_SECONDS)
 
     async def _kill_leader(self, leader: NodeId, writers: Writers) -> None:
+        await self._ask_for_divergences()
         self._say(f"killing the leader {leader} with SIGKILL, under load")
         killed = time.monotonic()
         self._cluster.kill(leader)
@@ -186,6 +187,7 @@ class Demo:
 
     async def _kill_everyone(self, writers: Writers) -> None:
         cluster = self._cluster
+        await self._ask_for_divergences()
         self._say(f"killing all {len(cluster.nodes)} nodes simultaneously with SIGKILL, under load")
         cluster.kill(*cluster.nodes)
         flipped = self._flip_bits()
@@ -222,10 +224,10 @@ class Demo:
         self._say(f"the clients stop; reading back {len(record.acknowledged):,} acknowledged writes from every node")
         try:
             await self._wait_applied(list(cluster.nodes), await self._committed())
+            await self._ask_for_divergences()
         except (OperatorError, TimeoutError) as error:
             self._fail(str(error))
             return
-        await self._ask_for_divergences()
         states: dict[NodeId, dict[bytes, Item]] = {}
         for node_id in cluster.nodes:
             states[node_id] = await read_everything(cluster.client_of(node_id))
@@ -257,7 +259,10 @@ class Demo:
             self._fail(f"an etcd client finds {found} keys instead of {count} on each node")
 
     async def _ask_for_divergences(self) -> None:
-        """Record nodes whose state diverged, which they may repair before it is read here."""
+        """Raise `OperatorError` if states have differed, even if they are repaired by now.
+
+        A restart resets a node's count, so this precedes every kill.
+        """
         statuses = await self._cluster.statuses(list(self._cluster.nodes))
         found = {
             node_id: status["divergences"]
@@ -266,7 +271,7 @@ class Demo:
         }
         if found:
             times = ", ".join(f"{node_id} {count} times" for node_id, count in found.items())
-            self._fail(f"the nodes' states differed since they started: found by {times}")
+            raise OperatorError(f"the nodes' states differed since they started: found by {times}")
 
     def _judge_node(self, node_id: NodeId, verdict: Verdict) -> None:
         if not verdict.holds:
