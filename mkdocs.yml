@@ -34,6 +34,7 @@ nav:
       - Monitoring: monitoring.md
       - One cluster, one history: history.md
       - Corruption and repair: repair.md
+      - Replay and divergence: divergence.md
       - Backup and restore: backup.md
       - Security: security.md
       - Upgrading: upgrading.md

@@ -19,7 +19,9 @@ VERSION_4: Final = 4
 """Members repair each other, and replicated objects record their schema."""
 VERSION_5: Final = 5
 """The cluster's history has a final id, in hard states and snapshots (`replog.history`)."""
-NEWEST_VERSION: Final = VERSION_5
+VERSION_6: Final = 6
+"""Snapshots and checkpoints carry the checksums of results (`replog.replica.sessions.tally`)."""
+NEWEST_VERSION: Final = VERSION_6
 """The newest one that this release supports."""
 
 

@@ -154,9 +154,10 @@ class ClusterConfig:
     """Maximum clock drift between nodes, in percent. Leader leases are shortened accordingly."""
 
     state_digest_entries: int = 4096
-    """Number of entries between comparisons of the nodes' state digests; 0 disables them.
+    """The most entries between two comparisons of the nodes' results and states.
 
-    A node whose state has diverged from the majority's repairs itself from a snapshot.
+    They also compare by time, and repair a node that differs from the majority. 0 disables that,
+    and the check of a replay against the recorded outcomes.
     """
 
     def __post_init__(self) -> None:
@@ -297,6 +298,22 @@ class NodeConfig:
 
     When the disk is full, the node spends it on votes, deletions and compaction.
     """
+    disk_reserve_for_state: bool = True
+    """Refuse writes unless there is space to copy the files of a state on disk.
+
+    Without that space, backups and snapshots for peers fail, and a full disk may stop the node.
+    """
+    memory_limit_bytes: int = 0
+    """Refuse writes before the process uses this many bytes of memory; 0 for no limit.
+
+    Deletions still work, as on a full disk. It has an effect only on Linux.
+    """
+    memory_limit_from_cgroup: bool = False
+    """Also observe the memory limits of the process's cgroups, such as that of its container.
+
+    `replog serve` turns this on unless it is set. An application that embeds a node may use most of
+    its limit for other things, so it must opt in.
+    """
     sync_mode: str = "adaptive"
     """Where fsync runs: `inline` on the event loop, in a `thread`, or `adaptive`.
 
@@ -317,7 +334,8 @@ class NodeConfig:
     """Take a snapshot once the commands since the last one have taken this long to apply.
 
     This bounds the replay after a crash. It waits longer if snapshots are slow, and keeps as much
-    log as the two thresholds above would. 0 disables it, and so does disabling both of those.
+    log as the two thresholds above would. 0 disables it and the snapshot at a clean stop, and so
+    does disabling both of those thresholds.
     """
     snapshots_retained: int = 2
     """Number of snapshots to keep. An older one is the fallback if the newest is corrupt."""
@@ -373,6 +391,13 @@ class NodeConfig:
     """Time between uploads of the log. A disaster loses about this much, plus one upload."""
     backup_retention_seconds: float = 7 * 86_400.0
     """How far back a continuous backup can be restored (7 days by default); `inf` keeps it all."""
+    backup_recipients: Sequence[str] = ()
+    """Public age keys (`age1...`) to which this node encrypts backups.
+
+    Set the same keys on every node. They need the `age` extra. Empty disables encryption.
+    """
+    backup_verify_seconds: float = 6 * 3600.0
+    """How often the leader downloads and verifies the newest backup; `inf` disables that."""
     promote_lag_entries: int = 1_000
     """Maximum lag, in entries, at which a learner counts as caught up."""
     auto_promote: bool = True
@@ -418,7 +443,15 @@ class NodeConfig:
             check_address("advertise_address", self.advertise_address)
         if self.peer_bind_address:
             check_address("peer_bind_address", self.peer_bind_address)
-        for flag in ("preallocate", "auto_promote", "auto_readmit", "insecure_anywhere", "assume_version_2_log"):
+        for flag in (
+            "preallocate",
+            "auto_promote",
+            "auto_readmit",
+            "insecure_anywhere",
+            "assume_version_2_log",
+            "disk_reserve_for_state",
+            "memory_limit_from_cgroup",
+        ):
             check_flag(flag, getattr(self, flag))
         self._check_joining()
         self._check_certificates()
@@ -437,6 +470,7 @@ class NodeConfig:
             "trailing_entries",
             "trailing_bytes",
             "disk_reserve_bytes",
+            "memory_limit_bytes",
             "promote_lag_entries",
             "snapshot_bytes_per_second",
             "scrub_bytes_per_second",
@@ -497,6 +531,14 @@ class NodeConfig:
             raise ConfigError("backup_to", self.backup_to, "a path, or s3://BUCKET/PREFIX")
         check_range("backup_interval_seconds", self.backup_interval_seconds, 0.01, 86_400)
         check_range("backup_retention_seconds", self.backup_retention_seconds, 1, math.inf)
+        check_range("backup_verify_seconds", self.backup_verify_seconds, 0.01, math.inf)
+        keys: object = [self.backup_recipients] if isinstance(self.backup_recipients, str) else self.backup_recipients
+        if not isinstance(keys, Sequence) or not all(
+            isinstance(key, str) and key.strip()[:4].lower() == "age1" for key in keys
+        ):
+            # The value is not shown, as it may be a private key.
+            raise ConfigError("backup_recipients", "...", "public keys (age1...), as `age-keygen -y FILE` prints them")
+        object.__setattr__(self, "backup_recipients", tuple(keys))
 
     def _check_certificates(self) -> None:
         if isinstance(self.certificates, PurePath):

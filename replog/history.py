@@ -9,7 +9,8 @@ no disk goes back in time. So each leader starts its term with a no-op that name
     nonce      9f..          | 03..          | c2..
     history    7be1..                        | 55d0.., recovered from 7be1..
 
-Two logs that have an entry with the same index, term and nonce are equal up to that entry.
+Two logs that have an entry with the same index, term and nonce are equal up to that entry, unless
+its leader resumed from an image of its memory (`replog.replica.log.sampling`).
 `replog.replica.admission` compares them.
 
 All of these values are encoded as JSON.
@@ -108,6 +109,11 @@ class Timeline:
         if entry.index > self.last_index:
             return Presence.BEYOND if term <= entry.term else Presence.REPLACED
         return Presence.HELD if term == entry.term else Presence.REPLACED
+
+    def shared_index(self, other: Timeline) -> int:
+        """The last index at which both logs have the same stamp; 0 if there is none."""
+        ends = {start.index - 1 for start in (*self.starts, *other.starts)} | {self.last_index, other.last_index}
+        return next((at for at in sorted(ends, reverse=True) if self.stamp(at) == other.stamp(at) != NO_STAMP), 0)
 
     def with_term(self, start: Stamp, history: History | None) -> Timeline:
         """The timeline after the first entry of a new term."""

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, BinaryIO, Protocol, TypeVar
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol, TypeVar
 
 from replog.compat import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
-from replog.system.directories import move_contents
+from replog.system.directories import move_contents, remove_numbered
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time
@@ -77,6 +77,31 @@ def apply_each(
         if index & 1 and seconds() > until:  # halves the number of clock reads
             break
     return results
+
+
+Parts = dict[str, int]
+
+
+class Digest(NamedTuple):
+    """32-bit checksums of a state, by name. Nodes compare those that both have. Internal."""
+
+    parts: Parts
+    thread_seconds: float = 0.0
+    """How long commands had to wait for it in another thread."""
+    all_parts: Callable[[], Iterable[str]] | None = None
+    """If a digest of this state may be only a sample: lists the names of all parts."""
+    is_corrupt: bool = False
+    """The state machine has found that its own memory has changed."""
+
+
+def finish(steps: Generator[None, None, _T]) -> _T:
+    """Run all `steps`, and return their result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: _T = end.value
+            return result
 
 
 class QueryWaiters(Protocol):
@@ -213,17 +238,18 @@ class StateMachine(ABC):
     def state_digest(self) -> bytes:
         """A short digest of the whole state, for divergence detection. Empty by default.
 
-        Equal states must have equal digests. Nodes compare it, together with the commands' results,
-        every `ClusterConfig.state_digest_entries` entries, so maintain it incrementally.
+        Equal states must have equal digests, in every version of the application. Nodes compare it
+        with their peers and after a replay. It blocks the node, which limits it to 2% of its time,
+        so a digest that is maintained incrementally finds a divergence sooner.
         """
         return b""
 
     def frees_space(self, command: bytes) -> bool:  # noqa: ARG002 - for subclasses
-        """Whether to accept `command` while disks are nearly full. The default is `False`.
+        """Whether to accept `command` while disks or memory are nearly full. `False` by default.
 
         Return `True` for commands that shrink the state, such as deletions, so that the cluster can
-        recover without more disk space. Other proposals then fail with `DiskFull`. Only the leader
-        calls it, so it need not be deterministic.
+        recover without more disk space. Other proposals then fail with `DiskFull`. It affects no
+        result, so it need not be deterministic.
         """
         return False
 
@@ -341,12 +367,25 @@ class DiskStateMachine(StateMachine):
         """
         return False
 
+    def space_needed(self) -> int:
+        """The free bytes needed for the next checkpoint, temporary files and one full snapshot.
+
+        The node refuses writes before less is free, so the number must fall when data is deleted.
+        It may be polled on every tick. The default is 0, which keeps only as much free as the log
+        has grown since the last checkpoint.
+        """
+        return 0
+
     def discard(self, directory: str) -> None:
         """Empty `directory`, whose files are corrupt or outdated. Called after `close`.
 
-        By default they are moved to a directory with the suffix `.discarded`, replacing its files.
+        By default they are moved to a directory with the suffix `.discarded`. Files that are
+        already there may be the last copy, so they are kept until the node starts with a state.
         """
         move_contents(directory, f"{directory}.discarded")
+
+    def _remove_discarded(self, directory: str) -> None:
+        remove_numbered(f"{directory}.discarded")
 
 
 class BuiltInStateMachine(StateMachine):
@@ -354,6 +393,30 @@ class BuiltInStateMachine(StateMachine):
 
     _step_clock: Callable[[], float] = float
     """The node's clock, for timing steps. Without a node it stands still."""
+    _has_fixed_rules = False
+    """What a command does depends only on the cluster version, and not on application code."""
+    _compares_results = True
+    """False: only whether a command failed is compared, since `_digest` covers its effect."""
+
+    def _digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - for subclasses
+        """Digest the state in short steps, the first of which captures it.
+
+        `sweep` selects the parts if there is no time for all.
+        """
+        yield from ()
+        return Digest({})
+
+    def _blank_type(self) -> type[StateMachine] | None:
+        """A class whose new instances have this state, if known. Called before the node starts."""
+        return None
+
+    def _has_skipped(self) -> bool:
+        """Whether commands were skipped on purpose since the last call, as `UnknownCall`."""
+        return False
+
+    def _would_lose_state(self) -> bool:
+        """Whether a snapshot would lack state that the previous version of the code needs."""
+        return False
 
     @property
     def _can_pause(self) -> bool:
@@ -389,8 +452,12 @@ class BuiltInStateMachine(StateMachine):
     def _run_background_step(self) -> None:
         """Do a short step of local work that changes no result. Called on every tick."""
 
+    def _memory_needed(self) -> int | None:
+        """The most that a snapshot or a deletion allocates. None: enough for an encoded state."""
+        return None
+
     def _shed(self) -> bool:
-        """The disk is nearly full: drop some of what a snapshot need not have. True: call again."""
+        """Space is short: drop some of what a snapshot need not have. True: call again."""
         return False
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
@@ -448,7 +515,3 @@ class VersionedStateMachine(BuiltInStateMachine):
 
         `commands` reads the commands from one index up to another, or to the end of the log.
         """
-
-    @abstractmethod
-    def has_comparable_results(self) -> bool:
-        """Whether all members' code has given the same results since the last call."""

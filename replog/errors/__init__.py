@@ -7,7 +7,7 @@
       CallerError       ConfigError, ProposalTooLarge, MembershipRefused, CommandFailed, ...
       PeerError         MalformedMessage, PeerRefused
       OperatorError     PortTaken, ApplicationOutdated, LocalFailure, StateCorrupt
-        BackupError     BackupCorrupt, BackupNotFound, BackupStoreFailed
+        BackupError     BackupCorrupt, BackupKeyMismatch, BackupNotFound, BackupStoreFailed
         StorageError    DirectoryLocked, DiskFull, CommittedEntriesLost, ...
           WalError      WalDamaged, WalFailed, ...
       NodeStopped
@@ -16,7 +16,7 @@
 `OutcomeUnknown` the command may still take effect.
 """
 
-from replog.errors.backups import BackupCorrupt, BackupError, BackupNotFound, BackupStoreFailed
+from replog.errors.backups import BackupCorrupt, BackupError, BackupKeyMismatch, BackupNotFound, BackupStoreFailed
 from replog.errors.operators import (
     ApplicationOutdated,
     CommittedEntriesLost,
@@ -31,6 +31,7 @@ from replog.errors.operators import (
     LocalFailure,
     OperatorError,
     PortTaken,
+    ReplayDiverged,
     SnapshotDamaged,
     StateCorrupt,
     StorageError,
@@ -96,6 +97,7 @@ __all__ = [
     "ApplicationOutdated",
     "BackupCorrupt",
     "BackupError",
+    "BackupKeyMismatch",
     "BackupNotFound",
     "BackupStoreFailed",
     "Busy",
@@ -130,6 +132,7 @@ __all__ = [
     "PortTaken",
     "ProposalTooLarge",
     "QueryFailed",
+    "ReplayDiverged",
     "ReplogError",
     "SessionExpired",
     "SnapshotDamaged",

@@ -25,3 +25,10 @@ class BackupNotFound(BackupError):
 
 class BackupStoreFailed(BackupError):
     """The folder or object store is unreachable or full, or it rejected the credentials."""
+
+
+class BackupKeyMismatch(BackupError):
+    """A file is encrypted and no given key opens it, or a key was given and it is not encrypted.
+
+    Pass the private keys as `identities`. `allow_unencrypted` accepts plain files beside them.
+    """

@@ -43,6 +43,20 @@ class IncompatibleSchema(ApplicationOutdated):
         super().__init__(". ".join(problems))
 
 
+class ReplayDiverged(ApplicationOutdated):
+    """A logged command would now do something else than when it was first applied.
+
+    It is one of the entries from `first_index` to `last_index`. No peer could send a snapshot that
+    covers it, so the node refuses to start, or stops. Nothing is lost, and the previous code
+    still starts.
+    """
+
+    def __init__(self, message: str, first_index: int = 0, last_index: int = 0) -> None:
+        self.first_index = first_index
+        self.last_index = last_index
+        super().__init__(message)
+
+
 class LocalFailure(OperatorError):
     """Raise this from a state machine whose own disk or database has failed on this node.
 
@@ -156,6 +170,8 @@ class DiskFull(StorageError):
     From a proposal, it means that nothing was appended. The cluster still serves reads and commands
     that free space, and accepts writes again once data is deleted or space is added. A stand-alone
     log must be reopened.
+
+    A proposal also fails with it when the nodes are near their memory limits.
     """
 
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import re
+
 from replog.errors.root import ReplogError
 
 _FOUND_CHARACTERS_MAX = 500
+_PRIVATE_KEY = r"(?i)(?<=AGE-SECRET-KEY-)[\w-]+"
+"""A backup key may be pasted into any setting, and errors are logged."""
 
 
 # -- Retryable errors and unknown outcomes --
@@ -151,7 +155,7 @@ class ConfigError(CallerError):
         found = repr(value)
         if len(found) > _FOUND_CHARACTERS_MAX:
             found = found[:_FOUND_CHARACTERS_MAX] + "..."
-        super().__init__(f"{field}: found {found}, allowed: {allowed}")
+        super().__init__(re.sub(_PRIVATE_KEY, "...", f"{field}: found {found}, allowed: {allowed}"))
 
 
 class ProposalTooLarge(CallerError):

@@ -1,7 +1,7 @@
 """Leases, which expire unless they are renewed, and take their keys with them.
 
 Expiry uses the cluster time, which is the same on every node and stops while there is no leader. A
-new leader resets all leases to their full TTL, because their holders may have been unable to renew.
+new leader extends the leases that are about to expire, because their holders must find it first.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from replog.wal.format.checksum import crc32
 
 _NUMBER_MAX: Final = 2**63 - 1
 _FINDING_MS: Final = 1_000
+_GRACE_TTL_MAX: Final = 4
+"""In seconds: how much of its TTL a lease gets back from a new leader."""
 _LEASE_BYTES: Final = 500
 """The memory charged for a lease without keys."""
 _MARK = struct.Struct("<qQQ")
@@ -41,7 +43,9 @@ class Leases:
     So `keys` may include deleted ones while `Versions.is_removing_range`.
     """
 
-    def __init__(self, leases: Iterable[Lease] = ()) -> None:
+    def __init__(self, leases: Iterable[Lease] = (), extended: Iterable[int] = ()) -> None:
+        self.extended = uncollected(set(extended))
+        """The leases that a new leader has extended since their last renewal."""
         self.by_id: dict[int, Lease] = uncollected({})
         for lease in leases:
             self.by_id[lease.lease] = lease
@@ -89,11 +93,12 @@ class Leases:
             return 0
         self.sum -= _mark_of(found)
         found.expires = max(found.expires, now + 1000 * found.ttl)
+        self.extended.discard(lease)
         self.sum += _mark_of(found)
         return found.ttl
 
     def renew_all(self, now: Time) -> None:
-        """Reset all TTLs after a leader change, plus time for the holders to find the leader."""
+        """Reset all TTLs, plus time for the holders to find the leader."""
         pack, begins, change = _MARK.pack, now + _FINDING_MS, 0
         for each in self.by_id.values():  # `renew` inlined: this runs in one step for all leases
             if (expires := begins + 1000 * each.ttl) > each.expires:
@@ -102,11 +107,27 @@ class Leases:
         self.sum += change
         self._heap = self._new_heap()  # else `next_end` would have to sift every one of them
 
+    def extend_expiring(self, now: Time) -> None:
+        """Leave the holders time to find a new leader.
+
+        A lease is extended only once per renewal, or changing leaders could keep it alive for ever.
+        """
+        begins = now + _FINDING_MS
+        latest = begins + 1000 * _GRACE_TTL_MAX
+        for each in [each for each in self.by_id.values() if each.expires < latest and each.lease not in self.extended]:
+            if (expires := min(begins + 1000 * each.ttl, latest)) > each.expires:
+                self.sum -= _mark_of(each)
+                each.expires = expires
+                self.extended.add(each.lease)
+                self.sum += _mark_of(each)
+        self._heap = self._new_heap()
+
     def end(self, lease: int) -> set[bytes]:
         """End a lease. Returns its keys. Raises `LeaseUnknown`."""
         found = self.find(lease)
         self.sum -= _mark_of(found)
         del self.by_id[lease]
+        self.extended.discard(lease)
         if len(self._heap) > 2 * len(self.by_id):
             self._heap = self._new_heap()
         return found.keys

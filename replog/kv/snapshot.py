@@ -64,6 +64,8 @@ class Head(Struct, frozen=True, array_like=True):
     adoption: Adoption = Adoption()
     kept: int | None = None
     """As in `KeySpace`. Without it, watches would end at a node that has restored its state."""
+    extended_leases: tuple[int, ...] = ()
+    """`Leases.extended`, which is empty before cluster version 6."""
 
 
 _heads = msgspec.msgpack.Decoder(Head)
@@ -164,7 +166,7 @@ def read_state(source: BinaryIO, versions: KeySpace) -> Head:
 
 def leases_of(head: Head, versions: KeySpace) -> Leases:
     """The leases of `head` with their keys in `versions`. Raises `SnapshotDamaged`."""
-    leases = Leases(head.leases)
+    leases = Leases(head.leases, head.extended_leases)
     for key, number in versions.leased():
         lease = leases.by_id.get(number)
         if lease is None:

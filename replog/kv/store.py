@@ -3,7 +3,7 @@
 The store is multi-versioned (MVCC, `replog.kv.versions`), which provides reads at older revisions,
 watches with history and consistent pagination.
 
-Nodes periodically compare state digests (`replog.replica.guards.state_digest`). The digest is a sum
+Nodes periodically compare state digests (`replog.replica.audit`). The digest is a sum
 of checksums ("marks"), one per write and per lease. It is maintained incrementally, so reading it
 is free.
 
@@ -21,9 +21,10 @@ from struct import Struct
 from threading import Lock
 from typing import BinaryIO, Final, TypeVar
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
-from replog.cluster_version import VERSION_2, VERSION_3
+from replog.cluster_version import VERSION_2, VERSION_3, VERSION_6
 from replog.compat import attributes, format_1_kv, format_1_wire, version_2_kv
 from replog.errors import Unavailable
 from replog.kv import screening
@@ -41,6 +42,7 @@ from replog.kv.commands import (
     Changed,
     Changes,
     Compact,
+    Decided,
     Delete,
     Done,
     Found,
@@ -54,6 +56,7 @@ from replog.kv.commands import (
     Result,
     Revoke,
     Transaction,
+    Written,
     check_key,
     decode_command,
     decode_query,
@@ -64,7 +67,7 @@ from replog.kv.leases import Leases
 from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, leases_of, read_state
 from replog.kv.steps import finished
-from replog.kv.transactions import Transactions, check_operation, check_rules
+from replog.kv.transactions import Transactions, check_operation, check_rules, plain_puts
 from replog.kv.versions import (
     MARK_MASK,
     VERSION_BYTES,
@@ -76,13 +79,14 @@ from replog.kv.versions import (
     written_to_in_steps,
 )
 from replog.kv.watch import WatchHub
-from replog.statemachine import BuiltInStateMachine, CommandError, beyond_loss
+from replog.statemachine import BuiltInStateMachine, CommandError, Digest, beyond_loss
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
 _T = TypeVar("_T")
 _DIGEST_MODULUS: Final = 2**64
 _ABSENT: Final = bytes(8)
+_TOMBSTONE_BYTES: Final = 128
 IDLE_WRITES: Final = 2048
 """While the store is idle, `advance` frees as much memory as a batch of this many writes."""
 _AHEAD_MAX: Final = 256
@@ -90,6 +94,9 @@ _AHEAD_MAX: Final = 256
 _pack_revision = Struct("<Q").pack
 _GET: Final = bytes((GET,))
 _KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
+_SCRUBBED: Final = 256
+_SCRUBBED_IDLE: Final = 8192
+"""The versions that each digest verifies, with and without writes since the last one."""
 _EXPIRED_MAX: Final = 512
 _EXPIRED_KEYS_MAX: Final = 2048
 """Leases and keys expired per entry before the rest is deferred. Rules of cluster version 3."""
@@ -100,6 +107,7 @@ ALARMS_MAX: Final = 1000
 class KeyValueStore(BuiltInStateMachine):
     """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 
+    _has_fixed_rules = True
     _gets_max = sys.maxsize
     """The most gets in one batch of queries."""
 
@@ -125,6 +133,8 @@ class KeyValueStore(BuiltInStateMachine):
         """Held while `restore` swaps the state, which happens outside the node's thread."""
         self._transactions = Transactions(self.versions, self.leases)
         self._damage = Damage()
+        self._digested = 0
+        """The revision at the last `_digest`."""
         self._copied_bytes = 0
         """For the current batch; see `Transactions.copied_bytes`."""
         self._appended = 0
@@ -272,6 +282,8 @@ class KeyValueStore(BuiltInStateMachine):
             case Put() | Delete() | Transaction() | Range():
                 if self.cluster_version < VERSION_3 and type(command) is Transaction:
                     version_2_kv.check_limits(command)
+                if type(command) is Transaction and (answer := self._apply_bulk(command)) is not None:
+                    return answer
                 check_rules(command)
                 result, self.revision = yield from self._transactions.run(command, self.revision, encodes=True)
                 self._copied_bytes += self._transactions.copied_bytes
@@ -303,6 +315,15 @@ class KeyValueStore(BuiltInStateMachine):
             case _:
                 self.auth.apply(command)
         return encode_answer(Answer(self.revision, result))
+
+    def _apply_bulk(self, transaction: Transaction) -> bytes | None:
+        """Apply a bulk load in memory. It needs no plan, which would take most of the time."""
+        versions = self.versions
+        if not isinstance(versions, Versions) or versions.removals or not (values := plain_puts(transaction)):
+            return None
+        self.revision += 1
+        self.leases.detach(versions.put_all(self.revision, values))
+        return encode_answer(Answer(self.revision, Decided(succeeded=True, results=[Written()] * len(values))))
 
     def _apply_format_1(self, first_index: Index, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
         """Replay commands of a migrated log. They precede all others, and no client can add one."""
@@ -374,12 +395,17 @@ class KeyValueStore(BuiltInStateMachine):
             keys += len(lease.keys)
 
     def begin_term(self, term: Term) -> None:  # noqa: ARG002 - the term's number is irrelevant
-        """Reset all leases to their full TTL: they could not be renewed without a leader."""
-        self.leases.renew_all(self.time)
+        """Extend leases, whose holders have to find the new leader."""
+        if self.cluster_version >= VERSION_6:
+            self.leases.extend_expiring(self.time)
+        else:
+            self.leases.renew_all(self.time)
 
     def after_recovery(self, floor: int) -> None:
         """Skip the revisions that were lost, and compact, so that every older watch ends."""
         self.revision = self.versions.compacted = self.versions.kept = beyond_loss(self.revision, floor)
+        if self.cluster_version >= VERSION_6:  # renewals may have been lost too
+            self.leases.renew_all(self.time)
         self.on_written()
 
     def set_cluster_version(self, version: int) -> None:
@@ -388,6 +414,11 @@ class KeyValueStore(BuiltInStateMachine):
     def frees_space(self, command: bytes) -> bool:
         """See `StateMachine.frees_space`."""
         return screening.frees_space(command)
+
+    def _memory_needed(self) -> int:
+        """Snapshots are streamed, but a deletion adds a version per key until it is compacted."""
+        versions = self.versions
+        return _TOMBSTONE_BYTES * versions.keys_without_tombstone if isinstance(versions, Versions) else 0
 
     def _shed(self) -> bool:
         with self.changing:
@@ -415,6 +446,19 @@ class KeyValueStore(BuiltInStateMachine):
         """Return the 8-byte digest of the state, in constant time."""
         total = self.versions.sum + self.leases.sum + self._damage.found + self.auth.revision * MARK_MASK
         return (total % _DIGEST_MODULUS).to_bytes(8, "little")
+
+    def _digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - the scrub has a cursor
+        """Add what `state_digest` lacks, and verify some memory against it for the next time."""
+        yield from ()
+        count, self._digested = _SCRUBBED_IDLE if self._digested == self.revision else _SCRUBBED, self.revision
+        self._damage.found = self._damage.found or self.versions.scrub(count)
+        numbers = {
+            "the revision": self.revision,
+            "the compaction": self.versions.compacted,
+            "the alarms": sorted(self.alarms),
+        }
+        parts = {name: crc32(msgpack.encode(value)) for name, value in numbers.items()}
+        return Digest(parts, is_corrupt=bool(self._damage.found))
 
     # -- queries ----------------------------------------------------------------------------------
 
@@ -599,6 +643,10 @@ class KeyValueStore(BuiltInStateMachine):
         frozen = self.versions.freeze()
         return StoreSnapshot(self._head(len(frozen)), frozen, self._damage)
 
+    def _blank_type(self) -> type[KeyValueStore] | None:
+        is_built_in = vars(type(self)).get("_counts_as", type(self)) is KeyValueStore
+        return KeyValueStore if is_built_in and (self.revision, self.applied_index) == (1, 0) else None
+
     def _head(self, count: int) -> Head:
         return Head(
             self.revision,
@@ -613,6 +661,7 @@ class KeyValueStore(BuiltInStateMachine):
             self.leases.freeze(),
             self.adoption,
             self.versions.kept,
+            tuple(sorted(self.leases.extended)),
         )
 
     def check_snapshot(self, source: BinaryIO) -> None:

@@ -20,6 +20,7 @@ from msgspec import Raw, msgpack
 
 from replog.kv.commands import (
     ANSWER_BYTES_MAX,
+    KEY_BYTES_MAX,
     KEYS_LOOKED_AT_MAX,
     OPERATIONS_MAX,
     TOO_DEEP,
@@ -101,6 +102,19 @@ def check_rules(operation: Operation) -> None:
         _writes(operation.failure)
     else:
         check_key(operation.key)
+
+
+def plain_puts(transaction: Transaction) -> dict[bytes, bytes]:
+    """The values by key, if `transaction` is valid and does nothing but set them. Else empty."""
+    if transaction.compare or transaction.failure:
+        return {}
+    values = {
+        each.key: each.value
+        for each in transaction.success
+        if type(each) is Put and each.value is not None and each.lease == 0 and not each.previous
+    }
+    is_valid = b"" not in values and max(map(len, values), default=0) <= KEY_BYTES_MAX
+    return values if is_valid and len(values) == len(transaction.success) else {}
 
 
 def check_size(transaction: Transaction, operations_max: int = OPERATIONS_MAX) -> None:

@@ -24,7 +24,7 @@ from replog.replica.events import Fenced, MessageRejected, StateDiverged, StateR
 from replog.storage.interface import Storage
 from replog.storage.repairs import Repair
 from replog.text.loggers import named_logger
-from replog.types import NodeId
+from replog.types import NodeId, Role
 
 logger = named_logger("replog")
 
@@ -37,6 +37,7 @@ class Observations:
         self.leader_changes = 0
         self.conflicts = 0
         self.snapshots_installed = 0
+        self.has_led = False
         self._waiters: list[asyncio.Future[None]] = []
         self._closed = False
 
@@ -48,7 +49,10 @@ class Observations:
                 case LeaderChanged():
                     self.leader_changes += 1
                     self._wake()
-                case TransferEnded() | RoleChanged():
+                case RoleChanged():
+                    self.has_led |= event.role is Role.LEADER
+                    self._wake()
+                case TransferEnded():
                     self._wake()
                 case ConflictTruncated():
                     self.conflicts += 1
@@ -129,15 +133,14 @@ def log_events(node: NodeId) -> Callable[[Observe], None]:
                     logger.info("%s: transfer to %s %s (%s)", node, target, "done" if succeeded else "failed", reason)
                 case LearnerCaughtUp(learner=learner):
                     logger.info("%s: learner %s has caught up", node, learner)
-                case StateDiverged(index=index, right=right, wrong=wrong) if right:
-                    logger.error("%s: at index %d the state of %s differs from that of %s", node, index, wrong, right)
-                case StateDiverged(index=index, wrong=wrong):
-                    logger.error(
-                        "%s: at index %d the states of %s differ, and none has a majority; compare them manually",
-                        node,
-                        index,
-                        wrong,
-                    )
+                case StateDiverged(cause=cause) if cause:
+                    logger.error("%s: waiting for a peer's snapshot, because %s", node, cause.partition(". ")[0])
+                case StateDiverged(index=index, right=right, wrong=wrong, part=part) if right:
+                    text = "%s: at index %d the state of %s differs from that of %s, in %.200r"
+                    logger.error(text, node, index, wrong, right, part)
+                case StateDiverged(index=index, wrong=wrong, part=part):
+                    text = "%s: at index %d the states of %s differ in %.200r, and none has a majority"
+                    logger.error(text, node, index, wrong, part)
                 case StateRepaired(index=index):
                     logger.warning("%s: replaced its diverged state with a snapshot at %d", node, index)
                 case RemovedFromMembership(index=index):

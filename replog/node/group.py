@@ -26,6 +26,7 @@ from replog.errors import (
     LocalFailure,
     NodeStopped,
     NotLeader,
+    ReplayDiverged,
     ReplogError,
     SnapshotDamaged,
     StateCorrupt,
@@ -56,6 +57,7 @@ from replog.statemachine import BuiltInStateMachine, StateMachine
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage, Write
+from replog.system.memory import MemoryMeter
 from replog.text.escaping import quote
 from replog.types import Index, Numbers
 from replog.validation.arguments import SECONDS_MAX, check_seconds
@@ -63,6 +65,8 @@ from replog.validation.arguments import SECONDS_MAX, check_seconds
 _T = TypeVar("_T")
 _REPLAY_POLL_SECONDS: Final = 0.005
 _BULK_REPLAY_ENTRIES_MIN: Final = 10_000
+_BULK_REPLAY_BYTES_MIN: Final = 1 << 20
+"""In a log of this size, a few entries may hold as many writes."""
 OpenStorage = Callable[[ClusterConfig, NodeConfig], Storage]
 
 
@@ -144,6 +148,7 @@ class Group:
             draw_timeout=draw_timeout or _random_timeouts(self.cluster),
             application=application,
             draw_entropy=int if draw_timeout else partial(secrets.randbits, 128),  # simulations repeat
+            meter=MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup),
         )
         replica.core.start_took(int((self.clock() - locked_at) * 1000 / self.cluster.tick_ms))
         return replica, repair_log
@@ -193,11 +198,13 @@ class Group:
     async def until_replayed(self) -> None:
         """Wait until all that was known to be committed at startup is applied, or the node ends.
 
-        The application may then read its state machine directly, bypassing the gate.
+        The application may then read its state machine directly, bypassing the gate. Raises
+        `ReplayDiverged`.
         """
         replica, machine = self.started().replica, self.state_machine
         committed_index = replica.core.committed_index
-        is_bulk = committed_index - replica.applied_index >= _BULK_REPLAY_ENTRIES_MIN
+        is_large = replica.storage.recovered.log_bytes >= _BULK_REPLAY_BYTES_MIN
+        is_bulk = committed_index - replica.applied_index >= (1 if is_large else _BULK_REPLAY_ENTRIES_MIN)
         if is_bulk and isinstance(machine, BuiltInStateMachine):
             machine._begin_replay()
             replica.snapshots.is_replaying = True
@@ -208,6 +215,10 @@ class Group:
             for _ in machine._end_replay():
                 await asyncio.sleep(0)
             replica.snapshots.is_replaying = False
+        while replica.auditor.trust.error is not None and self.is_running:  # noqa: ASYNC110
+            await asyncio.sleep(_REPLAY_POLL_SECONDS)
+        if isinstance(self.failure, ReplayDiverged):
+            raise self.failure
 
     def mark_ended(self) -> None:
         """Wake callers that wait for the node's end or for a leader."""
@@ -246,17 +257,17 @@ class Group:
             if self.persister is not None:
                 steps.callback(self.persister.stop)
             if self.owner is not None:
-                steps.push_async_callback(self._write_final_checkpoint, self.owner)
+                steps.push_async_callback(self._write_final_snapshot, self.owner)
                 steps.push_async_callback(self.owner.snapshots.settle)
             if self.scrubber is not None:
                 steps.push_async_callback(self.scrubber.stop)
 
-    async def _write_final_checkpoint(self, owner: Owner) -> None:
-        """After a clean shutdown a `DiskStateMachine` has nothing to replay."""
+    async def _write_final_snapshot(self, owner: Owner) -> None:
+        """After a clean shutdown the next run has nothing to replay."""
         if owner.failure is None and not owner.snapshots.has_failed_locally:
-            with suppress(StateMachineFailed, LocalFailure):  # the log has the same changes
-                if (flush := owner.replica.final_checkpoint()) is not None:
-                    await self._in_thread(flush)
+            with suppress(StateMachineFailed, LocalFailure, StorageError, OSError):  # the log has the same changes
+                if (write := owner.replica.final_snapshot()) is not None:
+                    await self._in_thread(write)
 
     async def _write_final_mark(self, storage: Storage) -> None:
         """After a clean shutdown the next run can serve stale reads without a quorum."""
@@ -275,7 +286,7 @@ class Group:
             raise
         return old_storage.completed(opened[0])
 
-    async def _in_thread(self, work: Callable[..., None], *arguments: Any) -> None:
+    async def _in_thread(self, work: Callable[..., object], *arguments: Any) -> None:
         """Run `work` in a thread.
 
         If cancelled, still wait for it to finish, since the next step may close what it uses.

@@ -119,6 +119,10 @@ class NodeStatus:
     """The index at which this node's state diverged from the majority's; None if it has not. The
     node repairs itself from a snapshot.
     """
+    disputed_since: Index | None = None
+    """The index since which the nodes' states differ and none has a majority; otherwise None. All
+    of them keep serving, and an operator must decide which is right.
+    """
     divergences: int = 0
     """How many divergences between any nodes this node has detected since it started, including
     repaired ones.
@@ -141,6 +145,12 @@ class NodeStatus:
     """The free space on the data directory's filesystem, without the reserve; None if unknown."""
     disk_low: str = ""
     """Why the disk is too full for ordinary writes; otherwise empty."""
+    memory_limit_bytes: int | None = None
+    """The memory limit that leaves the least free; None if the node knows of none."""
+    memory_used_bytes: int | None = None
+    """What counts against that limit, without the page cache."""
+    memory_low: str = ""
+    """Why memory is too full for ordinary writes; otherwise empty."""
     repairs: tuple[Repair, ...] = ()
     """The latest repairs since the node started. Each is a reason to check the machine."""
     corruption: str = ""
@@ -224,6 +234,7 @@ def describe(
         ),
         bootstrap_pending=admission.bootstrap_pending(),
         diverged_since=replica.state_repair.wrong_since,
+        disputed_since=replica.auditor.disputes.since,
         divergences=replica.state_repair.divergences,
         incarnations_seen=dict(sorted(admission.directories.seen.items())),
         peer_errors=peer_errors,
@@ -232,6 +243,9 @@ def describe(
         staleness_seconds=staleness if math.isfinite(staleness) else None,
         disk_stalls=owner.disk.stalls,
         disk_free_bytes=replica.space.measured.free_bytes if replica.space.measured is not None else None,
+        memory_limit_bytes=replica.space.memory.limit_bytes or None,
+        memory_used_bytes=replica.space.memory.used_bytes or None,
+        memory_low=replica.space.memory.reason(),
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
         repairs=(*repairs, *replica.repairs.recent),
         corruption=replica.corruption.problem,

@@ -166,16 +166,6 @@ class Code:
         method = self.schema.method(f"{name}:")
         return name_of(method.tag) if method is not None else name
 
-    def changes_results(self, versions: Versions) -> bool:
-        """Whether a member returns another type than this node from a command."""
-        return any(
-            (own := self.schema.method(theirs.tag)) is not None and bare(own.result) != bare(theirs.result)
-            for schema in versions.schemas.values()
-            if schema != self.schema
-            for theirs in schema.methods()
-            if ":" in theirs.tag
-        )
-
     def _doubtful(self, versions: Versions) -> list[Tag]:
         """The admitted commands of which this code may not be able to apply every call."""
         found = []

@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 from collections import deque
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from enum import Enum
 from operator import is_
 from typing import Any, Final
@@ -133,6 +134,23 @@ class Copier:
         except Exception:  # noqa: BLE001 - a generator, for example. The next snapshot reports it.
             return value
         return made
+
+
+class DeepCopier(Copier):
+    """For nesting beyond the recursion limit: it continues on the stack of another thread."""
+
+    _LEVELS_PER_THREAD: Final = 100
+    _depth = 0
+
+    def one(self, value: Any) -> Any:
+        self._depth += 1
+        try:
+            if self._depth % self._LEVELS_PER_THREAD:
+                return super().one(value)
+            with ThreadPoolExecutor(1, "replog-copy") as thread:
+                return thread.submit(super().one, value).result()
+        finally:
+            self._depth -= 1
 
 
 _as_tuple: Final = msgspec.structs.astuple

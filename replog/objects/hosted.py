@@ -271,10 +271,13 @@ class Hosted:
         """Roll back after `method` has raised. For `advance`, `method` is None."""
         if self.shadow is None or (method is not None and not method.undo):
             return
-        if self._by.cluster_version >= VERSION_4:
-            self.shadow.undo()
-        else:
-            self.shadow.undo_before_version_4()
+        try:
+            if self._by.cluster_version >= VERSION_4:
+                self.shadow.undo()
+            else:
+                self.shadow.undo_before_version_4()
+        except Exception:  # the node would answer an error of the whole batch by applying it again
+            logger.exception("a failed command of %s could not be rolled back", type(self.instance).__name__)
         self.attributes_count = len(vars(self.instance))
 
     def normalize_numbers(self) -> None:

@@ -7,7 +7,7 @@ write a `StateMachine`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from threading import get_ident
@@ -30,6 +30,7 @@ from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import EXACT, CallDecoder, Method, encode, is_exact, is_of_result, tag_of
 from replog.objects.compatibility import Code, decode_call
 from replog.objects.declarations import Declaration
+from replog.objects.digest import Digests
 from replog.objects.exceptions import with_details, without_details
 from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
 from replog.objects.lineage import Lineage
@@ -37,7 +38,7 @@ from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
-from replog.objects.snapshot import Writer, check_format, decode_snapshot, prepare_restore
+from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
 from replog.objects.values import describe
 from replog.objects.versions import (
     VERSIONS_QUERY,
@@ -48,7 +49,7 @@ from replog.objects.versions import (
     object_of,
     targets_of,
 )
-from replog.statemachine import CommandError, SnapshotWriter, VersionedStateMachine, beyond_loss
+from replog.statemachine import CommandError, Digest, SnapshotWriter, VersionedStateMachine, beyond_loss
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 from replog.types import Declined, Entry, Index, NodeId, Term, Time
@@ -82,6 +83,8 @@ def no_object(name: str, known: Collection[str]) -> UnknownCall:
 class ObjectMachine(VersionedStateMachine):
     """Applies calls to its objects."""
 
+    _compares_results = False
+
     def __init__(self, objects: Objects, *, announced: bool = False) -> None:
         """`objects` is one object, a list, or a mapping by name. Names default to the class name.
 
@@ -114,8 +117,8 @@ class ObjectMachine(VersionedStateMachine):
         """The runners of the admitted commands."""
         self._checked: dict[str, int] = {}
         """How many calls of each command have been checked. Part of the replicated state."""
-        self._results_may_differ = False
-        """Another member has encoded results differently since `has_comparable_results`."""
+        self._digests = Digests(self.code)
+        self._skipped = False
         self._steps_bytes = 0
         self._time: Time = 0
         if announced:
@@ -262,7 +265,7 @@ class ObjectMachine(VersionedStateMachine):
             return CommandError(UnknownCall.__name__, f"the arguments are none of {name}")
         call = self.code.read_command(self.versions, tag, given, exact=exact)
         if call is None:
-            self._results_may_differ = True
+            self._skipped = True
             return Declined(UnknownCall.__name__, f"the object {object_of(tag)} was removed")
         return call
 
@@ -324,7 +327,6 @@ class ObjectMachine(VersionedStateMachine):
 
     def _announce(self, news: Announcement, time: Time) -> None:
         before = self.versions.copy()
-        self._results_may_differ |= self.code.changes_results(before)
         self.versions.announce(news)
         if problems := self.code.refusals(self.versions, before):
             raise IncompatibleSchema(problems)
@@ -346,9 +348,9 @@ class ObjectMachine(VersionedStateMachine):
     ) -> None:
         self.code.preview(self.versions, announcements, commands)
 
-    def has_comparable_results(self) -> bool:
-        may_differ, self._results_may_differ = self._results_may_differ, False
-        return not (may_differ or self.code.changes_results(self.versions))
+    def _has_skipped(self) -> bool:
+        skipped, self._skipped = self._skipped, False
+        return skipped
 
     def _admit(self) -> None:
         self._host_active()
@@ -474,6 +476,12 @@ class ObjectMachine(VersionedStateMachine):
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
         return Writer(self.code, self.versions, self._checked)
+
+    def _digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
+        return self._digests.steps(self.versions)
+
+    def _would_lose_state(self) -> bool:
+        return not self.versions.schemas or any(discarded(self.code, self.versions))
 
     def check_snapshot(self, source: BinaryIO) -> None:
         check_format(source.read())

@@ -72,7 +72,7 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
     if not problems:
         problems += (
             f"the snapshot lacks {path}, because a newer version of the application has removed it; start that version"
-            for path in sorted(set(found.discarded) - set(_discarded(code, versions)))
+            for path in sorted(set(found.discarded) - set(discarded(code, versions)))
         )
     if problems:
         raise IncompatibleSchema(problems)
@@ -93,7 +93,8 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
     return installs
 
 
-def _discarded(code: Code, versions: Versions) -> Iterator[str]:
+def discarded(code: Code, versions: Versions) -> Iterator[str]:
+    """The objects and fields that the cluster still has, but that `code` has removed."""
     yield from (name for name in code.schema.removed if versions.stored([name]) is not None)
     for lineage in code.lineages.values():
         stored = versions.stored(lineage.names)
@@ -131,4 +132,4 @@ class Writer:
                 objects[names[0]] = attributes
         layout = FORMAT if versions.schemas else _WITHOUT_SCHEMA
         plain = {name: dict(attributes) for name, attributes in objects.items()}
-        sink.write(encode(Snapshot(layout, versions, plain, self._checked, list(_discarded(self._code, versions)))))
+        sink.write(encode(Snapshot(layout, versions, plain, self._checked, list(discarded(self._code, versions)))))

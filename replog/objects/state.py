@@ -95,6 +95,10 @@ class StateCodec:
         """The attributes that are known to have a `defaultdict` inside another value."""
         return [name for name, codec in self.codecs.items() if codec.options.nests_defaultdict]
 
+    def with_defaultdicts(self) -> list[str]:
+        """The attributes that begin as a `defaultdict`, or are known to hold one."""
+        return [*self._factories, *self.nesting_defaultdicts()]
+
     def encode_small(self, instance: Replicated) -> dict[str, msgspec.Raw] | None:
         """Like `encode`, but return None if the state is large or cannot be encoded."""
         try:

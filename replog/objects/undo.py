@@ -12,12 +12,11 @@ If all commands of an object opt out, it has no shadow copy.
 from __future__ import annotations
 
 from collections.abc import Callable
-from copy import deepcopy
 from typing import Any
 
 from replog.objects.calls import encode
 from replog.objects.comparison import unchanged_attributes
-from replog.objects.copying import Copier
+from replog.objects.copying import Copier, DeepCopier
 from replog.objects.replicated import Replicated, set_state
 from replog.text.loggers import named_logger
 
@@ -104,14 +103,14 @@ class ShadowCopy:
             del now[name]
         for name, value in before.items():
             if name not in now or not _encode_alike(now[name], value):
-                now[name] = Copier().one(value)
+                now[name] = DeepCopier().one(value)
 
 
 def _copy_state(instance: Replicated, copier: type[Copier] = Copier) -> dict[str, Any]:
     try:
         return copier().attributes(instance)
-    except RecursionError:  # `deepcopy` needs fewer frames for each level
-        return deepcopy(vars(instance))
+    except RecursionError:
+        return DeepCopier().attributes(instance)
 
 
 def _encode_alike(one: object, other: object) -> bool:

@@ -47,6 +47,8 @@ class Announcer:
         self._proposals = proposals
         self.history: Callable[[], History | None] = lambda: None
         """The history that this node leads."""
+        self.may_announce: Callable[[], bool] = lambda: True
+        """An announcement can keep the previous code from starting, so the state is verified."""
         self._supported: dict[NodeId, int] = {}
         """The newest cluster version of each peer that is connected now."""
         self._commands: dict[NodeId, bytes] = {}
@@ -104,13 +106,13 @@ class Announcer:
         """As the leader, log what has changed."""
         if not self._is_due:
             return
-        if self._core.is_leader:
+        if not self._core.is_leader:
+            self._is_due = False
+        elif self.may_announce():
             try:
                 self._announce()
             except ReplogError:
                 self._is_due = True  # the log is refusing appends; retry on the next tick
-        else:
-            self._is_due = False
         machine = self._application.state_machine
         if isinstance(machine, BuiltInStateMachine) and self.required_version() >= VERSION_3:
             self._proposals.screen = machine.screen

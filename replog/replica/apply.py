@@ -1,9 +1,8 @@
 """Feeds committed entries to the state machine, and routes the results to their waiters.
 
 Commands are applied in the batches in which they were framed. A batch is split at a change of term
-or cluster time, at internal entries, at the end of a digest interval
-(`replog.replica.guards.state_digest`), and when the turn's time budget runs out. A possible
-duplicate is checked individually (`replog.replica.sessions`).
+or cluster time, at internal entries, where the `Audit` stops, and when the turn's time budget runs
+out. A possible duplicate is checked individually (`replog.replica.sessions`).
 """
 
 from __future__ import annotations
@@ -14,21 +13,55 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
+from replog.cluster_version import VERSION_6
 from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership, decode_recovery
 from replog.errors import UnknownCall
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
-from replog.replica.guards.state_digest import StateDigests
 from replog.replica.pending.proposals import PendingProposals
 from replog.replica.sessions.format import VERSIONS, decode_changes
+from replog.replica.sessions.session import size_of
+from replog.replica.sessions.tally import PERIOD_BITS, Tally, outcomes
 from replog.replica.unreadable import EntriesUnreadable
-from replog.types import CommandError, EntryFrames, EntryKind, Index, Membership, Origin, SnapshotMeta, Term, Time
+from replog.types import (
+    INDEX_MAX,
+    CommandError,
+    EntryFrames,
+    EntryKind,
+    Index,
+    Membership,
+    Origin,
+    SnapshotMeta,
+    Term,
+    Time,
+)
 
 
 class Log(Protocol):
     """Where the entries come from."""
 
     def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]: ...
+
+
+class Audit:
+    """Watches the state between entries (`replog.replica.audit`). This base class does nothing."""
+
+    stop: Index = INDEX_MAX
+    """`at_stop` is called when this entry has been applied."""
+    barrier: Index = INDEX_MAX
+    """`may_apply` is called before the commands after this index."""
+
+    def at_stop(self, index: Index, time: Time) -> None: ...
+
+    def may_apply(self, first: Index, last: Index) -> bool:  # noqa: ARG002 - for subclasses
+        """False: these commands wait."""
+        return True
+
+    def before_period(self, before: Time, after: Time) -> None:
+        """The next entry advances the cluster time into another period."""
+
+    def after_term(self, term: Term) -> None:
+        """The first entry of `term` has been applied."""
 
 
 class _Span(Struct, frozen=True):
@@ -54,29 +87,22 @@ _READ_BYTES_MAX: Final = 512 * 1024
 class Applier:
     """Invariant: the state machine is at `applied_index`, and the backlog starts after it."""
 
-    def __init__(
-        self,
-        application: Application,
-        entries: Log,
-        digests: StateDigests,
-        applied_index: Index,
-        membership: Membership,
-    ) -> None:
+    def __init__(self, application: Application, entries: Log, applied_index: Index, membership: Membership) -> None:
         self.applied_index = applied_index
+        self.applied_time = application.sessions.time
+        """The time of that entry. The state's is later while the next command is paused."""
+        self.last_command: Index = 0
+        """The last command that this process has applied."""
+        self.audit = Audit()
         self.membership = membership
         """The newest membership among the applied entries."""
         self.bytes_since_snapshot = 0
         self.is_stalled = False
-        """The next entry could not be read in the last turn, and waits for its repair."""
+        """The next entry waits for its repair, or for the audit."""
         self.pending = PendingProposals()
-        self.new_digests: list[tuple[Index, bytes]] = []
-        """Unreported digests of completed intervals, as (last index, digest)."""
-        self.new_failures: list[Index] = []
-        """Unreported commands that failed (`replog.replica.outcomes`)."""
         self.sessions = application.sessions
         self._application = application
         self._entries = entries
-        self._digests = digests
         self._backlog: deque[tuple[Index, Index]] = deque()
         self._begun: EntryFrames | None = None
         """A batch that the previous turn applied only in part."""
@@ -88,6 +114,11 @@ class Applier:
     def __bool__(self) -> bool:
         """Whether there are committed entries to apply."""
         return bool(self._backlog)
+
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether the state is exactly that of `applied_index`, with no command begun."""
+        return not self._backlog and self.applied_time == self.sessions.time
 
     @property
     def unapplied_entries(self) -> int:
@@ -110,7 +141,7 @@ class Applier:
         self.bytes_since_snapshot = 0
         self._application.replay_seconds = self._application.paused_seconds = 0.0
         self._begun = None
-        self._digests.reset(meta.index)
+        self.applied_time, self.last_command = self.sessions.time, 0
 
     def apply_some(self) -> Iterator[Reply | ReplyGroup]:
         """Apply one turn's share of the committed entries. Yields the replies that are complete."""
@@ -119,24 +150,27 @@ class Applier:
         self.is_stalled = False
         room_bytes, room_entries = _TURN_BYTES_MAX, _TURN_ENTRIES_MAX
         while self._backlog and room_bytes > 0 and room_entries > 0 and not application.is_turn_over:
-            first, last = self._backlog.popleft()
+            first, last = self._backlog[0]
             end = min(last, first + room_entries - 1)
-            for frames in self._fetch(first, end, min(room_bytes, _READ_BYTES_MAX)):
-                done = first - frames.first_index
-                yield from self._apply_frames(frames)
-                count = self.applied_index - frames.first_index + 1
-                applied_bytes = _bytes_upto(frames, count) - _bytes_upto(frames, done)
-                room_bytes -= applied_bytes
-                room_entries -= count - done
-                self.bytes_since_snapshot += applied_bytes
-                first = self.applied_index + 1
-                self._begun = frames if count < frames.count else None
-                if room_bytes <= 0 or self._begun is not None or (first <= end and application.is_turn_over):
-                    break
-            if self.applied_index < last:
-                self._backlog.appendleft((self.applied_index + 1, last))
-                if self.is_stalled:
-                    return
+            try:
+                for frames in self._fetch(first, end, min(room_bytes, _READ_BYTES_MAX)):
+                    done, self._begun = first - frames.first_index, None
+                    yield from self._apply_frames(frames)
+                    count = self.applied_index - frames.first_index + 1
+                    applied_bytes = _bytes_upto(frames, count) - _bytes_upto(frames, done)
+                    room_bytes -= applied_bytes
+                    room_entries -= count - done
+                    self.bytes_since_snapshot += applied_bytes
+                    first = self.applied_index + 1
+                    self._begun = frames if count < frames.count else None
+                    if room_bytes <= 0 or self._begun is not None or (first <= end and application.is_turn_over):
+                        break
+            finally:
+                self._backlog.popleft()
+                if self.applied_index < last:
+                    self._backlog.appendleft((self.applied_index + 1, last))
+            if self.is_stalled and self.applied_index < last:
+                return
 
     def _fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
         """The entries from `first` on. A batch that the last turn began is not read again."""
@@ -165,6 +199,9 @@ class Applier:
             if span.time > self.sessions.time:
                 if not self._application.prepare_advance(span.time):
                     return
+                if (span.time ^ self.sessions.time) >> PERIOD_BITS:
+                    self.audit.before_period(self.sessions.time, span.time)
+                    self.sessions.tally.begin_window(self.applied_index)
                 self._application.advance(span.time, span.first)
             low, high = span.first - frames.first_index, span.last - frames.first_index + 1
             kinds = frames.kinds[low:high]
@@ -188,25 +225,34 @@ class Applier:
 
     def _apply_commands(self, frames: EntryFrames, low: int, high: int, span: _Span) -> Iterator[Reply | ReplyGroup]:
         """Apply the commands at the positions `low` to `high` - 1, or the first ones of them."""
-        application, sessions, payloads = self._application, self.sessions, frames.payloads
+        application, sessions, payloads, audit = self._application, self.sessions, frames.payloads, self.audit
         # One leader wrote the whole span, so its commands are all of one format.
         apply = application.apply_some if frames.kinds[low] == _COMMAND else application.apply_format_1
         while True:
             first = frames.first_index + low
-            end = min(high, low + application.commands_at_once, low + self._digests.room(first))
-            new_upto = sessions.new_upto(span.origins, first, frames.first_index + end - 1)
+            end = min(high, low + application.commands_at_once, low + audit.stop - first + 1)
+            last = frames.first_index + end - 1
+            if last > audit.barrier and not audit.may_apply(first, last):
+                self.is_stalled = True
+                return
+            new_upto = sessions.new_upto(span.origins, first, last)
             if new_upto < first:
                 results, are_bytes = self._apply_once(first, span, payloads[low]), False
             else:
                 end = new_upto - frames.first_index + 1
                 results, are_bytes = apply(first, span.term, self.sessions.time, payloads, low, end)
-                if results:
-                    sessions.applied(span.origins, first, results, self._digests.add(results))
-                if not are_bytes:
-                    self._note_failed(first, results)
+                if results and are_bytes:
+                    joined = b"".join(results)  # type: ignore[arg-type]  # they are all bytes
+                    sessions.applied(span.origins, first, results, len(joined))
+                    if application.compares_results:
+                        sessions.tally.add(joined)
+                elif results:
+                    sessions.applied(span.origins, first, results, size_of(results))
+                    self._count(first, results)
             if not results:
                 return  # a long command continues in the next turn
-            self._advance(first + len(results) - 1)
+            self.last_command = first + len(results) - 1
+            self._advance(self.last_command)
             if self.pending:
                 yield from self.pending.applied(first, results, are_bytes=are_bytes)
             low += len(results)
@@ -223,18 +269,20 @@ class Applier:
             return [known]
         results, _ = self._application.apply_some(index, span.term, self.sessions.time, [payload], 0, 1)
         if results:
-            self._digests.add(results)
             self.sessions.late(origin.session, number, results[0])
-            self._note_failed(index, results)
+            self._count(index, results)
         return results
 
-    def _note_failed(self, first: Index, results: Sequence[Result]) -> None:
+    def _count(self, first: Index, results: Sequence[Result]) -> None:
+        """Note the outcomes of commands, some of which may have failed."""
+        application, sessions, start = self._application, self.sessions, first
+        has_skipped = application.built_in is not None and application.built_in._has_skipped()
         for index, result in enumerate(results, first):
             if isinstance(result, CommandError):
-                self.sessions.without_effect.add(index)
-                # Code that has removed an object skips calls that succeeded on the other nodes.
-                if result.kind != UnknownCall.__name__:
-                    self.new_failures.append(index)
+                sessions.without_effect.add(index)
+                if has_skipped and result.kind == UnknownCall.__name__:  # its outcome is not known here
+                    sessions.tally, start = Tally.after(index), index + 1
+        sessions.tally.add(outcomes(start, results[start - first :], with_results=application.compares_results))
 
     def _apply_internal(self, index: Index, term: Term, kind: int, payload: bytes) -> None:
         """Apply an entry that is not a command."""
@@ -243,6 +291,8 @@ class Applier:
         elif kind == EntryKind.SYSTEM:
             version = decode_cluster_version(payload, f"log entry {index}")
             if version is not None:
+                if self._application.cluster_version < VERSION_6 <= version:
+                    self.sessions.tally = Tally.after(index)  # until now each began at its own snapshot
                 if version > self._application.cluster_version:
                     self._application.set_cluster_version(version, index)
             elif (floor := decode_recovery(payload)) is not None:
@@ -256,13 +306,13 @@ class Applier:
         elif kind == EntryKind.NO_OP:
             self._application.begin_term(term, index)
         self._advance(index)
+        if kind == EntryKind.NO_OP:
+            self.audit.after_term(term)
 
     def _advance(self, index: Index) -> None:
-        self.applied_index = index
-        if self._digests.ends_interval(index):
-            digest = self._digests.close_interval(index, self._application.state_digest(index))
-            if digest is not None:
-                self.new_digests.append((index, digest))
+        self.applied_index, self.applied_time = index, self.sessions.time
+        if index == self.audit.stop:
+            self.audit.at_stop(index, self.applied_time)
 
 
 def _bytes_upto(frames: EntryFrames, count: int) -> int:

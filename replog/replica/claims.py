@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Annotated
+from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
@@ -11,6 +11,15 @@ from replog.cluster_version import VERSION_2
 from replog.history import NO_STAMP, Fence, History, Name, Number, Stamp, Timeline
 from replog.storage.process_runs import NO_RUN, Run
 from replog.types import EntryId, NodeId
+
+SAMPLE_ENTRIES_MAX: Final = 8
+
+
+class Sample(NamedTuple):
+    """The checksums of consecutive entries of one term, from `last` backwards."""
+
+    last: Stamp
+    checksums: Annotated[tuple[Number, ...], Meta(max_length=SAMPLE_ENTRIES_MAX)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +76,8 @@ class Claim:
     promised_index: Number = 0
     """The highest index that it holds or may have acknowledged."""
     may_have_lost_entries: bool = False
+    samples: Annotated[tuple[Sample, ...], Meta(max_length=4)] = ()
+    """Of entries that the receiver had at the last handshake, if both support cluster version 6."""
 
     recorded_at: EntryId = EntryId(0, 0)  # noqa: RUF009 - immutable
     """Its last committed entry, if the membership there records its incarnation."""

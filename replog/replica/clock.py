@@ -8,6 +8,10 @@ The clock stops while there is no working leader, because no lease, lock or sess
 then. A leader that is frozen, blocked on its disk or without a quorum keeps its role for a while,
 so it counts only the time in which it runs and hears from a quorum. Up to `grace_ms` of each such
 outage still counts.
+
+The time since the last entry is lost with the leader. So while a timer is pending, an idle leader
+records its time in empty entries: every second, and more often early in its term, so that even a
+succession of short terms keeps most of its time.
 """
 
 from __future__ import annotations
@@ -19,6 +23,9 @@ from replog.types import Term, Time
 
 _GRACE_MS_MIN: Final = 250
 _GRACE_HEARTBEATS: Final = 3
+_UNRECORDED_MS_MAX: Final = 1_000
+_UNRECORDED_SHARE_MAX: Final = 0.1
+"""Of the time for which this node has led."""
 
 
 def grace_ms(cluster: ClusterConfig) -> int:
@@ -69,3 +76,8 @@ class Clock:
             # Skip the current millisecond, which began before this term.
             self._term, self._began, self._began_ms = term, self._newest, self._now_ms + 1
         return self._began + max(0, self._now_ms - self._began_ms)
+
+    def is_record_due(self, term: Term) -> bool:
+        """Whether too much time would be lost if the leader of `term` failed now."""
+        now = self.now(term)
+        return now - self._newest > min(_UNRECORDED_MS_MAX, _UNRECORDED_SHARE_MAX * (now - self._began))

@@ -1,8 +1,9 @@
-"""Keeps a node working while its disk fills up.
+"""Keeps a node working while its disk or its memory fills up.
 
 Only compaction frees space, and it first needs room for a snapshot. That is at most as large as
 the previous snapshot plus the log since. So a node keeps that much free, a few segments, and its
-reserve (`replog.storage.space`). What is free beyond that is its *surplus*:
+reserve (`replog.storage.space`). A state machine with its own files says how much they need
+(`DiskStateMachine.space_needed`). What is free beyond that is the node's *surplus*:
 
 ==================================  ============================================================
 space                               the node
@@ -16,6 +17,8 @@ a quarter of the reserve is left    drops appends, but still votes and answers h
 The leader accepts ordinary commands while its own disk and those of a quorum are not low. So one
 full follower only falls behind. Otherwise it accepts just the commands that free space
 (`StateMachine.frees_space`). None of this is replicated state: it ends as soon as there is room.
+
+Memory has a surplus too (`replog.replica.memory`), and a node is low if it lacks either.
 
 A write can still fail, because other programs use the disk too. It then draws on the reserve, and
 is retried (`replog.node.driver.disk_monitor`).
@@ -34,14 +37,18 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
 from replog.replica.application import Application
 from replog.replica.effects import Effect, Send
-from replog.replica.messages import LowSpace, Message
+from replog.replica.memory import Memory
+from replog.replica.messages import LowSpace, Message, SnapshotChunk
 from replog.replica.snapshots.policy import Snapshots
+from replog.storage.repairs import RepairKind
 from replog.storage.space import DirectorySpace, Space
-from replog.types import Index, NodeId
+from replog.types import EntryFrames, EntryKind, Index, NodeId, Term
 
 _TIGHT_BYTES: Final = 512 * MIB
 """With less surplus than this, space is measured every tick, and appends are accounted for."""
 _RETRY_TIMEOUTS: Final = 30
+_GROWTH_FACTOR: Final = 4
+"""The bytes of memory, or of state files and their copies, that a byte of log is taken to need."""
 _REST_FACTOR: Final = 4
 """After a snapshot that reclaims space, the next waits this many times as long as it took."""
 
@@ -53,18 +60,20 @@ class SpaceGuard:
         config: NodeConfig,
         core: RaftCore,
         directory: DirectorySpace | None,
+        memory: Memory,
         snapshots: Snapshots,
         application: Application,
         *,
         understands: Callable[[NodeId], bool],
-        report: Callable[[str], None],
+        report: Callable[[RepairKind, str], None],
     ) -> None:
         """`directory` is None for a storage that does not measure its space.
 
         `understands` says whether a peer knows `LowSpace`, and `report` takes a warning.
         """
         self.measured: Space | None = None
-        self.is_low = False
+        self.memory = memory
+        self.is_disk_low = False
         self.is_tight = False
         self.budget_bytes = math.inf
         """What the leader may append until the next tick without calling `refusal`."""
@@ -72,6 +81,7 @@ class SpaceGuard:
         """The number of commands refused for lack of space."""
         self._node_id = config.node_id
         self._takes_snapshots = bool(config.snapshot_entries or config.snapshot_bytes)
+        self._reserves_for_state = config.disk_reserve_for_state
         self._heartbeat_ticks = cluster.heartbeat_ticks
         self._patience_ticks = cluster.election_timeout_ticks_min
         self._core = core
@@ -85,23 +95,36 @@ class SpaceGuard:
         self._surplus_bytes = math.inf
         self._room_bytes = math.inf
         """What the log may still grow before only a quarter of the reserve is left."""
+        self._files_bytes = 0
+        """What the state machine needs for its own files."""
+        self._shed_refused = 0
+        """`refused` when the state machine last had nothing to shed."""
+        self._collected_index: Index = 0
+        """The applied index at the last garbage collection."""
         self._low_peers: dict[NodeId, int] = {}
-        """The tick at which each peer last said that its disk is low."""
+        """The tick at which each peer last said that it is low."""
         self._reclaim_tick = 0
         """The earliest tick for the next snapshot that reclaims space."""
         self._reclaiming_since: int | None = None
         self._reclaimed_index: Index = 0
         """The index of the last such snapshot, even if it failed."""
         self._hand_over_tick = 0
+        self._dropped: tuple[Term, Index, int] = (0, 0, 0)
+        """The term, last index and tick of an append that was dropped for lack of memory."""
+
+    @property
+    def is_low(self) -> bool:
+        return self.is_disk_low or self.memory.is_low
 
     def reason(self) -> str:
         """A message with the cause and remedy if this node's disk is low; otherwise empty."""
-        if not self.is_low or self.measured is None:
+        if not self.is_disk_low or self.measured is None:
             return ""
         missing_bytes = self._unit_bytes - int(self._surplus_bytes)
+        kept = f" ({self._files_bytes:,} bytes are kept by disk_reserve_for_state)" if self._files_bytes else ""
         return (
             f"disk is nearly full: compaction needs {missing_bytes:,} bytes more than the "
-            f"{self.measured.free_bytes:,} that are free; add disk space, or delete data"
+            f"{self.measured.free_bytes:,} that are free{kept}; add disk space, or delete data"
         )
 
     # -- the leader -------------------------------------------------------------------------------
@@ -112,12 +135,15 @@ class SpaceGuard:
         if size_bytes <= self._room_bytes - kept_bytes and all(map(self._application.frees_space, payloads)):
             self._room_bytes -= size_bytes
             return None
+        lacks_memory = self.memory.is_low or (not self.is_disk_low and self._memory_budget < self._disk_budget)
+        resource, low = "memory" if lacks_memory else "disk space", [self._node_id]
         if self.is_low and self._successor() is not None:
-            return Unavailable(f"the disk of {self._node_id} is nearly full, and it is handing over leadership")
-        low = sorted(self._low_peers) if not self.is_low and not self._has_quorum() else [self._node_id]
+            return Unavailable(f"{self._node_id} is low on {resource}, and is handing over leadership")
+        if not self.is_low and self._low_peers and not self._has_quorum():
+            resource, low = "memory or disk space", sorted(self._low_peers)
         return DiskFull(
-            f"not enough disk space on {', '.join(low)}; nothing was appended. Reads and deletions still work: "
-            "delete data and compact its history, or add disk space"
+            f"not enough {resource} on {', '.join(low)}; nothing was appended. Reads and deletions still work: "
+            f"delete data and compact its history, or add {resource}"
         )
 
     def peer_is_low(self, node: NodeId) -> None:
@@ -126,7 +152,7 @@ class SpaceGuard:
             self._set_budget()
 
     def _with_room(self) -> set[NodeId]:
-        """The reachable nodes whose disks are not low, as far as the leader knows."""
+        """The reachable nodes that are not low, as far as the leader knows."""
         active = {peer.node for peer in self._core.status().peers if peer.recently_active}
         return (active - self._low_peers.keys()) | (set() if self.is_low else {self._node_id})
 
@@ -145,8 +171,16 @@ class SpaceGuard:
 
     def _set_budget(self) -> None:
         is_refusing = self.is_low or (bool(self._low_peers) and self._core.is_leader and not self._has_quorum())
+        self.budget_bytes = 0 if is_refusing else min(self._disk_budget, self._memory_budget)
+
+    @property
+    def _disk_budget(self) -> float:
         # A byte of log takes a byte of the disk, and may add one to the next snapshot.
-        self.budget_bytes = 0 if is_refusing else (self._surplus_bytes + self._unit_bytes) / 2
+        return (self._surplus_bytes + self._unit_bytes) / (_GROWTH_FACTOR if self._files_bytes else 2)
+
+    @property
+    def _memory_budget(self) -> float:
+        return (self.memory.surplus_bytes + 2 * self.memory.unit_bytes) / _GROWTH_FACTOR
 
     def _hand_over(self) -> None:
         """Transfer leadership, once the followers have had the time to say that they are low."""
@@ -160,15 +194,42 @@ class SpaceGuard:
     # -- a follower -------------------------------------------------------------------------------
 
     def fitting(self, messages: Sequence[Message]) -> list[Message]:
-        """`messages` without the appends for which there is no room. The leader resends those."""
-        kept = []
+        """`messages` without those for which there is no room. The leader resends them."""
+        kept, memory = [], self.memory
         for message in messages:
-            if type(message) is AppendEntries and message.entries is not None:
-                if message.entries.size_bytes > self._room_bytes:
+            if type(message) is AppendEntries and (entries := message.entries) is not None:
+                size_bytes = entries.size_bytes
+                if size_bytes > self._room_bytes or (
+                    size_bytes > memory.room_bytes
+                    and self._adds_data(message.frames)
+                    and not self._blocks_commit(message, entries.last_index)
+                ):
                     continue
-                self._room_bytes -= message.entries.size_bytes
+                self._room_bytes -= size_bytes
+                memory.room_bytes -= size_bytes
+            elif (
+                type(message) is SnapshotChunk
+                and self._is_in_memory
+                and 0 < memory.limit_bytes < message.meta.size_bytes
+            ):
+                continue  # once it is installed, the node would be killed at every start
             kept.append(message)
         return kept
+
+    def _blocks_commit(self, message: AppendEntries, last_index: Index) -> bool:
+        """Whether the leader has failed for an election timeout to commit what this node dropped.
+
+        Deletions wait behind those entries. They are few, since that leader now refuses writes.
+        """
+        term, index, tick = self._dropped
+        if message.term == term and message.committed_index < index:
+            return self._now_ticks - tick >= self._patience_ticks
+        self._dropped = (message.term, last_index, self._now_ticks)
+        return False
+
+    def _adds_data(self, frames: EntryFrames) -> bool:
+        entries = zip(frames.kinds, frames.payloads, strict=True)
+        return any(kind == EntryKind.COMMAND and not self._application.frees_space(each) for kind, each in entries)
 
     # -- every node -------------------------------------------------------------------------------
 
@@ -177,17 +238,24 @@ class SpaceGuard:
         is_due = now_ticks >= self._heartbeat_tick
         if not (is_due or self.is_tight or self._low_peers):
             return
-        was_low = self.is_low
+        was_low, was_disk_low, was_memory_low = self.is_low, self.is_disk_low, self.memory.is_low
         self._measure()
+        self.memory.measure(self._memory_needed())
+        self.is_tight = min(self._surplus_bytes, self.memory.surplus_bytes) < _TIGHT_BYTES
         self._low_peers = {
             node: tick for node, tick in self._low_peers.items() if now_ticks - tick <= self._patience_ticks
         }
         self._set_budget()
         self._hand_over()
-        if self.is_low and not was_low and self.measured is not None:
-            self._report(f"the disk ran low on space, with {self.measured.free_bytes:,} bytes free.")
+        if self.is_disk_low and not was_disk_low and self.measured is not None:
+            text = f"the disk ran low on space, with {self.measured.free_bytes:,} bytes free."
+            self._report(RepairKind.DISK_LOW, text)
+        if self.memory.is_low and not was_memory_low:
+            text = f"memory ran low, with {self.memory.used_bytes:,} of {self.memory.limit_bytes:,} bytes used."
+            self._report(RepairKind.MEMORY_LOW, text)
         if is_due:
             self._heartbeat_tick = now_ticks + self._heartbeat_ticks
+            self._release_memory(applied_index)
         leader, term = self._core.leader, self._core.term
         if self.is_low and (is_due or not was_low) and leader is not None and self._understands(leader):
             yield Send([LowSpace(source=self._node_id, target=leader, term=term)])
@@ -200,24 +268,54 @@ class SpaceGuard:
         space = self.measured
         return max(space.segment_bytes, space.reserve_bytes // 2) if space is not None else 0
 
+    @property
+    def _is_in_memory(self) -> bool:
+        return self._application.disk_machine is None and not self._application.is_durable
+
+    @property
+    def _copies_state(self) -> bool:
+        """Whether a snapshot is assumed to be built in memory."""
+        built_in = self._application.built_in
+        return self._is_in_memory and (built_in is None or built_in._memory_needed() is None)
+
+    def _memory_needed(self) -> int:
+        built_in, space = self._application.built_in, self.measured
+        if not self.memory.limit_bytes or not self._is_in_memory or not self._snapshots.has_state:
+            return 0
+        if built_in is not None and (needed_bytes := built_in._memory_needed()) is not None:
+            return needed_bytes
+        if space is None or not self._takes_snapshots:
+            return 0
+        # An encoder's buffer and its result. One of them is in use while the snapshot is written.
+        copies = 1 if self._snapshots.is_writing else 2
+        return copies * (space.snapshot_bytes + self._snapshots.uncovered_bytes)
+
+    def _release_memory(self, applied_index: Index) -> None:
+        # An application's deleted state may have cycles, and an idle process never collects them.
+        collects = self.memory.is_low and self._copies_state and applied_index != self._collected_index
+        if self.memory.release(collects=collects) and collects:
+            self._collected_index = applied_index
+
     def _snapshot_bytes_max(self, space: Space) -> int:
-        return space.snapshot_bytes + space.log_bytes if self._takes_snapshots else 0
+        log_bytes = space.log_bytes if self._takes_snapshots else 0
+        if self._application.disk_machine is not None:
+            # A full snapshot is in the space that was kept for it, until the next checkpoint.
+            return max(self._files_bytes - space.snapshot_bytes, log_bytes)
+        return space.snapshot_bytes + log_bytes if self._takes_snapshots else 0
 
     def _measure(self) -> None:
+        if self._reserves_for_state and self._snapshots.has_state:
+            self._files_bytes = self._application.space_needed()
         space = self.measured = self._directory.measure() if self._directory is not None else None
         if space is None:
             self._surplus_bytes = self._room_bytes = math.inf
         else:
             usable_bytes = space.free_bytes + space.held_bytes
             needed_bytes = space.reserve_bytes + self._snapshot_bytes_max(space) + 2 * self._unit_bytes
-            self._surplus_bytes = usable_bytes - needed_bytes
+            self._surplus_bytes = usable_bytes - needed_bytes + (space.passing_bytes if self._takes_snapshots else 0)
             self._room_bytes = usable_bytes + space.preallocated_bytes - space.reserve_bytes // 4
-        self.is_tight = self._surplus_bytes < _TIGHT_BYTES
-        if not self._snapshots.is_writing:  # its unfinished file would count twice
-            self.is_low = self._surplus_bytes < (self._unit_bytes if self.is_low else 0)
-        elif space is not None:
-            self.is_low |= self._surplus_bytes + self._snapshot_bytes_max(space) < 0
-            self._surplus_bytes = max(self._surplus_bytes, 0)
+        if not (self.is_disk_low and self._snapshots.is_writing):
+            self.is_disk_low = self._surplus_bytes < (self._unit_bytes if self.is_disk_low else 0)
 
     def _reclaim(self, directory: DirectorySpace, space: Space, applied_index: Index) -> Iterator[Effect]:
         """Free what the node can do without, and restore the reserve."""
@@ -233,19 +331,36 @@ class SpaceGuard:
             directory.hold(space.reserve_bytes)
             return
         snapshot_bytes = self._snapshot_bytes_max(space)
-        if not self._takes_snapshots or self._surplus_bytes >= snapshot_bytes // 2 + self._unit_bytes:
-            return
-        directory.drop_fallbacks()
-        if snapshots.compact_fully():
-            return  # the next measurement shows whether that was enough
-        if self.is_low and self._application.shed():
-            return
-        is_worthwhile = self.is_low or space.log_bytes > space.snapshot_bytes // 4 + 2 * space.segment_bytes
+        is_disk_short = self._surplus_bytes - space.passing_bytes < snapshot_bytes // 2 + self._unit_bytes
+        # A full snapshot of files takes the space of the next one, until a checkpoint replaces it.
+        is_in_the_way = space.snapshot_bytes > 0 and self._files_bytes > space.free_bytes
+        if self._takes_snapshots and (is_disk_short or self._files_bytes > space.free_bytes):
+            directory.drop_fallbacks()
+            if snapshots.compact_fully():
+                return  # the next measurement shows whether that was enough
+        if self.is_low or self.refused != self._shed_refused:  # a large command is refused before a node is low
+            if snapshots.has_state and self._application.shed():
+                return
+            self._shed_refused = self.refused
+        has_grown = space.log_bytes > space.snapshot_bytes // 4 + 2 * space.segment_bytes
+        is_worthwhile = self._takes_snapshots and (
+            self.is_disk_low or is_in_the_way or (is_disk_short and has_grown) or self._frees_memory(space)
+        )
         # Without new entries a snapshot that did not fit is as large as before.
         pause_ticks = _RETRY_TIMEOUTS * self._patience_ticks if applied_index == self._reclaimed_index else 0
-        is_allowed = self._now_ticks >= self._reclaim_tick + pause_ticks and (self.is_low or not snapshots.last_error)
+        is_allowed = self._now_ticks >= self._reclaim_tick + pause_ticks and (
+            self.is_low or is_in_the_way or not snapshots.last_error
+        )
         if is_worthwhile and is_allowed and applied_index > snapshots.index:
             if space.free_bytes < snapshot_bytes and space.held_bytes > space.reserve_bytes // 2:
                 directory.hold(space.reserve_bytes // 2)
             self._reclaiming_since, self._reclaimed_index = self._now_ticks, applied_index
             yield from snapshots.take()
+
+    def _frees_memory(self, space: Space) -> bool:
+        """Whether to flush a write buffer, or to learn that the state is smaller than its log."""
+        if not self._copies_state:
+            return self.memory.is_low and self._application.disk_machine is not None
+        grown_bytes = self._snapshots.uncovered_bytes
+        has_grown = grown_bytes > space.snapshot_bytes // 4 + self.memory.unit_bytes
+        return self.memory.is_low or (has_grown and self.memory.surplus_bytes < 2 * grown_bytes)

@@ -27,7 +27,6 @@ from replog.errors import CommittedEntriesLost, SnapshotDamaged, StateCorrupt, S
 from replog.replica.application import Application
 from replog.replica.application.checkpoint_record import StoredCheckpoint
 from replog.replica.apply import Applier
-from replog.replica.guards.state_digest import StateDigests
 from replog.storage.interface import Recovered, Storage
 from replog.storage.state_directory import StateDirectory
 from replog.types import EntryFrames, Index, Membership, SnapshotMeta, Term
@@ -57,6 +56,8 @@ def load_disk_state(storage: Storage, application: Application) -> None:
         if not problem:
             application.resume(stored)
             _replay(storage, application, stored.last_index)
+            assert files is not None
+            application.remove_discarded(files.path)
             return
     cause = problem
     if not cause and has_checkpoint:
@@ -163,7 +164,7 @@ def _replay(storage: Storage, application: Application, index: Index) -> None:
     found = storage.recovered
     if found.snapshot is None or index >= found.snapshot.index:
         return
-    applier = Applier(application, StoredLog(storage), StateDigests("", index, interval_entries=0), index, Membership())
+    applier = Applier(application, StoredLog(storage), index, Membership())
     applier.add(index + 1, found.snapshot.index)
     while applier:
         for _ in applier.apply_some():
@@ -175,7 +176,7 @@ def _replay(storage: Storage, application: Application, index: Index) -> None:
 
 def _without_peers(cause: str, found: Recovered, files: StateDirectory | None) -> str:
     remedy = (
-        "restore a backup with `replog restore`"
+        "restore a backup with `replog backup restore`"
         if files is not None
         else "start it as before, run `replog snapshot take`, and stop it before the next write"
     )

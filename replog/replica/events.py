@@ -32,8 +32,12 @@ class StateDiverged:
 
     index: Index
     right: tuple[NodeId, ...]
-    """A majority of the voters; empty if there is none."""
+    """A majority of the voters, or those that applied the commands first; empty if unknown."""
     wrong: tuple[NodeId, ...]
+    part: str = ""
+    """What differs: the results, an attribute, or a part of a table."""
+    cause: str = ""
+    """If this node cannot reproduce a command: the error that stops it unless it is repaired."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final
+from enum import IntEnum
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
 
 from replog.raft.messages import CoreMessage, PeerMessage
 from replog.replica.claims import Claim
@@ -23,6 +26,8 @@ class SnapshotChunk(PeerMessage, frozen=True, kw_only=True):
     """This chunk ends the body."""
     requested: bool = False
     """True if the receiver requested this snapshot, false if the leader initiated it."""
+    late_from: Index = 0
+    """The first command in the snapshot that was applied late and is not verified; 0 for none."""
 
 
 class SnapshotChunkReply(PeerMessage, frozen=True, kw_only=True):
@@ -45,36 +50,60 @@ class SnapshotRequest(PeerMessage, frozen=True, kw_only=True):
     """The minimum snapshot index. A node without such a snapshot takes one."""
 
 
-class StateDigest(PeerMessage, frozen=True, kw_only=True):
-    """The digest of the sender's state at `index` (`replog.replica.guards.state_digest`)."""
+_Index = Annotated[int, Meta(ge=0)]
 
-    index: Index
-    digest: bytes
-    """8 bytes."""
+
+class Doubt(IntEnum):
+    """Why a node's state does not count towards a majority, until the other voters confirm it."""
+
+    NONE = 0
+    COPY = 1
+    OUTVOTED = 2
+
+
+class Point(Struct, frozen=True, omit_defaults=True):
+    """A node's checksums after the entry `index`, by name (`replog.replica.audit`)."""
+
+    index: _Index
+    parts: dict[str, int]
+    late_from: _Index = 0
+    """The first command that the node applied late and has not verified; 0 for none."""
+    is_digest: bool = False
+    """The parts cover the state, as far as the state machine has a digest."""
+    doubt: Doubt = Doubt.NONE
+    has_served: bool = False
+    """The node may have acknowledged commands after `late_from`."""
+
+
+class Report(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    points: tuple[Point, ...] = ()
+    verified_index: _Index = 0
+    """The applied index, or 0 if the state is in doubt. The sender then needs recent points."""
+    late_from: _Index = 0
+    doubt: Doubt = Doubt.NONE
+    needs_digest: bool = False
+    """The sender has caught up, and waits for a digest to compare its state with."""
+    replaying_index: _Index = 0
+    """The next entry, while the sender repeats the commands in its record."""
+    refuted_index: _Index = 0
+    """The sender cannot reproduce a command up to this index as it was first applied."""
+    wanted_index: _Index = 0
+    """The sender is wrong, and needs a snapshot at this index or a later one."""
+    is_disputed: bool = False
+
+
+class AuditReport(PeerMessage, frozen=True, kw_only=True):
+    report: Report
 
 
 class LowSpace(PeerMessage, frozen=True, kw_only=True):
-    """The sender's disk is nearly full (`replog.replica.disk_space`). It is repeated."""
+    """The sender's disk or memory is nearly full (`replog.replica.disk_space`). It is repeated."""
 
 
 class LeadershipRequest(PeerMessage, frozen=True, kw_only=True):
     """A healthy follower asks to lead (`replog.replica.preferred_leader`). It is repeated."""
 
     priority: int
-
-
-class OutcomeQuery(PeerMessage, frozen=True, kw_only=True):
-    """The commands at these indexes failed on the sender (`replog.replica.outcomes`)."""
-
-    indexes: tuple[Index, ...]
-
-
-class OutcomeReply(PeerMessage, frozen=True, kw_only=True):
-    """How those commands ended on the sender. It leaves out those that it has not applied yet."""
-
-    succeeded: tuple[Index, ...]
-    failed: tuple[Index, ...]
-    forgotten: tuple[Index, ...]
 
 
 class RepairRequest(PeerMessage, frozen=True, kw_only=True):
@@ -119,25 +148,21 @@ ReplicaMessage = (
     | RepairReply
     | RepairRequest
     | LowSpace
-    | OutcomeQuery
-    | OutcomeReply
     | SnapshotChunk
     | SnapshotChunkReply
     | SnapshotRequest
-    | StateDigest
+    | AuditReport
 )
 """Messages that the replica handles without the core."""
 REPLICA_MESSAGES: Final = (
     LeadershipRequest,
     LowSpace,
-    OutcomeQuery,
-    OutcomeReply,
     RepairReply,
     RepairRequest,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
-    StateDigest,
+    AuditReport,
 )
 """The same as a tuple, because `isinstance` is three times slower with a union."""
 Message = CoreMessage | ReplicaMessage | ClaimMessage

@@ -1,4 +1,4 @@
-"""Dispatches peer messages to the core, the snapshot transfer or the digest comparison."""
+"""Dispatches peer messages to the core, the snapshot transfer or the audit."""
 
 from __future__ import annotations
 
@@ -7,23 +7,21 @@ from collections.abc import Iterator
 from replog.errors import ReplogError
 from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, InstallSnapshot
+from replog.replica.audit.auditor import Auditor
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, Observe
 from replog.replica.events import MessageRejected
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.messages import (
+    AuditReport,
     LeadershipRequest,
     LowSpace,
-    OutcomeQuery,
-    OutcomeReply,
     RepairReply,
     RepairRequest,
     ReplicaMessage,
     SnapshotChunk,
-    StateDigest,
 )
-from replog.replica.outcomes import Outcomes
 from replog.replica.preferred_leader import PreferredLeader
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.snapshots.policy import Snapshots
@@ -41,7 +39,7 @@ class PeerMessages:
         quarantine: Quarantine,
         space: SpaceGuard,
         preferred_leader: PreferredLeader,
-        outcomes: Outcomes,
+        auditor: Auditor,
         corruption: CorruptionRepair,
     ) -> None:
         self._core = core
@@ -52,7 +50,7 @@ class PeerMessages:
         self._corruption = corruption
         self._space = space
         self._preferred_leader = preferred_leader
-        self._outcomes = outcomes
+        self._auditor = auditor
         self.rejected = 0
         """The number of messages that violated the protocol."""
 
@@ -65,9 +63,9 @@ class PeerMessages:
             yield Observe((MessageRejected(source=message.source, reason=str(error)),), applied_index)
 
     def receive(self, message: ReplicaMessage, applied_index: Index) -> Iterator[Effect]:
-        """Handle a snapshot, digest or repair message."""
-        if isinstance(message, StateDigest):
-            yield from self._state_repair.receive(message, applied_index)
+        """Handle a snapshot, audit or repair message."""
+        if isinstance(message, AuditReport):
+            yield from self._auditor.receive(message)
             yield from self._quarantine.stop_reads()
             return
         if isinstance(message, LeadershipRequest):
@@ -76,17 +74,12 @@ class PeerMessages:
         if isinstance(message, LowSpace):
             self._space.peer_is_low(message.source)
             return
-        if isinstance(message, OutcomeQuery):
-            if self._quarantine.reason() is None:
-                yield from self._outcomes.answer(message)
-            return
-        if isinstance(message, OutcomeReply):
-            yield from self._outcomes.receive(message)
-            yield from self._quarantine.stop_reads()
-            return
         if isinstance(message, RepairRequest | RepairReply):
             self._corruption.receive(message)
             return
+        has_state = self._quarantine.restore_error is None
+        if isinstance(message, SnapshotChunk) and has_state and not self._auditor.accepts(message):
+            return  # the sender repeats it
         arrived: list[SnapshotChunk] = []
         # A diverged state accepts any snapshot that is newer than the local ones, even if it is
         # older than the commit index.
@@ -104,6 +97,7 @@ class PeerMessages:
             # index, the leader offers the same snapshot forever.
             yield from self.give(_install(message), applied_index)
         for last in arrived:
+            self._auditor.before_copy(last)
             if not last.requested and last.meta.index > self._core.committed_index:
                 yield from self.give(_install(last), applied_index)
             elif self._state_repair.wrong_since is not None:

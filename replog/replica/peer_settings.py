@@ -1,13 +1,12 @@
 """Safety while the nodes' cluster settings differ, as they do during a rolling change.
 
 Each node runs on its own timers, and learns those of its peers from their handshakes. Raft itself
-needs no agreement on them, but two mechanisms do:
+needs no agreement on them, but leases do.
 
-- **Leases.** A follower refuses to vote for its own minimum election timeout. So a leader's lease
-  is no longer than the shortest promise of any peer that it has met in this run. A node that is
-  restarted with a shorter timeout still owes the longer promise of its previous run. The hard state
-  records it, and the node neither votes nor campaigns until it has passed.
-- **State digests** cover an interval of entries, so those of another interval are ignored.
+A follower refuses to vote for its own minimum election timeout. So a leader's lease
+is no longer than the shortest promise of any peer that it has met in this run. A node that is
+restarted with a shorter timeout still owes the longer promise of its previous run. The hard state
+records it, and the node neither votes nor campaigns until it has passed.
 """
 
 from __future__ import annotations
@@ -17,18 +16,17 @@ from collections.abc import Iterator
 from replog.config import ClusterConfig
 from replog.raft.core import RaftCore
 from replog.replica.effects import Persist
-from replog.replica.guards.state_digest import StateDigests
 from replog.storage.interface import Recovered, Write
 from replog.types import NodeId
 
 
 class PeerSettings:
-    """Adapts the core and the state digests to the settings of the peers."""
+    """Adapts the core to the settings of the peers."""
 
-    def __init__(self, cluster: ClusterConfig, core: RaftCore, found: Recovered, digests: StateDigests) -> None:
+    def __init__(self, cluster: ClusterConfig, core: RaftCore, found: Recovered) -> None:
         self._cluster = cluster
         self._core = core
-        self._digests = digests
+        self.without_audit: set[NodeId] = set()
         self._differing: set[NodeId] = set()
         self._earlier_promise_ticks = 0
         """When the previous run's longer promise ends; 0 if there is none."""
@@ -45,7 +43,10 @@ class PeerSettings:
     def seen(self, node: NodeId, theirs: ClusterConfig) -> None:
         """`node` has connected. Call it before delivering any message of that connection."""
         self._limit_lease(theirs)
-        self._digests.set_comparable(node, theirs.state_digest_entries == self._cluster.state_digest_entries)
+        if theirs.state_digest_entries:
+            self.without_audit.discard(node)
+        else:
+            self.without_audit.add(node)
         if theirs.fingerprint() == self._cluster.fingerprint():
             self._differing.discard(node)
         else:

@@ -218,15 +218,23 @@ class Proposals:
             self._told = self._core.last_index
 
     def _wake(self) -> None:
-        """Append an empty entry when the state machine's `wakes_at` time has come."""
+        """Append an empty entry at the state machine's `wakes_at` time, and regularly before it."""
         applier = self._applier
         wakes_at = applier.wakes_at()
         if wakes_at is None or applier.applied_index < min(self._woken, self._core.last_index):
             return
-        # If the last wake-up had no effect, retry after a delay.
-        due = wakes_at if wakes_at > applier.sessions.time else applier.sessions.time + _PAUSE_MS
-        if self._clock.now(self._core.term) >= due and self._append(EntryKind.SYSTEM, [b""]) is None:
+        clock, term = self._clock, self._core.term
+        if wakes_at <= applier.sessions.time:  # the last wake-up had no effect
+            is_due = clock.now(term) >= applier.sessions.time + _PAUSE_MS
+        else:  # a distant timer must not use up the reserve of a full disk
+            is_due = clock.now(term) >= wakes_at or (self._space.budget_bytes > 0 and clock.is_record_due(term))
+        if is_due and self._append(EntryKind.SYSTEM, [b""]) is None:
             self._woken = self._core.last_index
+
+    def extend_to(self, index: Index) -> None:
+        """Append an empty entry if the log ends before `index`, which a snapshot must reach."""
+        if self._core.last_index < index:
+            self._append(EntryKind.SYSTEM, [b""])
 
     def not_leader(self) -> NotLeader:
         """A `NotLeader` error that names the leader, if it is known."""

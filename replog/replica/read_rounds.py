@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from replog.raft.core import RaftCore
 from replog.raft.messages import Heartbeat, HeartbeatReply
 from replog.replica.admission.admission import Admission
-from replog.replica.apply import Applier
+from replog.replica.audit.auditor import Auditor
 from replog.replica.effects import Effect, Send, Waiter
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.pending.reads import PendingReads
@@ -23,7 +23,7 @@ class ReadRounds:
         self,
         core: RaftCore,
         pending: PendingReads,
-        applier: Applier,
+        auditor: Auditor,
         admission: Admission,
         quarantine: Quarantine,
     ) -> None:
@@ -31,7 +31,7 @@ class ReadRounds:
         """`Inputs.now_ticks` of the last turn."""
         self._core = core
         self._pending = pending
-        self._applier = applier
+        self._auditor = auditor
         self._admission = admission
         self._quarantine = quarantine
 
@@ -55,7 +55,7 @@ class ReadRounds:
         confirmed = self._core.confirm_reads(message)
         if confirmed is None:
             return None
-        return self._pending.confirmed(confirmed, self._applier.applied_index)
+        return self._pending.confirmed(confirmed, self._auditor.readable_index)
 
     def _needs_turn(self) -> bool:
         """Whether a claim has shown something that only a turn takes into account."""

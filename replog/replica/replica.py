@@ -20,11 +20,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 
-from replog.cluster_version import VERSION_4
+from replog.cluster_version import VERSION_4, VERSION_6
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
+    ApplicationOutdated,
     LocalFailure,
     NodeStopped,
     NotLeader,
@@ -39,6 +39,7 @@ from replog.replica.admission.admission import Admission
 from replog.replica.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.apply import Applier
+from replog.replica.audit.auditor import Auditor
 from replog.replica.clock import Clock, grace_ms
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.disk_state import invalidate_state
@@ -47,15 +48,15 @@ from replog.replica.events import Fenced
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.read_floor import ReadFloor
 from replog.replica.guards.slow_disk import SlowDisk
-from replog.replica.guards.state_digest import StateDigests
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
 from replog.replica.log.history import History
+from replog.replica.log.sampling import Sampler
 from replog.replica.log.timeline import LogTimeline
 from replog.replica.members import Members
+from replog.replica.memory import Memory, Meter
 from replog.replica.messages import REPLICA_MESSAGES, ClaimMessage
-from replog.replica.outcomes import Outcomes
 from replog.replica.peer_messages import PeerMessages
 from replog.replica.peer_settings import PeerSettings
 from replog.replica.pending.reads import PendingReads
@@ -73,7 +74,7 @@ from replog.replica.start import base_membership, initial_applied_index, members
 from replog.statemachine import StateMachine
 from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
 from replog.storage.repairs import RepairKind
-from replog.types import Index, NodeId, SnapshotMeta, Time
+from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term, Time
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,6 +101,7 @@ class Replica:
         draw_timeout: Callable[[], int],
         application: Application | None = None,
         draw_entropy: Callable[[], int] = int,
+        meter: Meter | None = None,
     ) -> None:
         """`state_machine` must be at `initial_applied_index(storage, state_machine)`.
 
@@ -117,19 +119,32 @@ class Replica:
         self._is_fence_reported = False
         base = base_membership(config.cluster, found)
         recovered = (base, *dict(found.memberships).values())
-        digests = StateDigests(config.node.node_id, applied_index, interval_entries=config.cluster.state_digest_entries)
-        self.peer_settings = PeerSettings(config.cluster, self.core, found, digests)
+        self.peer_settings = PeerSettings(config.cluster, self.core, found)
         time = newest_time(storage)
         self._clock = Clock(time, self.application.sessions.time, grace_ms=grace_ms(config.cluster))
         self._grace_ticks = grace_ms(config.cluster) // config.cluster.tick_ms
         self._read_floor = ReadFloor(self.core, found, config.cluster)
+        memory = Memory(meter)
+        self._entries = Entries(memory.fitted(config.node), storage, frame_codec, self._clock)
+        membership = membership_at(applied_index, base, found.memberships)
+        self._applier = Applier(self.application, self._entries, applied_index, membership)
+        self.history = History(storage, self._entries, self._applier)
+        self.state_repair = StateRepair(
+            config.node.node_id, self.core, getattr(storage, "suspects", None), applied_index
+        )
+        self.auditor = self._applier.audit = Auditor(
+            config.node.node_id,
+            config.cluster,
+            self.core,
+            found,
+            getattr(storage, "outcomes", None),
+            self.application,
+            self._applier,
+            self.state_repair,
+        )
+        self.auditor.trust.takes_part = self._takes_part_in_audits
         self._timeline = LogTimeline(storage)
         self._timeline.committed_index = self.core.committed_index
-        self._entries = Entries(config.node, storage, frame_codec, self._clock)
-        membership = membership_at(applied_index, base, found.memberships)
-        self._applier = Applier(self.application, self._entries, digests, applied_index, membership)
-        self.history = History(storage, self._entries, self._applier)
-        self.state_repair = StateRepair(config.node.node_id, self.core, digests)
         self._pending_reads = PendingReads()
         self.quarantine = Quarantine(config.node.node_id, self.core, self.state_repair, self._pending_reads)
         if (held := self.application.durable_index()) > found.last_index:
@@ -146,6 +161,7 @@ class Replica:
             self._applier,
             self.quarantine,
             self._timeline,
+            self.auditor,
             tick_seconds=config.cluster.tick_ms / 1000,
         )
         self._restorer = Restorer(
@@ -166,21 +182,13 @@ class Replica:
             config.node,
             self.core,
             getattr(storage, "space", None),
+            memory,
             self.snapshots,
             self.application,
             understands=self._knows_version_4,
-            report=partial(self.repairs.report, RepairKind.DISK_LOW),
+            report=self.repairs.report,
         )
-        self._outcomes = Outcomes(
-            config.node.node_id,
-            self.core,
-            self._applier,
-            self.state_repair,
-            getattr(storage, "suspects", None),
-            is_durable=self.application.is_durable,
-            understands=self._knows_version_4,
-        )
-        self._restorer.on_restored = self._outcomes.restored
+        self._restorer.on_restored = self.auditor.restored
         self._proposals = Proposals(
             config.node, self.core, self._entries, self._applier, self.quarantine, self._clock, self.space
         )
@@ -196,8 +204,11 @@ class Replica:
             time,
             draw_entropy,
         )
+        is_built_in = hasattr(storage, "repairer")  # no other promises reads during a write
+        self.sampler = Sampler(self.core, self._timeline, self._entries, frame_codec, storage if is_built_in else None)
         self._entries.begin_term = self.admission.begin_term
         self.announcer.history = lambda: self.admission.history
+        self.announcer.may_announce = lambda: self.auditor.may_announce
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
         self.relocation = Relocation(self.core, config.node.node_id, found.moved_addresses)
         self.members = Members(
@@ -208,7 +219,7 @@ class Replica:
             self.relocation,
             recovered,
         )
-        self.read_rounds = ReadRounds(self.core, self._pending_reads, self._applier, self.admission, self.quarantine)
+        self.read_rounds = ReadRounds(self.core, self._pending_reads, self.auditor, self.admission, self.quarantine)
         self._wants_commits = False
         self.corruption = CorruptionRepair(
             config.node.node_id,
@@ -234,7 +245,7 @@ class Replica:
             self.quarantine,
             self.space,
             self._preferred_leader,
-            self._outcomes,
+            self.auditor,
             self.corruption,
         )
 
@@ -250,6 +261,11 @@ class Replica:
 
     def _knows_version_4(self, node: NodeId) -> bool:
         return self.announcer.knows_version(node, VERSION_4)
+
+    def _takes_part_in_audits(self, node: NodeId) -> bool | None:
+        if not self.announcer.is_connected(node):
+            return None
+        return self.announcer.knows_version(node, VERSION_6) and node not in self.peer_settings.without_audit
 
     # -- state ------------------------------------------------------------------------------------
 
@@ -294,6 +310,10 @@ class Replica:
         """The cluster time: the leader's clock, or on other nodes the latest applied time."""
         return self._clock.now(self.core.term) if self.core.is_leader else self.application.sessions.time
 
+    def nonce_of(self, term: Term) -> int:
+        """The random number with which the leader of `term` began it; 0 if unknown."""
+        return next((start.nonce for start in self._timeline.current().starts if start.term == term), 0)
+
     @property
     def rejected_messages(self) -> int:
         """The number of peer messages that violated the protocol."""
@@ -329,7 +349,14 @@ class Replica:
             )
         if applied_index < floor.index:
             return self._behind(f"is replaying its log (at index {applied_index} of {floor.index})")
+        if self.auditor.barrier != INDEX_MAX and self._is_unverified():
+            return self._behind("is verifying the state that it has built since its start")
         return None
+
+    def _is_unverified(self) -> bool:
+        if not self.auditor.trust.is_live and self.fresh_tick is not None:
+            self.auditor.caught_up()
+        return self.auditor.is_unverified
 
     def _behind(self, reason: str) -> Unavailable:
         return Unavailable(f"{self.config.node.node_id} {reason}; try again, or use another node")
@@ -338,12 +365,10 @@ class Replica:
         """What to persist once the node has stopped, so that it can serve after its next start."""
         return self._read_floor.final_mark(self.applied_index, is_refusing=self.refusal() is not None)
 
-    def final_checkpoint(self) -> Callable[[], None] | None:
-        """The flush that saves a `DiskStateMachine` the replay after a clean stop, if any."""
-        if self.application.disk_machine is None or self._restorer.is_under_way or self.quarantine.reason():
-            return None
-        term = self.core.term_at(self.applied_index)
-        return self.application.checkpoint(self.applied_index, term) if term else None
+    def final_snapshot(self) -> Callable[[], object] | None:
+        """See `Snapshots.final`. A full disk has no space for one, but may for a checkpoint."""
+        has_space = self.application.disk_machine is not None or not self.space.is_disk_low
+        return self.snapshots.final() if has_space and not self._restorer.is_under_way else None
 
     def not_leader(self) -> NotLeader:
         """A `NotLeader` error that names the leader, if it is known."""
@@ -395,7 +420,9 @@ class Replica:
             yield admission.send_claims()
         self._entries.evict()
         if self._pending_reads:
-            yield from self._pending_reads.release(applier.applied_index, core)
+            if self.auditor.barrier != INDEX_MAX and self._pending_reads.has_reached(applier.applied_index):
+                self.auditor.caught_up()
+            yield from self._pending_reads.release(self.auditor.readable_index, core)
         if inputs.ticks:
             yield from self._keep_read_floor(inputs.now_ticks)
             yield from self.space.tick(inputs.now_ticks, applier.applied_index)
@@ -500,7 +527,11 @@ class Replica:
         if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
             self.repairs.report(RepairKind.MEMBER_READMITTED, text)
-        yield from self._outcomes.tick(now_ticks)
+        self._is_unverified()
+        has_state = self.quarantine.restore_error is None and not self.quarantine.state_ahead
+        yield from self.auditor.tick(now_ticks, self.snapshots.index, has_state=has_state, fresh_tick=self.fresh_tick)
+        yield from self.quarantine.stop_reads()
+        self.quarantine.hand_over(now_ticks)
         yield from self.state_repair.tick(now_ticks, self.snapshots.index)
         if self.quarantine.is_restore_due(now_ticks) and (meta := self.snapshots.meta) and not meta.is_checkpoint:
             yield from self._restorer.restore(meta)
@@ -519,6 +550,7 @@ class Replica:
                 self.core.take_leases_on_demand()
             self.admission.directories.record()
             self._proposals.tick()
+            self._proposals.extend_to(self.auditor.wanted_index)
 
     def _is_recovery_uncovered(self) -> bool:
         """Corruption before a quorum recovery can be repaired only once a snapshot covers both."""
@@ -567,13 +599,24 @@ class Replica:
             if self.quarantine.state_ahead:
                 applier.is_stalled = True
                 return
-        yield from applier.apply_some()
+        if self.auditor.is_blocked:
+            applier.is_stalled = True
+            return
+        replies: list[Effect] = []
+        try:
+            replies += applier.apply_some()
+        except Exception as error:
+            self.auditor.after_turn()
+            yield from replies
+            if not (isinstance(error, ApplicationOutdated) and self.auditor.can_skip(error)):
+                raise
+            return
+        if self.application.may_change and (replies or self.application.is_durable):  # otherwise a tick records them
+            self.auditor.after_turn()
+        yield from replies
         self.core.applied(max(applier.applied_index, self.core.applied_index))
-        if applier.new_failures:
-            self._outcomes.note_failures()
-        if applier.new_digests:
-            digests, applier.new_digests = applier.new_digests, []
-            yield from self.state_repair.report(digests, applier.applied_index)
+        if self.state_repair.wrong_since is not None:
+            yield from self.auditor.events()
             yield from self.quarantine.stop_reads()
         if self.snapshots.is_due:
             yield from self.snapshots.take_due()
@@ -584,8 +627,6 @@ class Replica:
 
     def close(self, error: ReplogError) -> Iterator[Fail]:
         """Fail all waiters when the node stops. Pending proposals have an unknown outcome."""
-        self._outcomes.note_failures()
-        self._outcomes.save()
         if isinstance(error.__cause__, StateCorrupt):
             invalidate_state(self.storage)
         if isinstance(error.__cause__, LocalFailure):

@@ -12,8 +12,8 @@ from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.apply import Applier, Log
 from replog.replica.disk_state import StoredLog, load_disk_state
-from replog.replica.guards.state_digest import StateDigests
 from replog.replica.sessions.format import VERSIONS
+from replog.replica.sessions.tally import Tally
 from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.interface import Recovered, Storage
 from replog.types import Entry, EntryKind, Index, Member, Membership, SnapshotWriter, Time
@@ -96,12 +96,13 @@ def recall_sessions(log: Log, application: Application, index: Index, applied: I
     """
     nothing = Application.quiet(_NullMachine())
     nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
-    applier = Applier(nothing, log, StateDigests("", index, interval_entries=0), index, Membership())
+    applier = Applier(nothing, log, index, Membership())
     applier.add(index + 1, applied)
     while applier:
         for _ in applier.apply_some():
             raise AssertionError("nobody waits")
     application.sessions.forget_results()
+    application.sessions.tally = Tally.after(applied)
     application.set_cluster_version(nothing.cluster_version, applied)
 
 

@@ -289,7 +289,7 @@ class ReadIndexReply(_message.Message):
     def __init__(self, context: _Optional[int] = ..., read_index: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
-    __slots__ = ("meta", "offset", "data", "checksum", "body_checksum", "done", "requested")
+    __slots__ = ("meta", "offset", "data", "checksum", "body_checksum", "done", "requested", "late_from")
     META_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -297,6 +297,7 @@ class SnapshotChunk(_message.Message):
     BODY_CHECKSUM_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     REQUESTED_FIELD_NUMBER: _ClassVar[int]
+    LATE_FROM_FIELD_NUMBER: _ClassVar[int]
     meta: SnapshotMeta
     offset: int
     data: bytes
@@ -304,7 +305,8 @@ class SnapshotChunk(_message.Message):
     body_checksum: int
     done: bool
     requested: bool
-    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ...) -> None: ...
+    late_from: int
+    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ..., late_from: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunkReply(_message.Message):
     __slots__ = ("snapshot_index", "snapshot_term", "next_offset", "refused")
@@ -325,12 +327,14 @@ class SnapshotRequest(_message.Message):
     def __init__(self, snapshot_index: _Optional[int] = ...) -> None: ...
 
 class StateDigest(_message.Message):
-    __slots__ = ("index", "digest")
+    __slots__ = ("index", "digest", "report")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    REPORT_FIELD_NUMBER: _ClassVar[int]
     index: int
     digest: bytes
-    def __init__(self, index: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
+    report: bytes
+    def __init__(self, index: _Optional[int] = ..., digest: _Optional[bytes] = ..., report: _Optional[bytes] = ...) -> None: ...
 
 class LowSpace(_message.Message):
     __slots__ = ()

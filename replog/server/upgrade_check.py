@@ -33,13 +33,14 @@ from replog.objects.snapshot import decode_snapshot
 from replog.objects.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.replica.application import Application
 from replog.replica.apply import Applier
-from replog.replica.guards.state_digest import StateDigests
+from replog.replica.audit.replay import Replay
 from replog.replica.start import preview_log
 from replog.security.discovery import Tls
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
+from replog.storage.outcomes import OutcomesFile
 from replog.storage.snapshots import files
 from replog.storage.snapshots.format import snapshot_name
 from replog.storage.snapshots.store import newest_usable
@@ -62,7 +63,8 @@ class TrialMachine(ObjectMachine):
         super().__init__(objects)
         self.trial = Trial()
         self.mistakes: dict[Tag, str] = {}
-        """For each command, its first logged call that failed as if from a bug."""
+        """For each command, its first call that failed as if from a bug, and has no record."""
+        self.recorded_index: Index = 0
 
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
@@ -75,7 +77,7 @@ class TrialMachine(ObjectMachine):
         self.trial.has_replayed = True
         results = super().apply_batch(first_index, term, time, payloads)
         for index, (payload, result) in enumerate(zip(payloads, results, strict=True), first_index):
-            if type(result) is CommandError and result.kind != UnknownCall.__name__:
+            if index > self.recorded_index and type(result) is CommandError and result.kind != UnknownCall.__name__:
                 tag = (tag_of(payload) or "").removesuffix(EXACT)
                 reason = readable(result.cause) if result.cause is not None else result.message
                 self.mistakes.setdefault(tag, f"at index {index} fails with {result.kind}: {reason}")
@@ -161,7 +163,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[Finding]:
     return list(dict.fromkeys(found))
 
 
-def _replay(machine: ObjectMachine, directory: str) -> None:
+def _replay(machine: TrialMachine, directory: str) -> None:
     application, index = Application.quiet(machine), 0
     snapshots = join(directory, SNAPSHOT_DIRECTORY)
     meta = newest_usable(_FS, snapshots) if _FS.exists(snapshots) else None
@@ -170,17 +172,20 @@ def _replay(machine: ObjectMachine, directory: str) -> None:
         with closing(_FS.open(join(snapshots, snapshot_name(meta.index, meta.term)))) as file:
             body = files.reader(file, files.read_header(file))
             application.restore(index, body, cluster_version=meta.cluster_version)
+    marks = OutcomesFile(_FS, directory).load()  # before the log, which a running node extends
     log = _LogTail(join(directory, WAL_DIRECTORY), index + 1)
     if log.last_index > index:
         preview_log(machine, log, index + 1, log.last_index)
-        applier = Applier(application, log, StateDigests("", index, interval_entries=0), index, Membership())
+        applier = Applier(application, log, index, Membership())
+        applier.audit = replay = Replay(application, marks, index)
+        machine.recorded_index = replay.last_index
         applier.add(index + 1, log.last_index)
         while applier:
             list(applier.apply_some())
 
 
 def _lost_writes(machine: TrialMachine) -> Iterator[str]:
-    """The log does not say whether a call has failed before, so suspect the changed types."""
+    """Earlier releases did not record whether a call has failed, so suspect the changed types."""
     versions = machine.versions
     for tag, failure in machine.mistakes.items():
         lineage = machine.code.by_any_name.get(object_of(tag))

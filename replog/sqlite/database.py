@@ -10,39 +10,24 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import closing
 from functools import lru_cache, partial
-from typing import Any, Final
+from itertools import chain
+from operator import length_hint
+from typing import Any, Final, NoReturn
 
-from replog.errors import LocalFailure, StateCorrupt
+from replog.cluster_version import VERSION_2, VERSION_6
+from replog.sqlite.budget import RESULT_BYTES_MAX, STATEMENT_STEPS, Budget
+from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
+from replog.sqlite.functions import DATE_FUNCTIONS, OF_CONNECTION, USE_ENTRY_TIME, VOLATILE, reads_clock
 from replog.sqlite.index_settings import IndexSettings
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 
 RECORD_TABLE: Final = "_replog_checkpoint"
 Parameters = Sequence[Any] | Mapping[str, Any]
 
-_CORRUPT: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
-_LOCAL: Final = {
-    sqlite3.SQLITE_BUSY,
-    sqlite3.SQLITE_CANTOPEN,
-    sqlite3.SQLITE_FULL,
-    sqlite3.SQLITE_IOERR,
-    sqlite3.SQLITE_NOLFS,
-    sqlite3.SQLITE_NOMEM,
-    sqlite3.SQLITE_PERM,
-    sqlite3.SQLITE_PROTOCOL,
-    sqlite3.SQLITE_READONLY,
-}
-_USE_ENTRY_TIME: Final = "pass the time in the command, or use entry.time"
-_USE_COMMAND: Final = "pass the value in the command"
-_VOLATILE: Final = {
-    **dict.fromkeys(("current_date", "current_time", "current_timestamp"), _USE_ENTRY_TIME),
-    **dict.fromkeys(("random", "randomblob", "sqlite_version", "sqlite_source_id"), _USE_COMMAND),
-    **dict.fromkeys(("sqlite_compileoption_get", "sqlite_compileoption_used"), _USE_COMMAND),
-}
-_OF_CONNECTION: Final = ("changes", "total_changes", "last_insert_rowid")
-_DATE_FUNCTIONS: Final = ("date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff")
-_LOCAL_TIMES: Final = {"now", "localtime", "utc"}
+_ROW_BYTES: Final = 80
+_VALUE_BYTES: Final = 16
+"""Roughly what a row and a value take in memory, beyond their contents."""
 _READS: Final = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 _WRITES: Final = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
 _RTREE_SUFFIXES: Final = ("_node", "_parent", "_rowid")
@@ -93,27 +78,34 @@ class Rows(list[Any]):
         return list(self)
 
 
-def local_failure(error: BaseException, path: str) -> LocalFailure | None:
-    """The failure of this node's disk or memory that `error` reports; None for any other error."""
-    code = getattr(error, "sqlite_errorcode", 0)
-    if code & 0xFF in _CORRUPT and code != sqlite3.SQLITE_CORRUPT_VTAB:  # SQL alone can cause that one
-        return StateCorrupt(f"{path}: {error}")
-    if code & 0xFF in _LOCAL or isinstance(error, MemoryError):
-        return LocalFailure(f"{path}: {str(error) or 'out of memory'}")
-    return None
+def _fetch(cursor: sqlite3.Cursor, bytes_max: float) -> Rows:
+    """All rows, unless they would exhaust the node's memory."""
+    rows, size, count = Rows(), 0, 2
+    while True:
+        rows += (some := cursor.fetchmany(count))
+        if len(some) < count:
+            return rows
+        sample = some[:: 1 if count < 256 else 7]  # measuring every small row would cost a fifth more
+        lengths = sum(map(length_hint, chain.from_iterable(sample)))
+        added = count * (lengths // len(sample) + _ROW_BYTES + _VALUE_BYTES * len(some[0]))
+        size += added
+        if size > bytes_max:
+            raise sqlite3.DataError(f"the result exceeds {bytes_max:,} bytes; read it in parts, with LIMIT")
+        count = min(2 * count, 256) if added < 1 << 20 else max(count // 2, 1)
 
 
 @lru_cache(maxsize=256)
-def _refused_keyword(sql: str) -> str:
+def _screen(sql: str, cluster_version: int) -> str:
+    """The keyword before `TABLE` if a command creates, alters or drops one. Raises `RefusedSQL`."""
     words = _NOT_KEYWORDS.sub(" ", sql)
-    return next((reason for pattern, reason in _KEYWORDS if re.search(pattern, words, re.IGNORECASE)), "")
-
-
-@lru_cache(maxsize=256)
-def _table_change(sql: str) -> str:
-    """The keyword before `TABLE` if the statement creates, alters or drops one; otherwise empty."""
-    pattern = r"[\s;]*(?:CREATE\s+)?(CREATE|VIRTUAL|ALTER|DROP)\s+TABLE\b"
-    found = re.match(pattern, _NOT_KEYWORDS.sub(" ", sql), re.IGNORECASE)
+    if cluster_version >= VERSION_6:
+        words = words.replace("\ufeff", " ")  # as SQLite reads it
+    for pattern, reason in _KEYWORDS:
+        if re.search(pattern, words, re.IGNORECASE):
+            raise RefusedSQL(f"refused {reason}")
+    found = re.match(r"[\s;]*(?:CREATE\s+)?(CREATE|VIRTUAL|ALTER|DROP)\s+TABLE\b", words, re.IGNORECASE)
+    if found and cluster_version >= VERSION_6 and re.search(rf"(?is)\bREFERENCES\b.*\b{RECORD_TABLE}\b", sql):
+        raise RefusedSQL(f"refused a reference to {RECORD_TABLE}: it would block checkpoints")
     return found[1].upper() if found else ""
 
 
@@ -121,18 +113,12 @@ def _has_keyword(sql: str, pattern: str) -> bool:
     return re.search(pattern, _NOT_KEYWORDS.sub(" ", sql), re.IGNORECASE) is not None
 
 
-def _reads_clock(name: str, arguments: Sequence[object]) -> bool:
-    values = arguments[1:] if name == "strftime" else arguments
-    texts = [value.decode("latin-1") if isinstance(value, bytes) else value for value in values]
-    words = [text.partition("\0")[0].lower() if isinstance(text, str) else "" for text in texts]
-    times = words[: 2 if name == "timediff" else 1]  # as a modifier, `subsec` is harmless
-    return not words or not _LOCAL_TIMES.isdisjoint(words) or any(word in ("subsec", "subsecond") for word in times)
-
-
 class Database:
     """Runs SQL for a command or a query. Use it only in the call that it was passed to."""
 
-    def __init__(self, connection: sqlite3.Connection, path: str) -> None:
+    def __init__(self, connection: sqlite3.Connection, path: str, is_cancelled: Callable[[], bool] = bool) -> None:
+        self._is_cancelled = is_cancelled
+        self._query_bytes_max: float = RESULT_BYTES_MAX
         self._connection = connection
         self._path = path
         self._mode = ""
@@ -140,15 +126,18 @@ class Database:
         self._sql = ""
         """The application's current statement. SQLite may compile others on its behalf."""
         self._refusal = ""
-        self._failure: LocalFailure | None = None
+        self._failure: Aborted | None = None
         """Kept, because the application may catch it."""
+        self._budget = Budget()
+        """That of the current command, and otherwise unlimited."""
+        self._cluster_version = VERSION_2
         self._settings = IndexSettings()
         self._plain = sqlite3.connect(":memory:")
         """It still has the built-in functions."""
         connection.set_authorizer(self._authorize)
-        for name in (*_VOLATILE, *_OF_CONNECTION):
+        for name in (*VOLATILE, *OF_CONNECTION):
             connection.create_function(name, -1, partial(self._volatile, name))
-        for name in _DATE_FUNCTIONS:
+        for name in DATE_FUNCTIONS:
             connection.create_function(name, -1, partial(self._date, name), deterministic=True)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Rows:
@@ -173,38 +162,65 @@ class Database:
         if statement:
             self.execute(statement)
 
+    def allow_steps(self, steps: int) -> None:
+        """Raise this command's limit to `steps` instructions of SQLite's virtual machine.
+
+        Call it before the first statement, with the same value on every node.
+        """
+        if self._mode != "command" or self._budget.steps:
+            raise sqlite3.ProgrammingError("allow_steps must precede the first statement of a command")
+        self._budget.allowed = max(self._budget.allowed, steps)
+
     def _run(self, run: Any, sql: str, parameters: object) -> Rows:
+        budget = self._budget
+        budget.steps += STATEMENT_STEPS
+        is_cancelled = self._is_cancelled()  # short statements never reach the progress handler
+        if budget.must_stop or (is_cancelled and self._mode == "command"):
+            self._abort(sqlite3.OperationalError("interrupted"))
         if self._failure is not None:
             raise self._failure
         if not self._mode:
             raise RefusedSQL("the database was used outside of a command or query")
-        reason = _refused_keyword(sql) if self._mode == "command" else ""
-        if reason:
-            raise RefusedSQL(f"refused {reason}")
+        if is_cancelled:
+            raise sqlite3.OperationalError("interrupted")
         self._sql, self._refusal = sql, ""
-        change = _table_change(sql) if self._mode == "command" else ""
+        change = _screen(sql, self._cluster_version) if self._mode == "command" else ""
         if change in ("ALTER", "VIRTUAL"):  # the triggers must be those that a restart would create
             self._internally(unguard_rowids)
+        cursor = self._connection.cursor()
         try:
-            # A statement left active by a failed fetch would block savepoints, commits and DROP.
-            with closing(self._connection.cursor()) as cursor:
-                # The authorizer does not see a cached statement again, so its text has the mode.
-                run(cursor, f"/* {self._mode} */ {sql}", parameters)
-                rows = Rows(cursor.fetchall())
-                rows.rowcount = cursor.rowcount
+            # The authorizer does not see a cached statement again, so its text has the mode.
+            run(cursor, f"/* {self._mode if budget.rows is None else 'exact'} */ {sql}", parameters)
+            is_limited = cursor.description and (self._mode == "query" or self._cluster_version >= VERSION_6)
+            bytes_max = self._query_bytes_max if self._mode == "query" else RESULT_BYTES_MAX
+            rows = _fetch(cursor, bytes_max) if is_limited else Rows(cursor.fetchall())
+            rows.rowcount = cursor.rowcount
         except (sqlite3.Error, MemoryError) as error:
-            self._failure = local_failure(error, self._path)
-            if self._failure is not None:
-                raise self._failure from error
+            self._check(error)
             if self._refusal or str(error) == TOO_LARGE:
                 raise RefusedSQL(f"refused {self._refusal or TOO_LARGE}") from None
             raise
         finally:
+            cursor.close()  # a statement left active by a failed fetch would block savepoints, commits and DROP
             if change and self._failure is None:
-                self._internally(guard_rowids)
+                self._internally(self._guard_rowids)
             if self._settings.written and self._mode == "command" and self._failure is None:
                 self._internally(self._settings.after_statement)
         return rows
+
+    def _check(self, error: Exception) -> None:
+        """Raise `Aborted` if the transaction cannot continue after `error`."""
+        if self._mode == "command" and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT:
+            self._abort(error)  # only the budget decides whether that is its result
+        if suggests_corruption(error) or depends_on_machine(error) or not self._connection.in_transaction:
+            self._abort(error)
+
+    def _abort(self, error: Exception) -> NoReturn:
+        self._failure = self._failure or Aborted(self._path, error)
+        raise self._failure from error
+
+    def _guard_rowids(self, connection: sqlite3.Connection) -> None:
+        guard_rowids(connection, all_sequences=self._cluster_version >= VERSION_6)
 
     def _internally(self, work: Callable[[sqlite3.Connection], None]) -> None:
         """Run statements that the authorizer would refuse the application."""
@@ -212,8 +228,8 @@ class Database:
         try:
             work(self._connection)
         except (sqlite3.Error, MemoryError) as error:
-            self._failure = local_failure(error, self._path)
-            raise self._failure or error from None
+            self._check(error)
+            raise
         finally:
             self._mode = mode
 
@@ -253,15 +269,15 @@ class Database:
         return ""
 
     def _volatile(self, name: str, *arguments: object) -> Any:
-        if name in _OF_CONNECTION:
+        if name in OF_CONNECTION:
             self._refuse(f"{name}(): it changes at a restart; use RETURNING or rowcount")
         if self._mode != "query":
-            self._refuse(f"{name}, which is not deterministic: {_VOLATILE[name]}")
+            self._refuse(f"{name}, which is not deterministic: {VOLATILE[name]}")
         return self._built_in(name, arguments)
 
     def _date(self, name: str, *arguments: object) -> Any:
-        if self._mode != "query" and _reads_clock(name, arguments):
-            self._refuse(f"{name}() of the local clock or time zone, which is not deterministic: {_USE_ENTRY_TIME}")
+        if self._mode != "query" and reads_clock(name, arguments):
+            self._refuse(f"{name}() of the local clock or time zone, which is not deterministic: {USE_ENTRY_TIME}")
         return self._built_in(name, arguments)
 
     def _refuse(self, reason: str) -> None:

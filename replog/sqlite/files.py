@@ -16,36 +16,22 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
+from replog.cluster_version import VERSION_5
 from replog.errors import LocalFailure, SnapshotDamaged, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
-from replog.sqlite.database import RECORD_TABLE, Database, local_failure
-from replog.sqlite.rowids import guard_rowids
+from replog.sqlite.budget import CACHED_STATEMENTS, TICK_STEPS, Budget
+from replog.sqlite.database import RECORD_TABLE, Database
+from replog.sqlite.digest import count_rows, digest
+from replog.sqlite.failures import as_local_failure, first_fault, suggests_corruption, verify
+from replog.sqlite.functions import declare_functions
+from replog.sqlite.index_settings import reload_schema
+from replog.sqlite.space import Pages, is_full
+from replog.statemachine import Digest
 
 FILE_NAME: Final = "state.sqlite3"
 _T = TypeVar("_T")
 _MAGIC: Final = b"SQLite format 3\0"
 _CACHE_KIB: Final = 32 * 1024
-_PROGRESS_STEPS: Final = 100_000
-
-
-@contextmanager
-def as_local_failure(path: Path) -> Iterator[None]:
-    """For replog's own statements and file operations, whose errors never depend on a command."""
-    try:
-        yield
-    except (sqlite3.Error, OSError, MemoryError) as error:
-        raise local_failure(error, str(path)) or LocalFailure(f"{path}: {error}") from error
-
-
-@contextmanager
-def _as_corruption(path: Path) -> Iterator[None]:
-    """For a copy. Other errors, such as a full disk, leave the state intact and are retried."""
-    try:
-        yield
-    except sqlite3.Error as error:
-        if isinstance(failure := local_failure(error, str(path)), StateCorrupt):
-            raise failure from error
-        raise
 
 
 class DatabaseFile:
@@ -54,10 +40,16 @@ class DatabaseFile:
     def __init__(self, directory: str, schema: str, is_cancelled: Callable[[], bool]) -> None:
         """`is_cancelled` is polled during long statements, and interrupts them."""
         self.path = Path(directory, FILE_NAME).absolute()
+        self.pages = Pages()
+        """As last measured. Any thread may read it."""
         self._schema = schema
         self._is_cancelled = is_cancelled
         self._connection: sqlite3.Connection | None = None
         self._has_batch = False
+        self._is_new = False
+        """Not even the schema is committed."""
+        self._record: bytes | None = None
+        self._unlimited = Budget()
         self._wal_bytes = 0
         """The size of SQLite's WAL after the last checkpoint. A reader may keep it above 0."""
 
@@ -67,31 +59,78 @@ class DatabaseFile:
             for leftover in self.path.parent.glob("*.tmp*"):
                 leftover.unlink()
             self._connect()
-            if self._run("SELECT 1 FROM sqlite_master LIMIT 1"):
-                has_table = self._run("SELECT 1 FROM sqlite_master WHERE name = ?", RECORD_TABLE)
-                rows = self._run(f"SELECT CAST(record AS BLOB) FROM {RECORD_TABLE}") if has_table else []  # noqa: S608
-                if not rows:
-                    raise StateCorrupt(f"{self.path}: holds no checkpoint")
-                return bytes(rows[0][0])
+            self._is_new, self._record = self._stored()
+        if self._is_new:
+            self._create()
+        elif self._record is None:
+            raise StateCorrupt(f"{self.path}: holds no checkpoint")
+        return self._record
+
+    def reopen(self, *, verifies: bool) -> None:
+        """Return to the last checkpoint, on a connection that has cached nothing."""
+        if self._is_cancelled():
+            raise LocalFailure(f"{self.path}: the database is closed")
+        with as_local_failure(self.path):
+            self.close()
+            if verifies:
+                verify(self.path, self._is_cancelled)
+            self._connect()
+            if self._stored() != (self._is_new, self._record):
+                raise LocalFailure(f"{self.path}: the file was removed or replaced while it was open")
+            if self._is_new:
+                self._create()
+
+    def _stored(self) -> tuple[bool, bytes | None]:
+        """Whether the database is empty, and its checkpoint record."""
+        has_table = self._run("SELECT 1 FROM sqlite_master WHERE name = ?", RECORD_TABLE)
+        rows = self._run(f"SELECT CAST(record AS BLOB) FROM {RECORD_TABLE}") if has_table else []  # noqa: S608
+        return not self._run("SELECT 1 FROM sqlite_master LIMIT 1"), bytes(rows[0][0]) if rows else None
+
+    def _create(self) -> None:
+        with as_local_failure(self.path):
             self._run(f"CREATE TABLE {RECORD_TABLE} (record BLOB NOT NULL)")
         self.call("command", lambda database: database.executescript(self._schema))
-        return None
 
     def _connect(self) -> None:
         if not self.path.exists():
             self._remove()
             self.path.touch(mode=0o600)
             OS_FILE_SYSTEM.sync_dir(str(self.path.parent))
-        self._connection = connection = sqlite3.connect(self.path, isolation_level=None, cached_statements=512)
-        self._database = Database(connection, str(self.path))
+        self._connection = connection = sqlite3.connect(
+            self.path, isolation_level=None, cached_statements=CACHED_STATEMENTS
+        )
+        self._cursor = connection.cursor()
+        self._database = Database(connection, str(self.path), self._is_cancelled)
         for setting in ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "wal_autocheckpoint = 0"):
             self._run(f"PRAGMA {setting}")
         for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{_CACHE_KIB}"):
             self._run(f"PRAGMA {setting}")
         self._truncate_wal()
-        guard_rowids(connection)
+        self._database._guard_rowids(connection)
         self._run("BEGIN IMMEDIATE")
-        connection.set_progress_handler(self._is_cancelled, _PROGRESS_STEPS)
+        self.pages = Pages.of(connection)
+        connection.set_progress_handler(self._on_tick, TICK_STEPS)
+
+    def interrupt(self) -> None:
+        """End the current statement, from another thread."""
+        if self._connection is not None:
+            self._connection.interrupt()
+
+    def end_interrupt(self, error: Exception) -> None:
+        """Abort with `error` if an interrupt would also end the next request.
+
+        It lasts while any statement is active, and an R*Tree keeps one open after a search.
+        """
+        try:
+            self._run("SELECT 1")
+        except sqlite3.Error:
+            self._database._abort(error)
+
+    def _on_tick(self) -> bool:
+        """Whether to interrupt the statement."""
+        budget = self._database._budget if self._database._mode else self._unlimited  # for the node's own SQL
+        budget.steps += TICK_STEPS
+        return budget.must_stop or self._is_cancelled()
 
     def _run(self, sql: str, *parameters: object) -> list[tuple[bytes, ...]]:
         if self._connection is None:
@@ -112,25 +151,27 @@ class DatabaseFile:
 
     # -- commands and queries --
 
-    def call(self, mode: str, work: Callable[[Database], _T]) -> _T:
-        """Call the application, whose exceptions propagate."""
+    def call(self, mode: str, work: Callable[[Database], _T], budget: Budget | None = None) -> _T:
+        """Call the application. Its exceptions propagate, unless the transaction is `Aborted`."""
         database = self._database
-        database._mode = mode
+        database._mode, database._budget = mode, budget or self._unlimited
         try:
             return work(database)
         finally:
-            database._mode = ""
+            database._mode, database._budget = "", self._unlimited
             if database._failure is not None:
                 raise database._failure
-            if self._connection is None or not self._connection.in_transaction:
-                raise LocalFailure(f"{self.path}: SQLite has rolled back the changes since the last checkpoint")
+            if self._connection is None or not self._connection.in_transaction or (budget and not budget.is_kept):
+                database._abort(sqlite3.OperationalError("the transaction was rolled back"))
 
-    def command(self, work: Callable[[Database], _T]) -> _T:
+    def command(self, work: Callable[[Database], _T], budget: Budget | None = None) -> _T:
         """Like `call`, but an exception rolls back the changes."""
-        with as_local_failure(self.path):
-            self._run("SAVEPOINT command")
+        if budget is not None and budget.rows is not None:
+            with as_local_failure(self.path):
+                self._database._internally(reload_schema)
+        self._control("SAVEPOINT command")
         try:
-            result = self.call("command", work)
+            result = self.call("command", work, budget)
         except LocalFailure:
             raise
         except BaseException:
@@ -138,17 +179,28 @@ class DatabaseFile:
                 self._roll_back("command")
                 self._run("RELEASE command")
             raise
-        with as_local_failure(self.path):
-            self._run("RELEASE command")
+        # Full-text indexes write their buffers at a savepoint. An error in that is this command's.
+        self._control("SAVEPOINT flush", "RELEASE command")
         return result
 
-    def begin_batch(self, *, reloads_settings: bool) -> None:
+    def _control(self, *statements: str) -> None:
+        try:
+            for sql in statements:
+                self._cursor.execute(sql)
+        except (sqlite3.Error, MemoryError) as error:
+            self._database._abort(error)
+
+    def begin_batch(self, cluster_version: int) -> None:
         """Keep the previous batch. The commands from now on can be undone by `undo_batch`."""
+        database = self._database
         with as_local_failure(self.path):
             if self._has_batch:
                 self._run("RELEASE batch")
+            if database._cluster_version != cluster_version:
+                database._cluster_version = cluster_version
+                database._internally(database._guard_rowids)
             self._run("SAVEPOINT batch")
-            self._database._internally(partial(self._database._settings.begin_batch, reloads=reloads_settings))
+            database._internally(partial(database._settings.begin_batch, reloads=cluster_version >= VERSION_5))
         self._has_batch = True
 
     def undo_batch(self) -> None:
@@ -159,20 +211,46 @@ class DatabaseFile:
         self._run(f"ROLLBACK TO {savepoint}")
         self._database._internally(self._database._settings.after_rollback)
 
+    def digest(self, sweep: int, clock: Callable[[], float]) -> Digest:
+        try:
+            return self.call("", lambda database: digest(database._connection, sweep, clock))
+        except sqlite3.Error as error:
+            self._database._abort(error)
+
+    def count_rows(self) -> int:
+        with as_local_failure(self.path):
+            return count_rows(self._database._connection)
+
     # -- checkpoints and snapshots --
 
+    def measure(self) -> None:
+        if self._connection is not None:
+            with as_local_failure(self.path):
+                self.pages = Pages.of(self._connection)
+
     def commit(self, record: bytes) -> None:
+        """Raises `DiskFull`, and changes nothing, if the new pages cannot fit."""
+        self.measure()
         with as_local_failure(self.path):
+            self.pages.check_commit(self.path)
             self._run(f"REPLACE INTO {RECORD_TABLE} (rowid, record) VALUES (1, ?)", record)  # noqa: S608 - a constant
             self._run("COMMIT")
-            self._has_batch = False
+            self._has_batch, self._is_new, self._record = False, False, record
+
+    def begin(self) -> None:
+        """Open the next transaction after `commit`."""
+        with as_local_failure(self.path):
             self._truncate_wal()
             self._run("BEGIN IMMEDIATE")
 
     def _truncate_wal(self) -> None:
-        """Without waiting for readers. The next checkpoint tries again."""
+        """Without waiting for readers or for space. The next checkpoint tries again."""
         self._run("PRAGMA busy_timeout = 0")
-        self._run("PRAGMA wal_checkpoint(TRUNCATE)")
+        try:
+            self._run("PRAGMA wal_checkpoint(TRUNCATE)")
+        except sqlite3.Error as error:
+            if not is_full(error):
+                raise
         self._run("PRAGMA busy_timeout = 5000")
         self._wal_bytes += self.unflushed_bytes()
 
@@ -183,18 +261,21 @@ class DatabaseFile:
         return -self._wal_bytes
 
     def pin(self, *, is_committed: bool) -> Copy:
-        """A view of the current state. Uncommitted changes can only be copied into memory."""
+        """A view of the current state. Uncommitted changes can only be copied into memory.
+
+        An error, such as a lack of memory or file descriptors, fails only the snapshot.
+        """
         assert self._connection is not None
-        with as_local_failure(self.path):
-            if is_committed:
-                view = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
-                view.execute("BEGIN")
-                view.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall()
-            else:
-                image = bytearray(self._connection.serialize())
-                image[18:20] = b"\1\1"  # the header's WAL flags, which a database in memory rejects
-                view = sqlite3.connect(":memory:", check_same_thread=False)
-                view.deserialize(image)
+        if is_committed:
+            view = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
+            declare_functions(view)
+            view.execute("BEGIN")
+            view.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall()
+        else:
+            image = bytearray(self._connection.serialize())
+            image[18:20] = b"\1\1"  # the header's WAL flags, which a database in memory rejects
+            view = sqlite3.connect(":memory:", check_same_thread=False)
+            view.deserialize(image)
         return Copy(view, self.path)
 
     def replace(self, source: BinaryIO) -> None:
@@ -213,6 +294,7 @@ class DatabaseFile:
                 incoming.rename(self.path)
             OS_FILE_SYSTEM.sync_dir(str(self.path.parent))
             self._connect()
+            self._is_new, self._record = self._stored()
 
 
 @contextmanager
@@ -238,15 +320,26 @@ class Copy:
     def write(self, sink: BinaryIO) -> None:
         """Raises `StateCorrupt` instead of spreading corruption to a peer or a backup."""
         with _temporary(self._path) as path:
-            with _as_corruption(self._path), closing(self._view), closing(sqlite3.connect(path)) as copy:
-                copy.execute("PRAGMA synchronous = OFF")
-                self._view.backup(copy)
-                copy.execute("PRAGMA journal_mode = OFF")
-                copy.execute("PRAGMA ignore_check_constraints = ON")
-                (verdict,) = copy.execute("PRAGMA quick_check(1)").fetchone()
-                if verdict != "ok":
-                    raise StateCorrupt(f"{self._path}: {' '.join(verdict.split())}")
-                copy.execute(f"DELETE FROM {RECORD_TABLE}")  # noqa: S608 - a constant
-                copy.commit()
+            if fault := self._copy_to(path):
+                verify(self._path)
+                raise SnapshotDamaged(f"the copy of {self._path} is corrupt, but not the file itself: {fault}")
             with path.open("rb") as file:
                 shutil.copyfileobj(file, sink)
+
+    def _copy_to(self, path: Path) -> str:
+        """Return the copy's first fault. Other errors, such as a full disk, are retried later."""
+        try:
+            with closing(self._view), closing(sqlite3.connect(path)) as copy:
+                Pages.of(self._view).check_copy(self._path)
+                copy.execute("PRAGMA synchronous = OFF")
+                self._view.backup(copy)
+                if fault := first_fault(copy):
+                    return fault
+                copy.execute("PRAGMA journal_mode = OFF")
+                copy.execute(f"DELETE FROM {RECORD_TABLE}")  # noqa: S608 - a constant
+                copy.commit()
+                return ""
+        except sqlite3.Error as error:
+            if not suggests_corruption(error):
+                raise
+            return str(error)

@@ -40,14 +40,15 @@ class IndexSettings:
             written, self.written = self.written, set()
             if any(connection.execute(_IS_VIRTUAL, [name]).fetchall() for name in written):
                 self._is_changed_in_batch = True
-                _reload(connection)
+                reload_schema(connection)
 
     def after_rollback(self, connection: sqlite3.Connection) -> None:
         if self._is_changed_in_batch:
-            _reload(connection)
+            reload_schema(connection)
 
 
-def _reload(connection: sqlite3.Connection) -> None:
+def reload_schema(connection: sqlite3.Connection) -> None:
+    """Make the virtual tables drop their cached settings and statements."""
     connection.execute("SAVEPOINT reload")  # the indexes flush their buffered rows at a savepoint
     connection.execute("RELEASE reload")
     connection.execute("PRAGMA writable_schema = RESET")

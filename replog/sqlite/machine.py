@@ -4,25 +4,27 @@ from __future__ import annotations
 
 import hashlib
 import math
+import sqlite3
 import time as clock
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
+from threading import Lock
 from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
-from replog.cluster_version import VERSION_2, VERSION_5
-from replog.errors import ApplicationOutdated, LocalFailure, QueryFailed
+from replog.cluster_version import VERSION_2
+from replog.errors import LocalFailure, QueryFailed
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.files import Copy, DatabaseFile
-from replog.statemachine import BuiltInStateMachine, Checkpoint, DiskStateMachine
+from replog.sqlite.transaction import Transaction
+from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
 
 _T = TypeVar("_T")
 _Results = list[bytes | CommandError]
 _WAIT_SECONDS: Final = 0.001
 """How long the event loop waits for the thread before it turns to other work."""
-_UNFLUSHED_BYTES_MAX: Final = 32 << 20
 
 
 class _Batch(NamedTuple):
@@ -44,13 +46,19 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     """SQL that initializes an empty database. Change an existing one with commands."""
     query_seconds_max: ClassVar[float] = 10.0
     """A query that runs longer fails, because commands wait for it."""
+    query_bytes_max: ClassVar[float] = 1 << 30
+    """A statement of a query fails if its rows take about this much memory."""
 
     _queries_on_loop = False
     _cluster_version = VERSION_2
     _file: DatabaseFile
+    _open_transaction: Transaction
     _thread: ThreadPoolExecutor | None = None
     _batch: _Batch | None = None
+    _measuring: Future[None] | None = None
     _failure: LocalFailure | None = None
+    _submitted_bytes = _measured_bytes = 0
+    """The size of all commands so far, and of those that the file's last measurement includes."""
 
     @abstractmethod
     def execute(self, db: Database, entry: Entry) -> bytes:
@@ -87,7 +95,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         """Run `work` on the state that the node has applied, without the batch in flight."""
         if self._batch is None:
             return self._submit(work)
-        self._submit(self._file.undo_batch)
+        self._submit(self._open_transaction.undo)
         future = self._submit(work)
         self._begin(self._batch.entries)
         return future
@@ -122,7 +130,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     ) -> _Results:
         batch = self._batch
         if batch is not None and (batch.entries[0].index != first_index or len(batch.entries) > len(payloads)):
-            self._submit(self._file.undo_batch)
+            self._submit(self._open_transaction.undo)
             batch = None
         if batch is None:
             numbered = enumerate(payloads, first_index)
@@ -134,23 +142,11 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return batch.results.result()
 
     def _begin(self, entries: list[Entry]) -> _Batch:
-        self._batch = _Batch(entries, self._submit(partial(self._execute_all, entries)))
+        self._submitted_bytes += sum([len(entry.payload) for entry in entries])
+        self._batch = _Batch(
+            entries, self._submit(partial(self._open_transaction.apply, entries, self._cluster_version))
+        )
         return self._batch
-
-    def _execute_all(self, entries: Sequence[Entry]) -> _Results:
-        self._file.begin_batch(reloads_settings=self._cluster_version >= VERSION_5)
-        results: _Results = []
-        for entry in entries:
-            try:
-                results.append(self._file.command(partial(self._execute, entry)))
-            except LocalFailure:
-                raise
-            except BaseException as error:
-                if isinstance(error, ApplicationOutdated) and self._cluster_version >= VERSION_5:
-                    self._file.undo_batch()  # the node counts none of the batch as applied
-                    raise
-                results.append(CommandError.of(error))
-        return results
 
     def _execute(self, entry: Entry, db: Database) -> bytes:
         return _as_bytes("execute", self.execute(db, entry))
@@ -172,20 +168,39 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return futures
 
     def _read(self, request: bytes) -> bytes:
+        return self._open_transaction.read(partial(self._read_in_time, request))
+
+    def _read_in_time(self, request: bytes) -> bytes:
         self._deadline = clock.monotonic() + self.query_seconds_max
+        self._file._database._query_bytes_max = self.query_bytes_max
         try:
             return self._file.call("query", lambda db: _as_bytes("read", self.read(db, request)))
         except LocalFailure:
             raise
         except BaseException as error:
             if clock.monotonic() > self._deadline:
-                text = f"the query ran longer than {self.query_seconds_max} s (query_seconds_max)"
-                raise QueryFailed("TimeoutError", text) from error
+                raise _timeout(self.query_seconds_max) from error
             if isinstance(error, StopIteration) or not isinstance(error, Exception):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
         finally:
-            self._deadline = math.inf
+            with self._interrupting:
+                deadline, self._deadline = self._deadline, math.inf
+            if clock.monotonic() > deadline:
+                self._file.end_interrupt(_timeout(self.query_seconds_max))
+
+    def _run_background_step(self) -> None:
+        """End an overdue query whose steps are so slow that SQLite rarely polls the deadline."""
+        with self._interrupting:
+            if clock.monotonic() > self._deadline:
+                self._file.interrupt()
+
+    def _digest(self, sweep: int) -> Generator[None, None, Digest]:
+        work = partial(self._file.digest, sweep, self._step_clock)
+        future = self._submit_at_applied(partial(self._open_transaction.read, work))
+        while self._may_use_threads and not wait([future], _WAIT_SECONDS).done:
+            yield
+        return Digest({}) if isinstance(future.exception(), sqlite3.Error | MemoryError) else future.result()
 
     def _digest_rows(self) -> bytes:
         """For tests: a digest of the schema and all rows, whatever their layout in the file."""
@@ -206,19 +221,35 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self._thread = ThreadPoolExecutor(1, "replog-sqlite")
         self._batch = self._failure = None
         self._deadline, self._is_committed = math.inf, False
+        self._interrupting = Lock()
         self._file = DatabaseFile(directory, self.schema, self._is_cancelled)
+        self._open_transaction = Transaction(self._file, self._execute)
         return self._submit(self._file.open).result()
 
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Commit the transaction that holds the commands since the last checkpoint."""
         self._is_committed = True
-        return self._submit_at_applied(lambda: self._file.commit(checkpoint.encode())).result
+        return self._submit_at_applied(lambda: self._open_transaction.commit(checkpoint.encode())).result
 
     def needs_checkpoint(self) -> bool:
-        """Whether SQLite's own write-ahead log has grown by 32 MiB."""
+        """Whether the commands since the last checkpoint, or their changes, exceed 32 MiB."""
         if self._failure is not None:
             raise self._failure
-        return self._file.unflushed_bytes() > _UNFLUSHED_BYTES_MAX
+        return self._open_transaction.needs_checkpoint
+
+    def space_needed(self) -> int:
+        """Space for the new pages, and for two copies of those in use."""
+        if self._last is not self._measuring:  # the thread has had other work since
+            self._measuring = self._submit(partial(self._measure_pages, self._submitted_bytes))
+            if not self._may_use_threads:
+                wait([self._measuring])
+        # The measurement lags behind. Later commands count for the file and its two copies.
+        unmeasured_bytes = self._submitted_bytes - self._measured_bytes
+        return self._file.pages.needed_bytes(self._file.path) + 3 * unmeasured_bytes
+
+    def _measure_pages(self, submitted_bytes: int) -> None:
+        self._file.measure()
+        self._measured_bytes = submitted_bytes
 
     def snapshot(self) -> SnapshotWriter:
         """A verified copy of the database file."""
@@ -229,6 +260,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         wait([self._last])
         self._batch = self._failure = None
         self._is_committed = False
+        self._open_transaction = Transaction(self._file, self._execute)
         self._submit(partial(self._file.replace, source)).result()
 
     def close(self) -> None:
@@ -247,6 +279,10 @@ class _Pinned:
 
     def write(self, sink: BinaryIO) -> None:
         self._copy.result().write(sink)
+
+
+def _timeout(seconds: float) -> QueryFailed:
+    return QueryFailed("TimeoutError", f"the query ran longer than {seconds} s (query_seconds_max)")
 
 
 def _as_bytes(method: str, result: object) -> bytes:

@@ -17,21 +17,24 @@ _UNGUARDED: Final = r"""
     SELECT name FROM main.sqlite_master AS t
     WHERE type = 'table' AND rootpage AND name NOT LIKE 'sqlite\_%' ESCAPE '\'
     AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master)
-    AND NOT EXISTS (  -- the storage of a virtual table
+    AND (? AND sql LIKE '%AUTOINCREMENT%' OR NOT EXISTS (  -- the storage of a virtual table
         SELECT 1 FROM main.sqlite_master WHERE type = 'table' AND NOT rootpage AND instr(t.name, name || '_') = 1
-    )
+    ))
 """
 
 
-def guard_rowids(connection: sqlite3.Connection) -> None:
-    """Add the triggers to each ordinary table that lacks them."""
-    for (table,) in connection.execute(_UNGUARDED).fetchall():
+def guard_rowids(connection: sqlite3.Connection, *, all_sequences: bool) -> None:
+    """Add the triggers to each ordinary table that lacks them.
+
+    With `all_sequences`, a table with AUTOINCREMENT counts as ordinary whatever its name.
+    """
+    for (table,) in connection.execute(_UNGUARDED, [all_sequences]).fetchall():
         rowid = _rowid_of(connection, table)
         if rowid is None:
             continue
         for event, is_changed in (("INSERT", "1"), ("UPDATE", f"new.{rowid} != old.{rowid}")):
             connection.execute(
-                f"CREATE TEMP TRIGGER {_quoted(f'_replog_{event}_{table}')} BEFORE {event} ON main.{_quoted(table)}"
+                f"CREATE TEMP TRIGGER {quoted(f'_replog_{event}_{table}')} BEFORE {event} ON main.{quoted(table)}"
                 f" WHEN new.{rowid} > {ROWID_MAX} AND {is_changed} BEGIN SELECT RAISE(ABORT, '{TOO_LARGE}'); END"
             )
 
@@ -39,20 +42,21 @@ def guard_rowids(connection: sqlite3.Connection) -> None:
 def unguard_rowids(connection: sqlite3.Connection) -> None:
     """Drop all triggers, which ALTER TABLE or a new virtual table may outdate."""
     for (name,) in connection.execute("SELECT name FROM sqlite_temp_master").fetchall():
-        connection.execute(f"DROP TRIGGER temp.{_quoted(name)}")
+        connection.execute(f"DROP TRIGGER temp.{quoted(name)}")
 
 
 def _rowid_of(connection: sqlite3.Connection, table: str) -> str | None:
     """A name for the table's rowid, or None if commands have none."""
-    if connection.execute("SELECT 1 FROM pragma_index_info(?)", [table]).fetchall():
+    if connection.execute(f"PRAGMA index_info({quoted(table)})").fetchall():  # a view could hide `pragma_index_info`
         return None  # WITHOUT ROWID
-    columns = connection.execute("SELECT lower(name), upper(type), pk FROM pragma_table_xinfo(?)", [table]).fetchall()
+    described = connection.execute(f"PRAGMA table_xinfo({quoted(table)})").fetchall()
+    columns = [(name, kind.upper(), is_key) for _, name, kind, _, _, is_key, _ in described]
     keys = [(name, kind) for name, kind, is_key in columns if is_key]
-    free = [name for name in _NAMES if all(name != column[0] for column in columns)]
+    free = [name for name in _NAMES if all(name != column[0].lower() for column in columns)]
     if free:
         return free[0]
-    return _quoted(keys[0][0]) if len(keys) == 1 and keys[0][1] == "INTEGER" else None
+    return quoted(keys[0][0]) if len(keys) == 1 and keys[0][1] == "INTEGER" else None
 
 
-def _quoted(name: str) -> str:
+def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'

@@ -7,6 +7,7 @@
     applied                                 `replog.storage.applied_mark`
     extent                                  `replog.storage.extent`
     reserve                                 `replog.storage.space`
+    outcomes                                `replog.storage.outcomes`
     suspects                                `replog.storage.suspects`
     joining                                 `replog.storage.join_record`; only until it is a member
     addresses                               `replog.storage.moved_addresses`; only during a move
@@ -73,6 +74,7 @@ from replog.storage.opening import (
     open_directory,
     wal_options,
 )
+from replog.storage.outcomes import OutcomesFile
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.snapshots.files import storage_error
 from replog.storage.space import DirectorySpace, fitted, make_room_to_start
@@ -167,6 +169,7 @@ class DiskStorage:
         node = node or NodeConfig(node_id=stored.node_id, data_dir=directory)
         self.space = DirectorySpace(fs, directory, node, self._snapshots, lambda: self._log)
         self.state_directory = StateDirectory(fs, directory)
+        self.outcomes = OutcomesFile(fs, directory)
         self.suspects = SuspectsFile(fs, directory)
         self.join_record = JoinRecordFile(fs, directory)
         self._restored = (
@@ -193,7 +196,7 @@ class DiskStorage:
         the 32-bit key of this run. `prepare_segments` creates segments in a background thread.
         `check_snapshot` receives the latest snapshot's body before anything is written, and may
         reject it by raising. With `repair`, a corrupt log that peers can repair is split instead of
-        refused (`replog.storage.corruption.salvage`).
+        refused (`replog.storage.corruption.salvage`), and a short last segment is regrown.
 
         Raises `DirectoryLocked`, `DirectoryExposed`, `IdentityMismatch`, `HardStateDamaged`,
         `CommittedEntriesLost`, `WalError`, `DiskFull` or `StorageFailed`.
@@ -506,6 +509,7 @@ class DiskStorage:
             raise storage_error(error, f"{self.directory}: closing") from error
         finally:
             try:
+                self.outcomes.close()
                 self._snapshots.close()
                 self._log.close()
             except OSError as error:

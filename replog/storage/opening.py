@@ -38,7 +38,7 @@ from replog.errors import (
     WalDamaged,
     WalEntriesLost,
 )
-from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, join
+from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, disk_space, join
 from replog.storage import applied_mark, moved_addresses, staging
 from replog.storage import hard_state as hard_state_file
 from replog.storage.corruption import salvage
@@ -182,6 +182,10 @@ def open_directory(
             migration.remove_originals(fs, directory)
             membership = memberships[-1][1] if memberships else newest.membership if newest is not None else None
             stored = _begin_run(fs, directory, stored, membership, cluster, draw_incarnation, draw_run_key)
+            # A recovery, a full disk or a crash during a rollover leaves the last segment short.
+            # Its extent would not cover new entries. An offline tool lacks the node's settings.
+            if repair and _can_preallocate(fs, path, options):
+                salvage.preallocate_last(fs, path, options)
             extent.record(stored.run, log)
         except BaseException:
             log.close()
@@ -199,6 +203,12 @@ def open_directory(
         )
 
     return startup.open(stored, newest, open_log, may_split=repair)
+
+
+def _can_preallocate(fs: FileSystem, path: str, options: wal.WalOptions) -> bool:
+    """Whether that leaves space for the hard state and snapshots."""
+    space = disk_space(fs, path)
+    return space is None or space[0] >= 2 * options.preallocation
 
 
 def _create(

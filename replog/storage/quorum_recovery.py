@@ -59,6 +59,7 @@ from replog.storage.interface import Write
 from replog.storage.opening import RECOVERY_ENTRIES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, check_ends, lock_directory
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import newest_usable
+from replog.storage.suspects import SuspectsFile
 from replog.text.escaping import escape, quote
 from replog.types import INDEX_MAX, EntryKind, HardState, Index, Member, Membership, NodeId, SnapshotMeta, Term
 
@@ -94,6 +95,8 @@ class LostQuorumPlan:
     """The log is inconsistent with the latest snapshot, and will be discarded."""
     shortfall: str = ""
     """If the last segment has shrunk or is missing, a description of that."""
+    diverged_since: Index = 0
+    """Where a majority has found this node's state to differ, if that is not repaired; or 0."""
 
     @property
     def uncertain(self) -> tuple[Index, Index] | None:
@@ -130,6 +133,11 @@ class LostQuorumPlan:
             ),
             "revisions and fencing tokens jump ahead, older watches end, and the cluster version becomes at least 3",
         ]
+        if self.diverged_since:
+            lines.append(
+                f"warning: its state differs from the majority's since index {self.diverged_since}, and may stay so; "
+                "prefer another survivor or a backup"
+            )
         if self.snapshot_alone:
             lines.append(
                 f"its log is inconsistent with the snapshot at index {self.last_index}, "
@@ -170,6 +178,7 @@ class _Survey:
     """How far the log had reached before corruption split it, as far as that is known; or 0."""
     applied_index: Index
     shortfall: str
+    diverged_since: Index
 
 
 def plan_lost_quorum_recovery(
@@ -321,6 +330,7 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
         term=max(stored.hard_state.term, survey.last_term) + 1,
         last_index=survey.last_index,
         last_term=survey.last_term,
+        diverged_since=survey.diverged_since,
         committed_at_least=survey.newest.index if survey.newest is not None else 0,
         cut_bytes=survey.cut_bytes,
         maybe_promised=promised if promised > survey.last_index else 0,
@@ -377,6 +387,7 @@ def _survey(fs: FileSystem, directory: str, *, with_moves: bool = True) -> _Surv
     )
     mark, shortfall = witnesses(fs, directory, path, stored)
     return _Survey(
+        diverged_since=SuspectsFile(fs, directory).load(),
         stored=stored,
         newest=newest,
         membership=membership,

@@ -42,6 +42,7 @@ class RepairKind(Enum):
     MEMBER_READMITTED = "member_readmitted"
     DISK_LOW = "disk_low"
     DISK_FULL = "disk_full"
+    MEMORY_LOW = "memory_low"
     LOCAL_FAILURE = "local_failure"
     STATE_REBUILT = "state_rebuilt"
 

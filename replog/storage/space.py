@@ -17,6 +17,7 @@ from replog import wal
 from replog.config import KIB, MIB, NodeConfig
 from replog.errors import DiskFull
 from replog.filesystem import FileSystem, disk_space, join
+from replog.storage import state_directory
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 
@@ -29,6 +30,8 @@ _SHARE_BYTES_MIN: Final = 32 * MIB
 """A disk may be full just briefly, and tiny segments would slow the node until it restarts."""
 _METADATA_BYTES: Final = 16 * KIB
 """Enough for a new hard state and a new segment's header."""
+_DATABASE_BYTES: Final = 256 * KIB
+"""Enough for the files that a database writes when it is opened."""
 _RELEASE_STEPS: Final = 32
 
 
@@ -48,6 +51,8 @@ class Space(NamedTuple):
     """The size of the newest snapshot."""
     log_bytes: int
     """The size of the segments that have entries after that snapshot."""
+    passing_bytes: int
+    """In the snapshot that is being written, and in older ones, which can be dropped."""
 
 
 def fitted(fs: FileSystem, directory: str, node: NodeConfig) -> NodeConfig:
@@ -75,12 +80,13 @@ def _segment_bytes(node: NodeConfig, capacity_bytes: int) -> int:
 
 
 def make_room_to_start(fs: FileSystem, directory: str) -> None:
-    """On a full disk, release enough of the reserve to write the hard state."""
+    """On a full disk, release enough of the reserve to write the hard state and open the state."""
+    needed_bytes = _DATABASE_BYTES if fs.exists(join(directory, state_directory.NAME)) else _METADATA_BYTES
     found = disk_space(fs, directory)
-    if found is not None and found[0] < _METADATA_BYTES:
+    if found is not None and found[0] < needed_bytes:
         path = join(directory, FILE_NAME)
         if held_bytes := _size(fs, path):
-            _resize(fs, path, max(0, held_bytes - _METADATA_BYTES))
+            _resize(fs, path, max(0, held_bytes - needed_bytes))
 
 
 def spending_reserve(fs: FileSystem, directory: str, step: Callable[[], None]) -> None:
@@ -149,6 +155,7 @@ class DirectorySpace:
             segment_bytes=_segment_bytes(self._node, capacity_bytes),
             snapshot_bytes=newest.size_bytes if newest is not None else 0,
             log_bytes=sum(each.end_offset for each in segments if each.next_sequence > covered + 1),
+            passing_bytes=sum(each.size_bytes for each in self._snapshots.all()[:-1]) + self._snapshots.written_bytes,
         )
 
     def hold(self, size_bytes: int) -> None:

@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, cast
 
 from replog.filesystem import LOCK_NAME, File, FileSystem, Lock, join
-from replog.storage import applied_mark, extent, hard_state, join_record, moved_addresses, suspects
+from replog.storage import applied_mark, extent, hard_state, join_record, moved_addresses, outcomes, suspects
 
 WAL_DIRECTORY: Final = "wal"
 SNAPSHOT_DIRECTORY: Final = "snapshots"
@@ -30,6 +30,7 @@ STATE_FILES: Final = (
     applied_mark.FILE_NAME,
     extent.FILE_NAME,
     moved_addresses.FILE_NAME,
+    outcomes.FILE_NAME,
     suspects.FILE_NAME,
     join_record.FILE_NAME,
 )

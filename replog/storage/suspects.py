@@ -1,12 +1,12 @@
-"""The file `suspects`: what casts doubt on this node's state, for its next start.
+"""The file `suspects`: a divergence of this node that is not repaired yet, for its next start.
 
 ::
 
-    | magic "RPSU" | version u16 = 1 | count u16 | diverged u64 |                little-endian
-    | index u64, `count` times | CRC-32 of all before it u32 |
+    | magic "RPSU" | version u16 = 1 | count u16 | diverged index u64 |          little-endian
+    | u64, `count` times, which only earlier releases use | CRC-32 of all before it u32 |
 
-See `replog.replica.outcomes`. The file is overwritten in place and never synced, and an
-invalid one counts as empty. Releases that do not know it ignore it.
+The file is overwritten in place, and an invalid one counts as empty. Releases that do not know
+it ignore it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 import struct
 import zlib
 from contextlib import closing, suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from replog.filesystem import FileSystem, join, write_all
 from replog.types import Index
@@ -22,39 +22,33 @@ from replog.types import Index
 FILE_NAME: Final = "suspects"
 MAGIC: Final = b"RPSU"
 VERSION: Final = 1
-FAILED_MAX: Final = 1024
 
+_COUNT_MAX: Final = 1024
 _HEAD: Final = struct.Struct("<4sHHQ")
 _CHECK: Final = struct.Struct("<I")
-
-
-class Suspects(NamedTuple):
-    failed: tuple[Index, ...] = ()
-    """Commands that failed here, and are not known to have failed on other nodes too."""
-    diverged_index: Index = 0
-    """Where the state was found to have diverged, if it has not been repaired since; or 0."""
 
 
 class SuspectsFile:
     def __init__(self, fs: FileSystem, directory: str) -> None:
         self._fs = fs
+        self._directory = directory
         self._path = join(directory, FILE_NAME)
 
-    def store(self, suspects: Suspects) -> None:
+    def store(self, diverged_index: Index) -> None:
         """Failures are ignored: the node still acts on what it has in memory."""
-        count, fs, path = len(suspects.failed), self._fs, self._path
-        data = _HEAD.pack(MAGIC, VERSION, count, suspects.diverged_index) + struct.pack(f"<{count}Q", *suspects.failed)
+        data, fs, path = _HEAD.pack(MAGIC, VERSION, 0, diverged_index), self._fs, self._path
         with suppress(OSError), closing(fs.open(path, writable=True) if fs.exists(path) else fs.create(path)) as file:
             write_all(file, data + _CHECK.pack(zlib.crc32(data)), 0)
+            file.sync()
+            fs.sync_dir(self._directory)
 
-    def load(self) -> Suspects:
-        try:
+    def load(self) -> Index:
+        """Where the state was found to have diverged, or 0."""
+        with suppress(OSError, struct.error):
             with closing(self._fs.open(self._path)) as file:
-                data = file.pread(_HEAD.size + 8 * FAILED_MAX + _CHECK.size, 0)
+                data = file.pread(_HEAD.size + 8 * _COUNT_MAX + _CHECK.size, 0)
             magic, version, count, diverged_index = _HEAD.unpack_from(data)
             end = _HEAD.size + 8 * count
             if (magic, version, *_CHECK.unpack_from(data, end)) == (MAGIC, VERSION, zlib.crc32(data[:end])):
-                return Suspects(struct.unpack_from(f"<{count}Q", data, _HEAD.size), diverged_index)
-        except (OSError, struct.error):
-            pass
-        return Suspects()
+                return int(diverged_index)
+        return 0

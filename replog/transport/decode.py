@@ -10,9 +10,10 @@ here: value ranges, consistent terms and size limits. Checks that depend on the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
+import msgspec
 from google.protobuf.message import DecodeError
 
 from replog import history
@@ -33,21 +34,19 @@ from replog.raft.messages import (
 )
 from replog.replica.claims import Claim
 from replog.replica.messages import (
+    AuditReport,
     ClaimMessage,
     LeadershipRequest,
     LowSpace,
     Message,
-    OutcomeQuery,
-    OutcomeReply,
     RepairReply,
     RepairRequest,
+    Report,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
-    StateDigest,
 )
 from replog.rpc import raft_pb2 as pb
-from replog.storage.suspects import FAILED_MAX
 from replog.transport.compact import SHORT_KINDS, CompactGateway
 from replog.transport.fields import (
     check_claim,
@@ -59,8 +58,6 @@ from replog.transport.fields import (
 )
 from replog.transport.progress_bounds import bad
 from replog.types import EntryId, Index, SnapshotMeta, Term
-
-STATE_DIGEST_BYTES: Final = 8
 
 
 def parse_envelope(data: bytes) -> pb.Envelope:
@@ -94,7 +91,8 @@ class Gateway(CompactGateway):
             term = message.term
             if term > reach.term_max:
                 reach.check_term(kind, term)
-            decoded.append(decoder(self, message, term))
+            if (found := decoder(self, message, term)) is not None:
+                decoded.append(found)
         return decoded
 
     # -- one method per type, in the order of the proto file --------------------------------------
@@ -199,6 +197,8 @@ class Gateway(CompactGateway):
             )
         if not data and not done:
             raise bad(kind, "data", "0 bytes", "at least 1 in every chunk but the last")
+        if chunk.late_from > meta.index:
+            raise bad(kind, "late_from", str(chunk.late_from), f"at most the snapshot's index, {meta.index}")
         return SnapshotChunk(
             source=self.source,
             target=self.target,
@@ -210,6 +210,7 @@ class Gateway(CompactGateway):
             body_checksum=chunk.body_checksum,
             done=done,
             requested=chunk.requested,
+            late_from=chunk.late_from,
         )
 
     def _snapshot_chunk_reply(self, message: pb.Message, term: Term) -> SnapshotChunkReply:
@@ -236,17 +237,19 @@ class Gateway(CompactGateway):
             snapshot_index=self._reach.check_index(kind, "snapshot_index", request.snapshot_index),
         )
 
-    def _state_digest(self, message: pb.Message, term: Term) -> StateDigest:
-        kind, reported = "state_digest", message.state_digest
-        if len(reported.digest) != STATE_DIGEST_BYTES:
-            raise bad(kind, "digest", f"{len(reported.digest)} bytes", f"{STATE_DIGEST_BYTES} bytes")
-        return StateDigest(
-            source=self.source,
-            target=self.target,
-            term=term,
-            index=self._reach.check_index(kind, "index", reported.index),
-            digest=reported.digest,
-        )
+    def _state_digest(self, message: pb.Message, term: Term) -> AuditReport | None:
+        kind, data = "state_digest", message.state_digest.report
+        if not data:
+            return None  # of an earlier release
+        try:
+            report = msgspec.msgpack.decode(data, type=Report)
+        except (ValueError, RecursionError) as error:
+            raise MalformedMessage(f"{kind}: report: {error}") from None
+        for field in ("verified_index", "refuted_index", "wanted_index"):
+            self._reach.check_index(kind, field, getattr(report, field))
+        for point in report.points:
+            self._reach.check_index(kind, "index", point.index)
+        return AuditReport(source=self.source, target=self.target, term=term, report=report)
 
     def _leadership_request(self, message: pb.Message, term: Term) -> LeadershipRequest:
         priority = message.leadership_request.priority
@@ -259,25 +262,8 @@ class Gateway(CompactGateway):
     def _low_space(self, _message: pb.Message, term: Term) -> LowSpace:
         return LowSpace(source=self.source, target=self.target, term=term)
 
-    def _outcome_query(self, message: pb.Message, term: Term) -> OutcomeQuery:
-        indexes = self._indexes("outcome_query", "indexes", message.outcome_query.indexes)
-        return OutcomeQuery(source=self.source, target=self.target, term=term, indexes=indexes)
-
-    def _outcome_reply(self, message: pb.Message, term: Term) -> OutcomeReply:
-        kind, reply = "outcome_reply", message.outcome_reply
-        return OutcomeReply(
-            source=self.source,
-            target=self.target,
-            term=term,
-            succeeded=self._indexes(kind, "succeeded", reply.succeeded),
-            failed=self._indexes(kind, "failed", reply.failed),
-            forgotten=self._indexes(kind, "forgotten", reply.forgotten),
-        )
-
-    def _indexes(self, kind: str, field: str, indexes: Sequence[Index]) -> tuple[Index, ...]:
-        if len(indexes) > FAILED_MAX:
-            raise bad(kind, field, f"{len(indexes)} indexes", f"at most {FAILED_MAX}")
-        return tuple(self._reach.check_index(kind, field, index) for index in indexes)
+    def _obsolete(self, _message: pb.Message, _term: Term) -> None:
+        """Only earlier releases use this message."""
 
     def _repair_request(self, message: pb.Message, term: Term) -> RepairRequest:
         kind, request = "repair_request", message.repair_request
@@ -352,7 +338,7 @@ class Gateway(CompactGateway):
         )
 
 
-_DECODERS: Final[dict[str | None, Callable[[Gateway, pb.Message, Term], Message]]] = {
+_DECODERS: Final[dict[str | None, Callable[[Gateway, pb.Message, Term], Message | None]]] = {
     "append_entries": Gateway._append_entries,
     "append_entries_reply": Gateway._append_entries_reply,
     "heartbeat": Gateway._heartbeat,
@@ -373,6 +359,6 @@ _DECODERS: Final[dict[str | None, Callable[[Gateway, pb.Message, Term], Message]
     "leadership_request": Gateway._leadership_request,
     "claim": Gateway._claim,
     "low_space": Gateway._low_space,
-    "outcome_query": Gateway._outcome_query,
-    "outcome_reply": Gateway._outcome_reply,
+    "outcome_query": Gateway._obsolete,
+    "outcome_reply": Gateway._obsolete,
 }

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, assert_never
 
+import msgspec
+
 from replog import history
 from replog.cluster_version import VERSION_2
 from replog.codec import encode_membership
@@ -27,24 +29,23 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.replica.messages import (
+    AuditReport,
     ClaimMessage,
     LeadershipRequest,
     LowSpace,
     Message,
-    OutcomeQuery,
-    OutcomeReply,
     RepairReply,
     RepairRequest,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
-    StateDigest,
 )
 from replog.rpc import raft_pb2 as pb
 from replog.types import EntryFrames, SnapshotMeta
 
 _MESSAGE_OVERHEAD_BYTES: Final = 64
 _REFUSED_CHARACTERS_MAX: Final = 256
+_NO_DIGEST: Final = bytes(8)
 
 
 def size_of(message: Message) -> int:
@@ -141,6 +142,7 @@ def encode_message(message: Message, into: pb.Message) -> None:
             chunk.body_checksum = message.body_checksum
             chunk.done = message.done
             chunk.requested = message.requested
+            chunk.late_from = message.late_from
         case SnapshotChunkReply():
             answer = into.snapshot_chunk_reply
             answer.snapshot_index = message.snapshot_index
@@ -156,15 +158,9 @@ def encode_message(message: Message, into: pb.Message) -> None:
             into.claim = history.encode(message.claim)
         case LowSpace():
             into.low_space.SetInParent()
-        case OutcomeQuery():
-            into.outcome_query.CopyFrom(pb.OutcomeQuery(indexes=message.indexes))
-        case OutcomeReply():
-            into.outcome_reply.CopyFrom(
-                pb.OutcomeReply(succeeded=message.succeeded, failed=message.failed, forgotten=message.forgotten)
-            )
-        case StateDigest():
-            into.state_digest.index = message.index
-            into.state_digest.digest = message.digest
+        case AuditReport():
+            into.state_digest.digest = _NO_DIGEST
+            into.state_digest.report = msgspec.msgpack.encode(message.report)
         case RepairRequest():
             request = into.repair_request
             request.context = message.context

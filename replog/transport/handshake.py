@@ -1,4 +1,4 @@
-"""The peer handshake, without I/O.
+"""The peer handshake, without network I/O.
 
 A peer is refused if the two sides disagree on the protocol version, the cluster id, either node id,
 the shared settings (`ClusterConfig.fingerprint`), or the initial membership if both have one.
@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from replog import history
-from replog.cluster_version import VERSION_4
+from replog.cluster_version import VERSION_4, VERSION_6
 from replog.compat import version_4_peers
 from replog.compat.imports import old_names
 from replog.config import ClusterConfig, check_address, first_difference
@@ -94,6 +94,7 @@ class ReplicaHandshake:
         if target in self._insisting:
             self._insisting.remove(target)
             self._not_shown.add(target)
+        self._admission.dialling(target)
         own, fingerprint = self._admission.claim(target), self._cluster.fingerprint()
         return pb.Hello(
             version=PROTOCOL_VERSION,
@@ -195,7 +196,13 @@ class ReplicaHandshake:
         return not peer.is_blank and peer.incarnation != 0 and self.expected_incarnation(peer.node) == peer.incarnation
 
     def _claim(self, data: bytes, node: NodeId) -> Claim | None:
-        return check_claim(history.decode(data, Claim), node, ProgressBounds(self.reach)) if data else None
+        """Decode a peer's claim, and sample this node's log for the comparison with it."""
+        if not data:
+            return None
+        peer = check_claim(history.decode(data, Claim), node, ProgressBounds(self.reach))
+        is_supported = min(peer.version_max, self._replica.announcer.supported_version()) >= VERSION_6
+        self._admission.sampled(node, self._replica.sampler.samples_for(peer) if is_supported else ())
+        return peer
 
 
 def check_hello(hello: pb.Hello, certified: NodeId | None, cluster_id: str) -> Refusal | None:
@@ -252,8 +259,8 @@ def describe(refused: pb.Refused) -> str:
         **dict.fromkeys(_OF_TIMING, "; a rolling restart can change it only from cluster version 4 on"),
         ORIGIN: "; the nodes were not restored from the same backup and point with the same options, "
         "or one is a member of the old cluster",
-        "epoch": "; one of the two nodes was fenced when the cluster was recovered: "
-        "reset the one with the lower epoch (`replog reset`) and let it rejoin",
+        "epoch": "; one of the two nodes was recovered without the other: reset the one that is fenced, "
+        "or else the one whose data you do not need (`replog reset`), and let it rejoin",
         "history": "; the nodes are of clusters that were founded, recovered or restored separately: "
         "check the address, or give up the data of one (`replog reset`)",
         "log": "; the logs have diverged, because a disk went back in time: see the status of the fenced node",

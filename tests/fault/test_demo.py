@@ -43,10 +43,17 @@ def test_the_demo_holds() -> None:
     assert report["failover_seconds"] > 0
 
 
-@pytest.mark.parametrize("fault", ["ack-before-sync", "drop-entry@n2"])
-def test_the_demo_notices_a_planted_fault(fault: str) -> None:
-    code, report = run_demo(fault)
+def test_the_demo_notices_a_divergence_before_a_restart_hides_it() -> None:
+    code, report = run_demo("drop-entry@n2")
 
-    assert code == 1
+    assert (code, report["ok"]) == (1, False), report
+    assert "states differed" in report["failures"][0]
+    assert not report["restart_all_seconds"]
+
+
+def test_the_demo_notices_a_disk_that_lies_about_its_syncs() -> None:
+    code, report = run_demo("ack-before-sync")
+
+    assert code == 1, report
     assert not report["ok"]
     assert report["failures"]

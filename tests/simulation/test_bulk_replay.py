@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from replog.kv.commands import encode_put
+from replog.kv.commands import Put, Transaction, encode_command, encode_put
 from replog.kv.store import KeyValueStore
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.running import virtual_loop
@@ -64,3 +64,27 @@ def test_no_snapshot_begins_until_the_deferred_work_is_done():
     run(main(), seed=1)
 
     assert began_while_replaying == [False]
+
+
+def test_a_few_large_transactions_are_replayed_in_bulk_too():
+    replays = []
+
+    class Store(KeyValueStore):
+        def _begin_replay(self):
+            replays.append(self.revision)
+            super()._begin_replay()
+
+    async def main():
+        async with VirtualCluster(Store, count=1) as cluster:
+            node = cluster.nodes[await cluster.leader()]
+            for start in range(0, 12_800, 128):
+                puts = [Put(b"%d" % number, bytes(100)) for number in range(start, start + 128)]
+                await node.propose(encode_command(Transaction([], puts)))
+            await asyncio.sleep(0.2)  # it records the commit
+            cluster.kill("n1")
+            await cluster.start()
+            assert len(cluster.nodes["n1"].state_machine) == 12_800
+
+    run(main(), seed=1)
+
+    assert len(replays) == 1

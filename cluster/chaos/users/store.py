@@ -29,7 +29,7 @@ OPERATION_SECONDS_MAX: Final = 3.0
 END_SECONDS_MAX: Final = 60.0
 """How long all watches may take to see the end of a history, during faults."""
 _LEASES_LATE_SECONDS_MAX: Final = 5.0
-"""After the last faults. A new leader gives all leases their full time again."""
+"""After the last faults. A new leader may extend leases."""
 _THINK_SECONDS: Final = 0.1
 _LOOK_SECONDS: Final = 0.2
 

@@ -1,9 +1,15 @@
-"""One RocksDB database. No other module uses the `rocksdict` package."""
+"""One RocksDB database. No other module uses the `rocksdict` package.
+
+Once RocksDB has met a full disk, it stops merging files or fails all writes. So no commit, merge or
+rewrite begins unless there is space for it. If another program takes that space, the next commit
+reopens the database.
+"""
 
 from __future__ import annotations
 
 import errno
 import re
+import shutil
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
@@ -14,7 +20,7 @@ from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from replog.config import MIB
-from replog.errors import ConfigError, LocalFailure, StateCorrupt, Unavailable
+from replog.errors import ConfigError, DiskFull, LocalFailure, StateCorrupt, Unavailable
 from replog.text.loggers import named_logger
 
 DELETED: Final = b""
@@ -34,10 +40,16 @@ _SIGNS_OF_CORRUPTION: Final = (
     "Column famil",
 )
 _UNREADABLE: Final = re.compile(r"While [\w ]*read.*Input/output error")
+_NO_SPACE: Final = re.compile("no space left|quota exceeded|not enough space", re.IGNORECASE)
+_CLOSED: Final = "this node's state was closed or replaced during the read; try again"
 _SUSPECT: Final = "READ_FAILED"
 """This file makes the next start read all others. One I/O error does not condemn them: it may be
 transient, and hit all nodes at once, or a node without peers.
 """
+_SPARE_BYTES: Final = 64 * 1024
+"""For the manifest and the options file."""
+_MERGE_BYTES_MAX: Final = 2048 * MIB
+"""RocksDB limits the input of an automatic merge to less than this."""
 Rows = list[tuple[bytes, bytes]]
 
 logger = named_logger("replog.kv")
@@ -77,12 +89,15 @@ class Database:
         self._rocksdb = load_rocksdb()
         self._committing = Lock()
         self._reclaiming: Thread | None = None
+        self.may_have_garbage = not create
+        """A rewrite had no space or has failed, or the last run may have interrupted one."""
+        self._merges = False
+        self._has_met_full_disk = False
         self._views: WeakSet[View] = WeakSet()
         self._check_suspect()
-        options = _options(self._rocksdb, cache_bytes, create=create)
+        self._options = _options(self._rocksdb, cache_bytes, create=create)
         try:
-            # Unless the column family is named, it gets its stored options and a cache of 8 MiB.
-            self._db = self._rocksdb.Rdict(path, options, {"default": options})
+            self._db = self._open(self._rocksdb.AccessType.read_write())
         except Exception as error:  # noqa: BLE001 - rocksdict raises nothing more specific
             raise self._failed(error) from None
         try:
@@ -91,6 +106,29 @@ class Database:
         except LocalFailure:
             self.close()
             raise
+
+    def _open(self, access: Any) -> Any:
+        # Unless the column family is named, it gets its stored options and a cache of 8 MiB.
+        return self._rocksdb.Rdict(self.path, self._options, {"default": self._options}, access)
+
+    def _reopen(self) -> None:
+        """Return to the last commit. Reads continue meanwhile, and also if this fails."""
+        self._abort(self._db, waits=True)
+        self._db = self._open(self._rocksdb.AccessType.read_only())
+        try:
+            self._db = self._open(self._rocksdb.AccessType.read_write())
+        except Exception as error:
+            if "LOCK" in str(error):  # a read still uses the former instance
+                raise DiskFull(f"{self.path}: not reopened yet after there was no space left") from None
+            raise
+        self._merges = self._has_met_full_disk = False
+
+    def _abort(self, db: Any, *, waits: bool) -> None:
+        for view in list(self._views):
+            view._cursor = None  # it would keep the database open
+        db.cancel_all_background(waits)
+        if self._reclaiming is not None:
+            self._reclaiming.join()
 
     def _check_suspect(self) -> None:
         marker = Path(self.path, _SUSPECT)
@@ -129,22 +167,68 @@ class Database:
         self._views.add(view)
         return view
 
-    def commit(self, rows: Iterable[tuple[bytes, bytes]], *, reclaims: bool = False) -> None:
+    # -- space --
+
+    def free_bytes(self) -> int:
+        try:
+            return shutil.disk_usage(self.path).free - _SPARE_BYTES
+        except OSError as error:
+            raise self._failed(error) from None
+
+    def _number(self, name: str) -> int:
+        db = self._db
+        return (db.property_int_value(f"rocksdb.{name}") or 0) if db is not None else 0
+
+    @property
+    def size_bytes(self) -> int:
+        return self._number("live-sst-files-size")
+
+    def copy_bytes(self) -> int:
+        """The space for a copy of the files, less what a merge has already taken of it."""
+        size_bytes = self.size_bytes
+        if not self._number("num-running-compactions"):
+            return size_bytes
+        taken_bytes = -size_bytes
+        with suppress(OSError):
+            for file in Path(self.path).iterdir():
+                with suppress(FileNotFoundError):
+                    taken_bytes += file.stat().st_size
+        return max(0, size_bytes - max(0, taken_bytes))
+
+    def _allow_merges(self, added_bytes: int) -> None:
+        fits = self.free_bytes() > min(self.size_bytes, _MERGE_BYTES_MAX) + 2 * added_bytes
+        if fits != self._merges:
+            self._db.set_options({"disable_auto_compactions": str(not fits).lower()})
+            self._merges = fits
+
+    # -- writing --
+
+    def commit(self, rows: Iterable[tuple[bytes, bytes]], *, size_bytes: int = 0, reclaims: bool = False) -> None:
         """Store `rows` atomically and durably. This is slow, so call it in a worker thread.
 
         Readers may see some rows before others. The memtable is flushed only here, as a whole.
+        `size_bytes`: the space that they take, which the caller has found to be free.
         `reclaims`: also start to rewrite all files, which returns the space of deleted rows.
+        After `DiskFull`, the next commit must repeat these rows.
         """
         with self._committing:
             if self.failure is not None:
                 raise self.failure
             try:
+                if self._has_met_full_disk:
+                    self._reopen()
+                self._allow_merges(size_bytes)
                 self._write(iter(rows))
                 if reclaims:
                     self._start_reclaiming()
                 self._db.flush(wait=True)
             except Exception as error:  # noqa: BLE001 - as above
-                raise self._failed(error) from None
+                if not _NO_SPACE.search(str(error)):
+                    raise self._failed(error) from None
+                self._has_met_full_disk = True
+            if self._has_met_full_disk:  # without a context, as in `scan`
+                self.may_have_garbage |= reclaims
+                raise DiskFull(f"{self.path}: no space left for a checkpoint")
 
     def _write(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
         options = self._rocksdb.WriteOptions()
@@ -172,6 +256,7 @@ class Database:
     def _start_reclaiming(self) -> None:
         # A manual compaction first flushes the memtable. That must be this commit's, and not half
         # of the next one's, so wait for it.
+        self.may_have_garbage = False
         self._reclaiming = Thread(target=self._reclaim, args=(self._db,), name="replog-reclaim", daemon=True)
         self._reclaiming.start()
         while self.is_reclaiming and self._db.property_int_value("rocksdb.num-entries-active-mem-table"):
@@ -182,7 +267,11 @@ class Database:
         options = self._rocksdb.CompactOptions()
         options.set_exclusive_manual_compaction(False)
         try:
-            db.compact_range(None, None, options)
+            errors = self._number("background-errors")
+            db.compact_range(None, None, options)  # rocksdict discards its status
+            if self._number("background-errors") > errors:
+                self.may_have_garbage = True
+                logger.warning("%s: cannot reclaim disk space; the file LOG has the cause", self.path)
         except Exception as error:  # noqa: BLE001 - as above
             logger.warning("%s: cannot reclaim disk space: %s", self.path, error)
 
@@ -196,7 +285,7 @@ class Database:
 
     def _failed(self, error: Exception) -> Exception:
         if getattr(self, "_db", ...) is None:
-            return Unavailable("this node's state was closed or replaced during the read; try again")
+            return Unavailable(_CLOSED)
         if any(sign in str(error) for sign in _SIGNS_OF_CORRUPTION):
             return self.corrupt(str(error))
         if _UNREADABLE.search(str(error)):
@@ -219,11 +308,7 @@ class Database:
             db, self._db = self._db, None
             if db is None:
                 return
-            for view in self._views:
-                view._cursor = None  # it would keep the database open
-            db.cancel_all_background(False)
-            if self._reclaiming is not None:
-                self._reclaiming.join()
+            self._abort(db, waits=False)
             with suppress(Exception):  # it tries to flush, but all commits are durable already
                 db.close()
 
@@ -244,7 +329,7 @@ class View:
         try:
             return _scan(self._cursor, low, high, limit, reverse=reverse)
         except Exception as error:  # noqa: BLE001 - as above
-            failure = self._database._failed(error)
+            failure = self._database._failed(error) if self._cursor is not None else Unavailable(_CLOSED)
         raise failure  # as in `Database.scan`
 
 
@@ -286,6 +371,7 @@ def _options(rocksdb: Any, cache_bytes: int, *, create: bool) -> Any:
     options.set_max_total_wal_size(MIB)  # limits the preallocation of the unused log
     options.set_manifest_preallocation_size(MIB // 16)
     options.set_max_manifest_file_size(16 * MIB)
+    options.set_disable_auto_compactions(True)  # until a commit finds space for them
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_max_bytes_for_level_base(128 * MIB)
     # A stalled write would hold the GIL. Flushes wait for compactions instead, without it.

@@ -12,6 +12,7 @@ old state, and a missing file is never mistaken for an empty store.
 
 from __future__ import annotations
 
+import errno
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -21,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from replog.errors import FormatUnknown, LocalFailure, StateCorrupt
+from replog.errors import DiskFull, FormatUnknown, LocalFailure, StateCorrupt
 from replog.filesystem import OsFileSystem, write_all
 from replog.kv.disk.rows import FORMAT
 
@@ -37,14 +38,16 @@ class _Pointer(_Versioned):
 
 
 class Generations:
-    """The databases of one directory. All methods raise `LocalFailure` if the disk fails."""
+    """The databases of one directory. All methods raise `DiskFull` or `LocalFailure`."""
 
     def __init__(self, directory: str) -> None:
         """Raises `StateCorrupt` or `FormatUnknown`."""
         self._directory = Path(directory)
         self._switching = Lock()
+        self._last_number = 0
+        """No path is used twice: a read in flight may keep a removed database open and locked."""
         with self._reporting():
-            number = self._read()
+            number = self._last_number = self._read()
             self.current = self._path(number) if number else None
 
     def _read(self) -> int:
@@ -69,7 +72,8 @@ class Generations:
     def add(self) -> str:
         """Make the directory of a new database."""
         with self._reporting():
-            path = self._path(1 + max(map(_number_of, self._all()), default=0))
+            self._last_number = 1 + max([self._last_number, *map(_number_of, self._all())])
+            path = self._path(self._last_number)
             Path(path).mkdir(0o700)
         return path
 
@@ -91,6 +95,14 @@ class Generations:
                 if _number_of(other) < number:  # a newer one is being restored
                     self.remove(other)
 
+    def remove_all(self) -> None:
+        """Durably leave no database, so that the next start restores the node's snapshot."""
+        with self._switching, self._reporting():
+            (self._directory / _NAME).unlink(missing_ok=True)
+            OsFileSystem().sync_dir(str(self._directory))
+            self.current = None
+            self.remove_others()
+
     def remove_others(self) -> None:
         """Call this at a start, once the current database is known to be intact."""
         for path in self._all():
@@ -106,7 +118,8 @@ class Generations:
         try:
             yield
         except OSError as error:
-            raise LocalFailure(f"{error.filename or self._directory}: {error.strerror}") from error
+            kind = DiskFull if error.errno in (errno.ENOSPC, errno.EDQUOT) else LocalFailure
+            raise kind(f"{error.filename or self._directory}: {error.strerror}") from error
 
 
 def _number_of(path: str) -> int:

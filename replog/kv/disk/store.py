@@ -9,7 +9,7 @@ from typing import BinaryIO, Final
 import msgspec
 
 from replog.config import check_whole
-from replog.errors import SnapshotDamaged
+from replog.errors import DiskFull, SnapshotDamaged
 from replog.kv.commands import PUT, PUT_HEAD_BYTES
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.disk import versions as engine
@@ -104,6 +104,11 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
             raise versions.database.failure
         return versions.buffered_bytes >= engine.BUFFER_BYTES or versions.has_garbage
 
+    def space_needed(self) -> int:
+        """The buffers, and a copy of all data for a snapshot or a rewrite."""
+        versions, _ = self._opened()
+        return versions.database.copy_bytes() + 2 * versions.unstored_bytes
+
     def _run_background_step(self) -> None:
         """Freeing is slower here than on a leader in memory, whose entries may end too soon."""
         is_idle, self._index_at_tick = self._index_at_tick == self.applied_index, self.applied_index
@@ -115,12 +120,27 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
             super()._clean_while_idle()
 
     def restore(self, source: BinaryIO) -> None:
-        """The snapshot is loaded into a new database, which the next checkpoint makes current."""
+        """The snapshot is loaded into a new database, which the next checkpoint makes current.
+
+        The old one is removed first only if the disk cannot hold both.
+        """
+        try:
+            self._restore(source)
+        except DiskFull:
+            versions, generations = self._opened()
+            versions.let_go()
+            generations.remove_all()
+            source.seek(0)
+            self._restore(source)
+
+    def _restore(self, source: BinaryIO) -> None:
         _, generations = self._opened()
         path = generations.add()
         versions = DiskVersions(Database(path, self._cache_bytes, create=True), self._step_clock)
         try:
-            self._install(read_state(source, versions), versions, DiskTransactions)
+            head = read_state(source, versions)
+            versions.seal()[1](())
+            self._install(head, versions, DiskTransactions)
         except BaseException:
             versions.let_go()
             generations.remove(path)

@@ -13,6 +13,8 @@ from replog.kv.versions.uncollected import uncollected
 
 _ROW_BYTES: Final = 160
 """The memory charged for a buffered row, in addition to its key and value."""
+_STORED_ROW_BYTES: Final = 16
+"""The same on disk."""
 _UNSORTED_MAX: Final = 2048
 _MERGED_MAX: Final = 16_384
 """A published buffer with more rows is kept as it is: copying them would take too long."""
@@ -38,6 +40,12 @@ class Buffer:
 
     def scan(self, key: bytes, end: bytes, limit: int, *, reverse: bool) -> Rows:
         return [(each, self.rows[each]) for each in self.ordered().first(key, end, limit, reverse=reverse)]
+
+
+def stored_bytes(sealed: tuple[Buffer, ...]) -> int:
+    """The disk space for the rows of these buffers that no newer one shadows."""
+    sizes = {key: len(key) + len(value) for each in sealed[::-1] for key, value in each.rows.items()}
+    return sum(sizes.values()) + len(sizes) * _STORED_ROW_BYTES
 
 
 class Table:
@@ -113,6 +121,11 @@ class Table:
     @property
     def buffered_bytes(self) -> int:
         return sum([buffer.size_bytes for buffer in self._buffers])
+
+    @property
+    def unstored_bytes(self) -> int:
+        """An upper bound on the disk space for the buffers, which counts overwritten rows too."""
+        return sum([each.size_bytes - len(each.rows) * (_ROW_BYTES - _STORED_ROW_BYTES) for each in self._buffers])
 
     def branch(self) -> Table:
         """A table with the same rows, whose changes are private until `merge`."""

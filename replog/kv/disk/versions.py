@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Final
 
 from replog.config import MIB
+from replog.errors import DiskFull
 from replog.kv.commands import TO_THE_END, Item, encode_put
 from replog.kv.disk.counts import Counts
 from replog.kv.disk.database import DELETED, Database
@@ -30,7 +31,7 @@ from replog.kv.disk.rows import (
     decode_written,
     encode,
 )
-from replog.kv.disk.table import Table
+from replog.kv.disk.table import Table, stored_bytes
 from replog.kv.ranges import NEWEST
 from replog.kv.sorting import draining, merge_sort
 from replog.kv.steps import finished
@@ -49,6 +50,10 @@ _FROZEN_AT_ONCE: Final = 256
 """As in `replog.kv.versions.frozen`, so that both engines write the same snapshot blocks."""
 _GARBAGE_BYTES_MIN: Final = 4 * MIB
 """The files are rewritten once this much was freed, and half as much as remains."""
+_URGENT_GARBAGE_SHARE: Final = 64
+"""While space is short, 1/n of what remains is enough."""
+_INDEX_FACTOR: Final = 1.03
+"""A file's size relative to that of its rows."""
 _CREDIT_MAX: Final = 4096
 _LOADED_BYTES_MAX: Final = 4 * MIB
 _NUMBER_MAX: Final = 2**32 - 1
@@ -96,6 +101,7 @@ class DiskVersions(KeySpace):
         """The versions that compaction may visit now. At one per write, it slows writes evenly."""
         self._garbage_bytes = 0
         """The size of what was freed since the files were last rewritten."""
+        self._is_rewrite_urgent = False
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -307,17 +313,39 @@ class DiskVersions(KeySpace):
         return sum([table.buffered_bytes for table in self._tables.all])
 
     @property
+    def unstored_bytes(self) -> int:
+        return sum([table.unstored_bytes for table in self._tables.all])
+
+    def hurry(self) -> bool:
+        is_pending = super().hurry()
+        is_worthwhile = self._garbage_bytes > self.size_bytes // _URGENT_GARBAGE_SHARE or self.database.may_have_garbage
+        self._is_rewrite_urgent = is_worthwhile and not is_pending
+        return is_pending
+
+    def _can_rewrite(self, added_bytes: int) -> bool:
+        files_bytes = self.database.size_bytes + added_bytes
+        remaining = self.size_bytes / (self.size_bytes + self._garbage_bytes or 1)
+        # A key is in up to three rows, but counts once in `size_bytes`.
+        return self.database.free_bytes() > added_bytes + min(files_bytes * remaining, 3 * self.size_bytes)
+
+    @property
     def has_garbage(self) -> bool:
         """Whether the next checkpoint rewrites the files. RocksDB alone does so only under load."""
         is_much = self._garbage_bytes >= max(_GARBAGE_BYTES_MIN, self.size_bytes // 2)
-        return is_much and self._cleaning is None and not self.database.is_reclaiming
+        is_idle = self._cleaning is None and not self.database.is_reclaiming
+        return (is_much or self._is_rewrite_urgent) and is_idle and self._can_rewrite(self.unstored_bytes)
 
     def seal(self) -> tuple[Totals, Callable[[Iterable[tuple[bytes, bytes]]], None]]:
-        """Seal the buffers. Returns the totals, and a function that commits them and more rows."""
+        """Seal the buffers. Returns the totals, and a function that commits them and more rows.
+
+        That function raises `DiskFull` if they do not fit. The next one then commits them too.
+        """
+        bound_bytes = self.unstored_bytes
         sealed = [(table, table.seal()) for table in self._tables.all]
         reclaims = self.has_garbage
         if reclaims:
-            self._garbage_bytes = 0
+            self._garbage_bytes, self._is_rewrite_urgent = 0, False
+            self.database.may_have_garbage = True  # until the rewrite begins
         totals = Totals(
             self.size_bytes,
             POSITION.pack(self._last_revision, self._last_number),
@@ -329,7 +357,13 @@ class DiskVersions(KeySpace):
         )
 
         def commit(more: Iterable[tuple[bytes, bytes]]) -> None:
-            self.database.commit(chain(*(table.changes(each) for table, each in sealed), more), reclaims=reclaims)
+            more = list(more)
+            size_bytes = bound_bytes
+            free_bytes = int(self.database.free_bytes() / _INDEX_FACTOR) - sum(len(value) for _, value in more)
+            if size_bytes > free_bytes and (size_bytes := sum(stored_bytes(each) for _, each in sealed)) > free_bytes:
+                raise DiskFull(f"{self.database.path}: no space for a checkpoint of {size_bytes:,} bytes")
+            rows = chain(*(table.changes(each) for table, each in sealed), more)
+            self.database.commit(rows, size_bytes=size_bytes, reclaims=reclaims)
             while sealed:
                 Table.release(*sealed.pop())
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, compress, islice, repeat
 from operator import attrgetter, is_not
 from typing import Final
@@ -17,7 +17,7 @@ from replog.kv.versions.keyspace import KeySpace, removal_mark
 from replog.kv.versions.order import KeyOrder, Split
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.uncollected import uncollected
-from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, versions_of, written_by
+from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, marks_of, versions_of, written_by
 from replog.wal.format.checksum import crc32
 
 _STEP: Final = 2048
@@ -52,6 +52,8 @@ class Versions(KeySpace):
         """Keys with a tombstone in `newest`. A recreated key stays until that is compacted."""
         self._looked_at = 0
         """The length of the log's prefix in which no version supersedes another."""
+        self._scrubbed = 0
+        """The log position at which `scrub` continues."""
         self._frozen: list[ref[Frozen]] = []
         """Snapshots that may still be reading a log."""
         self._sorting: Iterator[None] = iter(())
@@ -75,6 +77,24 @@ class Versions(KeySpace):
         self.log.append(made)
         self.size_bytes += VERSION_BYTES + len(written)
         self.mark((crc32(written, revision & MARK_MASK),))
+
+    def put_all(self, revision: int, values: Mapping[bytes, bytes]) -> list[Version]:
+        """`put` without leases, while no removal is pending. Returns the superseded versions."""
+        newest, log, superseded = self.newest, self.log, []
+        puts = [*map(encode_put, values, values.values())]
+        for key, written in zip(values, puts, strict=True):
+            found = newest.get(key)
+            if found is not None and found.version:
+                made = Version(found.key, written, revision, found.created, found.version + 1, found)
+                superseded.append(found)
+            else:
+                self.fresh.append(key)
+                made = Version(key, written, revision, revision, 1, found)
+            newest[key] = made
+            log.append(made)
+        self.size_bytes += VERSION_BYTES * len(puts) + sum(map(len, puts))
+        self.mark(map(crc32, puts, repeat(revision & MARK_MASK)))
+        return superseded
 
     def remove(self, revision: int, found: Sequence[Version]) -> None:
         keys = [version.key for version in found]
@@ -170,6 +190,13 @@ class Versions(KeySpace):
         self._marks.fromlist(listed)
         self.sum += sum(listed)
 
+    def scrub(self, count: int) -> int:
+        if self.removals:  # their versions are placeholders
+            return 0
+        start = self._scrubbed if self._scrubbed < len(self.log) else 0
+        self._scrubbed = end = start + count
+        return sum(marks_of(self.log[start:end])) - sum(self._marks[start:end])
+
     # -- reading ----------------------------------------------------------------------------------
 
     def live(self, key: bytes) -> Version | None:
@@ -182,6 +209,11 @@ class Versions(KeySpace):
 
     def __len__(self) -> int:
         return len(self._ordered())
+
+    @property
+    def keys_without_tombstone(self) -> int:
+        """An upper bound that, unlike `len`, sorts nothing."""
+        return len(self.newest) if self.removals else len(self._order) + len(self.fresh)
 
     @property
     def last_written(self) -> int:

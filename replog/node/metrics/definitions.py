@@ -84,9 +84,24 @@ METRICS: tuple[Metric, ...] = (
         "replog_disk_low", "gauge", "1 while the disk is too full for ordinary writes", lambda s, _: bool(s.disk_low)
     ),
     Metric(
+        "replog_memory_limit_bytes",
+        "gauge",
+        "The memory limit that leaves the least free; NaN without one",
+        lambda s, _: s.memory_limit_bytes or float("nan"),
+    ),
+    Metric(
+        "replog_memory_used_bytes",
+        "gauge",
+        "Memory that counts against that limit; NaN without one",
+        lambda s, _: s.memory_used_bytes or float("nan"),
+    ),
+    Metric(
+        "replog_memory_low", "gauge", "1 while memory is too full for ordinary writes", lambda s, _: bool(s.memory_low)
+    ),
+    Metric(
         "replog_commands_refused_for_disk",
         "counter",
-        "Commands rejected with DiskFull, because this leader's disk or those of a quorum are nearly full",
+        "Commands rejected with DiskFull, because this leader or a quorum is low on disk space or memory",
         lambda _, c: c.commands_refused_for_disk,
     ),
     Metric("replog_voters", "gauge", "Voters in the current membership", lambda s, _: len(s.membership.all_voters)),
@@ -178,6 +193,12 @@ METRICS: tuple[Metric, ...] = (
         "counter",
         "State digest comparisons that found a divergence",
         lambda _, c: c.divergences,
+    ),
+    Metric(
+        "replog_state_disputed",
+        "gauge",
+        "1 while the nodes' states differ and none has a majority",
+        lambda s, _: s.disputed_since is not None,
     ),
     Metric(
         "replog_state_repairs",

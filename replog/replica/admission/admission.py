@@ -35,7 +35,7 @@ from replog.replica.admission.directories import Directories
 from replog.replica.admission.readmission import Readmission
 from replog.replica.admission.table import Meeting, Refusal, Relation, Rule
 from replog.replica.announcer import Announcer
-from replog.replica.claims import Claim
+from replog.replica.claims import Claim, Sample
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.log.entries import Entries
 from replog.replica.log.timeline import LogTimeline
@@ -43,7 +43,7 @@ from replog.replica.messages import ClaimMessage, Message, SnapshotChunk
 from replog.replica.unreadable import EntriesUnreadable
 from replog.storage.interface import Reclaimed, Storage, Write
 from replog.storage.process_runs import Run
-from replog.types import EntryId, Membership, NodeId, Term, Time
+from replog.types import EntryId, Index, Membership, NodeId, Term, Time
 
 BOOTSTRAP_TIMEOUTS: Final = 3
 """How long an initial member waits for all others, in maximum election timeouts."""
@@ -105,6 +105,8 @@ class Admission:
         self._listed_by = record.listed_by
         self._conflicts: dict[NodeId, tuple[int, str, str]] = {}
         """By node: the tick of the last contact, the rule, and the difference."""
+        self._samples: dict[NodeId, tuple[Sample, ...]] = {}
+        self._hellos: dict[NodeId, tuple[Term, Index]] = {}
 
         self.fence: Fence | None = record.fence
         if found.epoch > self.epoch:
@@ -194,6 +196,7 @@ class Admission:
             written=timeline.stamp(self._timeline.written_index),
             promised_index=max(core.last_index, found.maybe_promised, found.salvaged_upto),
             may_have_lost_entries=core.may_have_lost_entries,
+            samples=self._samples.get(target, ()),
             recorded_at=self.directories.recorded_at(),
             known=tuple(self.directories.known),
             records=self.directories.recorded(target),
@@ -232,6 +235,18 @@ class Admission:
 
     # -- handshakes -------------------------------------------------------------------------------
 
+    def dialling(self, node: NodeId) -> None:
+        """A hello is about to be sent. The response reflects all that `node` has acknowledged."""
+        self._hellos = {name: each for name, each in self._hellos.items() if name in self._core.peers}
+        self._hellos[node] = self._core.term, self._acknowledged(node)
+
+    def sampled(self, node: NodeId, samples: tuple[Sample, ...]) -> None:
+        """Use these samples of this log in claims to `node`, until its next handshake."""
+        self._samples.pop(node, None)
+        self._samples[node] = samples
+        if len(self._samples) > _NODES_MAX:
+            del self._samples[next(iter(self._samples))]
+
     def decide(self, peer: Claim, *, is_dialled: bool) -> Refusal | None:
         """Why no connection with `peer` is allowed. `is_dialled`: it answers at its address."""
         meeting = self._meet(peer, is_dialled=is_dialled)
@@ -264,15 +279,29 @@ class Admission:
             return False
         expected = self._note_directory(meeting, has_accepted=False).expected
         if field in table.OF_ROLLBACK and expected == peer.incarnation:
-            self._note_rollback()
+            self._note_rollback(peer)
         # A wiped node is refused for its incarnation too, but its own membership does not have it.
         is_replaced = field == "incarnation" and self.directories.expected(self._node_id) == self.incarnation
         return (field == "source" or is_replaced) and expected in (0, peer.incarnation)
 
-    def _note_rollback(self) -> None:
+    def _note_rollback(self, peer: Claim) -> None:
         # A sole voter keeps its incarnation: no other node could lead, so they follow its log.
-        if not self._is_renumbered and self._core.membership.all_voters != {self._node_id}:
+        # One that lacks a committed entry cannot lead, and that entry may have added voters.
+        is_alone = self._core.membership.all_voters == {self._node_id} and not self.missing_commit()
+        if not (self._is_renumbered or is_alone or self._was_removed(peer)):
             self.is_rolled_back = self.is_due = True
+
+    def _was_removed(self, peer: Claim) -> bool:
+        """Such a node is no witness of a resumption, and may know runs of the lost directory.
+
+        A member whose addition this node has forgotten is not listed either, but has a later log.
+        """
+        core, last = self._core, peer.timeline.stamp(peer.timeline.last_index)
+        # A resumed log may be empty, or end in an earlier membership, until it has caught up.
+        if self.readmission.resumed_with and core.may_have_lost_entries:
+            return peer.node not in self.readmission.resumed_with
+        is_ahead = (last.term, last.index) > core.last_entry
+        return peer.node not in core.membership.members and not is_ahead
 
     def cluster_seen(self, node: NodeId) -> None:
         """`node` has or had data, so the cluster exists already."""
@@ -282,18 +311,24 @@ class Admission:
 
     def _meet(self, peer: Claim, *, is_dialled: bool) -> Meeting:
         core, node = self._core, peer.node
+        acknowledged, (term, at_hello) = self._acknowledged(node), self._hellos.get(node, (0, 0))
         return Meeting(
             own=self.claim(node),
             peer=peer,
             is_member=node in core.membership.members,
+            is_sole_voter=core.membership.all_voters == {node},
             is_dialled=is_dialled,
             address=self._address_of(self._node_id),
             age_ms=self._age_ms,
             expected=self.directories.expected(node),
             required_version=self._announcer.required_version(),
             last_run=self.directories.last_run(node, peer.incarnation),
-            acknowledged=next((each.match_index for each in core.status().peers if each.node == node), 0),
+            acknowledged=acknowledged,
+            acknowledged_at_hello=min(acknowledged, at_hello) if is_dialled and term == core.term else 0,
         )
+
+    def _acknowledged(self, node: NodeId) -> Index:
+        return next((each.match_index for each in self._core.status().peers if each.node == node), 0)
 
     def _compare(self, meeting: Meeting) -> Rule | None:
         """Apply the rules of history, and learn what the claim proves."""
@@ -331,7 +366,7 @@ class Admission:
         self.readmission.heard(peer)
         self.is_due |= peer.testimony is not None or not meeting.own.has_data
         if is_same and peer.records == self.incarnation and peer.refused_run == self._run.latest:
-            self._note_rollback()
+            self._note_rollback(peer)
         # A node of an earlier restore of the same backup refuses this one. Until it has accepted
         # it, a leader must not record its incarnation in place of the real member's.
         is_credible = has_accepted or is_same or meeting.expected or not meeting.own.origin
@@ -528,6 +563,7 @@ class Admission:
         """Take a new incarnation, because this directory was rolled back."""
         yield Persist(Write(is_restored=True))
         self.is_rolled_back, self._is_renumbered = False, True
+        self.readmission.resumed_with = ()
         self._core.step_down()
         self._changed_incarnation()
 
@@ -536,14 +572,14 @@ class Admission:
         return self.readmission.resumption(self._run)
 
     def resume(self, reclaimed: Reclaimed) -> Iterator[Effect]:
-        latest = self.readmission.latest_claim()
+        latest, members = self.readmission.latest_claim(), self.readmission.agreed_members()
         if latest is not None and not self._has_data and self._announcer.supported_version() >= VERSION_5:
             self._bound = self._followed = latest.history
             self._known_commit, self.is_due = latest.committed, True
         self._saved = record = self._record()
         yield Persist(Write(reclaimed=reclaimed, history=record if record != NO_RECORD else None))
-        self.readmission.resumed()
-        self._run = reclaimed.run
+        self.readmission.resumed(members)
+        self._run, self._is_renumbered = reclaimed.run, False
         self._core.assume_promised(reclaimed.term, reclaimed.maybe_promised)
         self._changed_incarnation()
 

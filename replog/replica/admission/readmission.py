@@ -28,6 +28,8 @@ The bounds are:
   every member's log (`replog.raft.rules.election`). The first leader thus has every committed entry
   that is on any disk. An empty node also adopts their history and its latest known commit, so that
   it cannot elect a removed member in an earlier membership.
+- *Runs.* It takes the next number, and skips none. Its key then tells it from a later run of the
+  original directory, should that return.
 - *Leases.* No member leads, and a later leader has no promise from the earlier process.
 """
 
@@ -51,8 +53,6 @@ from replog.types import INDEX_MAX, NodeId
 _ANSWER_MS_MAX: Final = 3_000
 """An answer is outdated after this long. A refused peer is redialled at least once per second."""
 _CLAIMS_MAX: Final = 100
-_RUNS_SKIPPED: Final = 1_000_000
-"""A node that is no witness may have seen later runs, and must not take this one for a rollback."""
 _LEADERLESS_TIMEOUTS: Final = 3
 """The members get this many maximum election timeouts to elect a leader that readmits the node."""
 
@@ -114,7 +114,8 @@ class Readmission:
         """Those that no other succeeds."""
         self._unheard = set(found.history.claimants)
         """The claimants of an earlier run that this one has not heard from."""
-        self._has_resumed = False
+        self.resumed_with: tuple[NodeId, ...] = ()
+        """The members, if this process has resumed the incarnation that it has now."""
         self._now_ticks = 0
 
     def tick(self, now_ticks: int) -> NodeId | None:
@@ -215,7 +216,7 @@ class Readmission:
     def _witnesses(self) -> list[_Witness]:
         """The recent testimonies. There are none until every member has had the time to connect."""
         oldest = self._now_ticks - self._answer_ticks_max
-        if oldest < 0 or self._has_resumed or not self._is_enabled:
+        if oldest < 0 or self.resumed_with or not self._is_enabled:
             return []
         return [_Witness(claim, claim.testimony) for tick, claim in self._current if claim.testimony and tick >= oldest]
 
@@ -233,7 +234,7 @@ class Readmission:
             incarnation=witnesses[0].claim.records,
             term=max(core.term, *(each.term for each in testimonies)) + TERMS_SKIPPED,
             maybe_promised=max(end + 1, *(each.next_index for each in testimonies)),
-            run=Run(max(run.number, *(each.run for each in testimonies)) + _RUNS_SKIPPED, run.keys[:1]),
+            run=Run(max(run.number, *(each.run for each in testimonies)) + 1, run.keys[:1]),
         )
 
     def latest_claim(self) -> Claim | None:
@@ -241,9 +242,13 @@ class Readmission:
         bound = [each.claim for each in self._witnesses() if each.claim.is_bound and each.testimony.voters]
         return max(bound, key=lambda each: each.committed, default=None)
 
-    def resumed(self) -> None:
+    def agreed_members(self) -> tuple[NodeId, ...]:
+        """Those that the witnesses name. Call it only while `resumption` has a result."""
+        return (self._of_every_quorum() or self._of_this_log())[0].testimony.members
+
+    def resumed(self, members: tuple[NodeId, ...]) -> None:
         """The result of `resumption` is durable."""
-        self._former, self._has_resumed = 0, True
+        self._former, self.resumed_with = 0, members
 
     def _of_every_quorum(self) -> list[_Witness]:
         """The intact members, if they have every committed entry but cannot elect a leader."""
@@ -299,11 +304,23 @@ class Readmission:
             "others: start the current members, stop the other nodes, and run `replog reset` here"
         )
 
+    def _awaited(self) -> list[NodeId]:
+        """The members without whose testimonies this node cannot resume."""
+        if self._has_lost_hard_state:
+            return self._silent()
+        intact = {claim.node: testimony for claim, testimony in self._witnesses() if testimony.voters}
+        awaited: set[NodeId] = set()
+        for said in intact.values():
+            if 2 * len(said.replaced) == len(said.voters):
+                awaited |= {*said.members} - {*intact, *dict(said.replaced), self._node_id}
+        return sorted(awaited) if not self.dispute() else []
+
     def problem(self) -> str:
         """Names the members whose testimonies are overdue; empty if there are none."""
         is_overdue = self._core.leaderless_ticks >= self._leaderless_ticks_min + self._answer_ticks_max
-        silent = ", ".join(self._silent()) if self._former and is_overdue and self._has_lost_hard_state else ""
-        return silent and (
-            f"cannot replace the lost hard state without a leader or every member: waiting for {silent}; "
-            "if a log is lost too, see `replog recover`"
+        awaited = ", ".join(self._awaited()) if is_overdue else ""
+        action = "replace the lost hard state" if self._has_lost_hard_state else "rejoin"
+        return awaited and (
+            f"cannot {action} without a leader or every member: waiting for {awaited}; if one of them has never "
+            "joined, is gone for good or has lost its log, run `replog recover` on the node with the newest log"
         )

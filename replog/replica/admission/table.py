@@ -3,7 +3,7 @@
 ============  ========================================================  ======================
 rule          the peer                                                  this node
 ============  ========================================================  ======================
-superseded    is a member, and was recovered without this node          is fenced
+superseded    is of this cluster, recovered without this disk           is fenced
 usurper       is of another cluster that has this node as a member,     is fenced
               and this node has founded another with an empty disk
 foreign       is of another history                                     refuses it
@@ -19,7 +19,8 @@ acknowledged  lacks entries that it has acknowledged to this leader     refuses 
 ============  ========================================================  ======================
 
 A peer that is refused by one of the last two takes a new incarnation, and one with a new
-incarnation is readmitted as a learner (`replog.replica.admission.readmission`).
+incarnation is readmitted as a learner (`replog.replica.admission.readmission`). `_lacks_run` spares
+a leader that would not take one.
 
 No row fences a node unless a disk was lost or went back in time, or an operator recovered the
 cluster. Each must hold for an outdated claim too, since the peer has continued meanwhile.
@@ -65,6 +66,8 @@ class Meeting:
     own: Claim
     peer: Claim
     is_member: bool = True
+    is_sole_voter: bool = False
+    """The peer is the only voter in this node's membership."""
     is_dialled: bool = False
     """The peer has answered at its recorded address."""
     address: str = ""
@@ -78,6 +81,8 @@ class Meeting:
     """The latest known run of the peer's directory."""
     acknowledged: Index = 0
     """How far the peer has acknowledged the log, if this node leads."""
+    acknowledged_at_hello: Index = 0
+    """How far it had when this node sent the hello that the claim answers."""
 
     @cached_property
     def relation(self) -> Relation:
@@ -102,7 +107,8 @@ class Meeting:
         # Only this node's own log is known to be current. It has resumed from an image of itself.
         is_overtaken = own.is_leader and theirs.term == own.term and theirs.index > own.timeline.last_index
         has_two_leaders = any(own.timeline.find(start) is Presence.CLASH for start in peer.timeline.starts)
-        return is_overtaken or has_two_leaders or _contradicts(own, peer) or _contradicts(peer, own)
+        is_rewritten = _first_difference(own, peer) > 0
+        return is_overtaken or has_two_leaders or is_rewritten or _contradicts(own, peer) or _contradicts(peer, own)
 
     @property
     def lacks_writes(self) -> bool:
@@ -124,7 +130,23 @@ def _contradicts(one: Claim, other: Claim) -> bool:
     return found is Presence.CLASH or (found is Presence.REPLACED and (is_in_committed_part or is_complete))
 
 
+def _first_difference(one: Claim, other: Claim) -> Index:
+    """The first sampled entry that has the same stamp in both logs, and other contents; or 0."""
+    theirs = dict(other.samples)
+    differing = (
+        last.index - distance
+        for last, checksums in one.samples
+        for distance, (a, b) in enumerate(zip(checksums, theirs.get(last, ()), strict=False))
+        if a != b
+    )
+    return min(differing, default=0)
+
+
 def _lacks_writes(one: Claim, other: Claim) -> bool:
+    if index := _first_difference(one, other):
+        # Only a branch that is committed prevails over one that is not. `committed` cannot tell,
+        # since a node may have learned it from the other branch.
+        return not other.recorded_at.index < index <= one.recorded_at.index
     if other.timeline.find(other.committed) is not Presence.HELD:
         return True  # it knows of more than it has
     return one.timeline.find(other.written) is not Presence.HELD
@@ -151,16 +173,24 @@ class Rule(NamedTuple):
 def _is_superseded(m: Meeting) -> bool:
     """The peer must have a member's directory, or a copy of this history at a member's address.
 
+    Or its cluster continues this history, and has had a member at this node's id and address. This
+    disk has then gone back to before the recovery, and need not know any of the present members.
+
     So neither a mix-up of addresses nor a copy that runs beside this cluster fences a node. Nor
-    does a restore, which changes the origin.
+    does a restore, which changes the origin. A higher epoch alone proves nothing: the operator may
+    have abandoned that recovery before this history began.
     """
     own, peer = m.own, m.peer
     has_origin = not peer.is_bound or peer.history == peer.timeline.history  # a lagging log lacks it
     is_recovered = (
         m.relation is Relation.FOREIGN and peer.epoch > own.epoch and has_origin and peer.origin == own.origin
     )
-    is_child = own.history is not None and peer.history is not None and peer.history.parent == own.history.id
-    return is_recovered and m.is_member and (m.expected in (0, peer.incarnation) or (is_child and m.is_dialled))
+    line = filter(None, (peer.history, *(each for _, each in peer.timeline.histories)))
+    descends = own.history is not None and any(each.parent == own.history.id for each in line)
+    is_listed = m.is_member and (m.expected in (0, peer.incarnation) or (descends and m.is_dialled))
+    # `records` alone may be what the peer's hard state remembers from before the recovery.
+    was_member = peer.fence is None and peer.records in peer.known and peer.records_address == m.address and descends
+    return is_recovered and (is_listed or was_member)
 
 
 def superseded(epoch: int, by: int) -> Fence:
@@ -270,6 +300,20 @@ def _version(m: Meeting) -> Refusal:
     return Refusal("cluster_version", m.peer.version_max, f"{m.required_version} or newer: {remedy}")
 
 
+def _lacks_run(m: Meeting) -> bool:
+    """A node follows a rolled-back leader if a refusal would last forever, and protect no write.
+
+    That is so for the learner of a sole voter, which no leader can readmit, and for a wiped node,
+    whose report the leader ignores. The peer must lead already, so that neither can elect it.
+    """
+    own, peer = m.own, m.peer
+    if m.last_run is None or peer.run.follows(m.last_run):
+        return False
+    is_learner = m.is_sole_voter and m.relation is Relation.SAME and not _lacks_writes(peer, own)
+    is_wiped = not own.has_data and peer.records not in (0, own.incarnation)
+    return not (peer.is_leader and (is_learner or is_wiped))
+
+
 def _runs(m: Meeting) -> Refusal:
     assert m.last_run is not None
     found, last = (f"{run.number}-{run.keys[0]:08x}" if run.keys else run.number for run in (m.peer.run, m.last_run))
@@ -280,7 +324,16 @@ def _has_forgotten(m: Meeting) -> bool:
     """A follower in a higher term is exempt, since it may have truncated them legitimately."""
     own, peer = m.own, m.peer
     has_restarted = m.last_run is None or peer.run.number != m.last_run.number
+    # Within one run, a claim may be older than the latest acknowledgements.
+    if peer.term <= own.term and _differs_upto(m, m.acknowledged if has_restarted else m.acknowledged_at_hello):
+        return True
     return has_restarted and m.acknowledged > 0 and (peer.term, peer.promised_index) < (own.term, m.acknowledged)
+
+
+def _differs_upto(m: Meeting, index: Index) -> bool:
+    """A rollback can bring back a tail that was overwritten. A heartbeat would commit it."""
+    theirs = m.peer.timeline
+    return theirs.find(m.own.timeline.stamp(min(index, theirs.last_index))) is Presence.REPLACED
 
 
 def _acknowledgements(m: Meeting) -> Refusal:
@@ -296,7 +349,7 @@ OF_DIRECTORY: Final = (
         lambda m: Refusal("incarnation", m.peer.incarnation, m.expected),
     ),
     Rule("version", lambda m: m.peer.version_max < m.required_version, _version),
-    Rule("run", lambda m: m.last_run is not None and not m.peer.run.follows(m.last_run), _runs),
+    Rule("run", _lacks_run, _runs),
     Rule("acknowledged", _has_forgotten, _acknowledgements),
 )
 """These follow them when a connection is opened."""

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
-from io import BytesIO
-from typing import Any, BinaryIO, Final
+from io import BufferedWriter, BytesIO, RawIOBase
+from typing import Any, BinaryIO, Final, cast
+from zlib import crc32
 
-from replog.cluster_version import VERSION_2
+from replog.cluster_version import VERSION_2, VERSION_6
 from replog.compat import format_1
 from replog.errors import (
     ApplicationOutdated,
@@ -27,6 +28,7 @@ from replog.replica.sessions.table import Sessions
 from replog.statemachine import (
     BuiltInStateMachine,
     CommandError,
+    Digest,
     DiskStateMachine,
     StateMachine,
     VersionedStateMachine,
@@ -66,7 +68,7 @@ class Application:
         """`seconds` is a monotonic clock. With a frozen one, no turn ends early."""
         self.state_machine = state_machine
         self.failures = failures
-        self._seconds = seconds
+        self.now = seconds
         self._turn_ends = 0.0
         self.commands_at_once = COMMANDS_AT_ONCE_MAX
         """The batch size for the next `apply`."""
@@ -83,6 +85,10 @@ class Application:
         self.cluster_version = VERSION_2
         """The cluster version in effect at the applied index."""
         self.disk_machine = state_machine if isinstance(state_machine, DiskStateMachine) else None
+        self.built_in = built_in = state_machine if isinstance(state_machine, BuiltInStateMachine) else None
+        self.may_change = built_in is None or not built_in._has_fixed_rules
+        """Whether the application's code decides what a command does."""
+        self.compares_results = built_in is None or built_in._compares_results
         self.start_problem = ""
         """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
         self.is_state_missing = False
@@ -107,16 +113,16 @@ class Application:
 
     def begin_turn(self) -> None:
         """Start a new time budget for applying."""
-        self._turn_ends = self._seconds() + _TURN_SECONDS
+        self._turn_ends = self.now() + _TURN_SECONDS
 
     @property
     def turn_seconds(self) -> float:
         """The time since `begin_turn`."""
-        return self._seconds() - self._turn_ends + _TURN_SECONDS
+        return self.now() - self._turn_ends + _TURN_SECONDS
 
     @property
     def is_turn_over(self) -> bool:
-        return self._seconds() > self._turn_ends
+        return self.now() > self._turn_ends
 
     def apply_some(
         self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], start: int, end: int
@@ -143,10 +149,10 @@ class Application:
         """
         machine, count = self.state_machine, end - start
         given = payloads[start:end]  # a copy, which the application may modify
-        began = self._seconds()
+        began = self.now()
         results: Any
         if type(machine).apply_batch is StateMachine.apply_batch:
-            results = apply_each(machine.apply, first, term, time, given, seconds=self._seconds, until=self._turn_ends)
+            results = apply_each(machine.apply, first, term, time, given, seconds=self.now, until=self._turn_ends)
             count = len(results)
         else:
             try:
@@ -154,7 +160,7 @@ class Application:
                     assert isinstance(machine, BuiltInStateMachine)
                     results = machine._apply_some(first, term, time, given, lambda: self.is_turn_over)
                     if not (count := len(results)):
-                        self.paused_seconds += self._seconds() - began
+                        self.paused_seconds += self.now() - began
                         return [], True
                 else:
                     results = machine.apply_batch(first, term, time, given)
@@ -166,7 +172,7 @@ class Application:
         are_bytes = type(results) is list and len(results) == count and set(map(type, results)) == _BYTES_ALONE
         if not are_bytes:
             results = self._checked(first, results, count)
-        self._measure(first, count, self._seconds() - began)
+        self._measure(first, count, self.now() - began)
         return results, are_bytes
 
     def apply_format_1(
@@ -319,6 +325,11 @@ class Application:
         self.close()
         self._call("discard", None, lambda: machine.discard(directory))
 
+    def remove_discarded(self, directory: str) -> None:
+        """`directory` holds a usable state, so only the latest discarded files are kept."""
+        assert self.disk_machine is not None
+        self.disk_machine._remove_discarded(directory)
+
     def needs_checkpoint(self) -> bool:
         """False if the hook fails. Raises `LocalFailure`."""
         if self.disk_machine is None:
@@ -332,9 +343,8 @@ class Application:
         """Returns the flush. Both it and this raise `StateMachineFailed` or `LocalFailure`."""
         machine = self.disk_machine
         assert machine is not None
-        frozen = FrozenCheckpoint(
-            index=index, term=term, cluster_version=self.cluster_version, sessions=self.sessions.freeze(index)
-        )
+        sessions = self.frozen_sessions(index)
+        frozen = FrozenCheckpoint(index=index, term=term, cluster_version=self.cluster_version, sessions=sessions)
         flush = self._call("checkpoint", index, lambda: machine.checkpoint(frozen))
         if not callable(flush):
             raise self._failed("checkpoint", index, wrong_type("it", flush, "a function"))
@@ -365,6 +375,19 @@ class Application:
         """See `BuiltInStateMachine._shed`."""
         return isinstance(self.state_machine, BuiltInStateMachine) and self.state_machine._shed()
 
+    def space_needed(self) -> int:
+        """0 if the hook fails."""
+        if self.disk_machine is None:
+            return 0
+        try:
+            found = self._call("space_needed", None, self.disk_machine.space_needed)
+        except StateMachineFailed:
+            return 0
+        if isinstance(found, int | float) and 0 <= found < 2**63:
+            return int(found)
+        self.failures.add("space_needed", None, wrong_type("it", found, "a number of bytes"))
+        return 0
+
     def frees_space(self, command: bytes) -> bool:
         """False if the hook fails."""
         try:
@@ -372,27 +395,29 @@ class Application:
         except StateMachineFailed:
             return False
 
-    def state_digest(self, index: Index) -> bytes | None:
-        """The state's digest, or None if the hook fails. The node then skips the comparison."""
-        if isinstance(self.state_machine, VersionedStateMachine) and not self.state_machine.has_comparable_results():
-            return None
-        try:
-            digest = self._call("state_digest", index, self.state_machine.state_digest)
-        except StateMachineFailed:
-            return None
-        if isinstance(digest, bytes):
-            return digest
-        self.failures.add("state_digest", index, wrong_type("it", digest))
-        return None
+    def digest(self, index: Index, sweep: int) -> Generator[None, None, Digest]:
+        """See `BuiltInStateMachine._digest`. A `state_digest` that fails is left out."""
+        own: object = b""
+        with suppress(StateMachineFailed):
+            own = self._call("state_digest", index, self.state_machine.state_digest)
+        if not isinstance(own, bytes):
+            self.failures.add("state_digest", index, wrong_type("it", own))
+        found = (yield from self.built_in._digest(sweep)) if self.built_in is not None else Digest({})
+        if own and isinstance(own, bytes):
+            return found._replace(parts={"the state digest": crc32(own), **found.parts})
+        return found
 
-    def snapshot(self, index: Index) -> SnapshotWriter:
+    def frozen_sessions(self, index: Index) -> SnapshotWriter:
+        return self.sessions.freeze(index, with_tally=self.cluster_version >= VERSION_6)
+
+    def snapshot(self, index: Index, *, may_be_empty: bool = True) -> SnapshotWriter:
         """A view of the current state. It and its `write` raise `StateMachineFailed`."""
-        began = self._seconds()
+        began = self.now()
         writer = self._call("snapshot", index, self.state_machine.snapshot)
-        self.snapshot_seconds = self._seconds() - began
+        self.snapshot_seconds = self.now() - began
         if not callable(getattr(writer, "write", None)):
             raise self._failed("snapshot", index, f"it returned {type(writer).__name__}, which has no method `write`")
-        return _Writer(self, index, writer)
+        return _Writer(self, index, writer, may_be_empty=may_be_empty)
 
     def check_snapshot(self, source: BinaryIO) -> None:
         """Raise `FormatUnknown` if a newer release wrote this body. `restore` reports the rest."""
@@ -464,12 +489,37 @@ class Application:
 class _Writer:
     """Writes the session table, then calls the application's `SnapshotWriter` safely."""
 
-    def __init__(self, application: Application, index: Index, writer: SnapshotWriter) -> None:
+    def __init__(self, application: Application, index: Index, writer: SnapshotWriter, *, may_be_empty: bool) -> None:
+        self._may_be_empty = may_be_empty
         self._application = application
         self._index = index
         self._writer = writer
-        self._sessions = application.sessions.freeze(index)
+        self._sessions = application.frozen_sessions(index)
 
     def write(self, sink: BinaryIO) -> None:
         self._sessions.write(sink)
+        if self._may_be_empty:
+            self._write_state(sink)
+            return
+        watched = _WatchedSink(sink)
+        with BufferedWriter(watched) as buffered:
+            self._write_state(cast("BinaryIO", buffered))
+        if watched.is_empty:
+            raise StateMachineFailed("snapshot", self._index, "it wrote nothing")
+
+    def _write_state(self, sink: BinaryIO) -> None:
         self._application._call("snapshot", self._index, lambda: self._writer.write(sink), reads_or_writes=True)
+
+
+class _WatchedSink(RawIOBase):
+    def __init__(self, sink: BinaryIO) -> None:
+        super().__init__()
+        self._sink = sink
+        self.is_empty = True
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any, /) -> int:
+        self.is_empty &= not len(data)
+        return self._sink.write(data)

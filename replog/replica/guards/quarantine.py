@@ -18,8 +18,9 @@ from replog.replica.pending.reads import PendingReads
 from replog.types import Index, NodeId
 
 _RETRY_TICKS: Final = 50
-"""The initial delay of the exponential backoff after a failed restore."""
+"""The initial delay of the exponential backoff after a failed restore, or a handover."""
 _RETRY_DOUBLINGS_MAX: Final = 6
+_HAND_OVER_DOUBLINGS_MAX: Final = 3
 
 
 class Quarantine:
@@ -35,6 +36,9 @@ class Quarantine:
         self._failures = 0
         """Consecutive failed restores."""
         self._retry_tick: int | None = None
+        self._hand_overs = 0
+        """Leadership transfers started during this quarantine."""
+        self._hand_over_tick = 0
 
     def reason(self) -> Unavailable | None:
         """Why the state here must not be used; None while it may be."""
@@ -77,14 +81,35 @@ class Quarantine:
         is_unknown = self.restore_error is not None and core.last_index < core.first_index and not core.is_leader
         core.bar_from_leading("unknown cluster time", is_barred=is_unknown)
 
+    def hand_over(self, now_ticks: int) -> None:
+        """Transfer leadership while the state is unusable. Call it on every tick.
+
+        The successor may be quarantined too. So leadership moves around the voters in name order,
+        which reaches a healthy one within a round, and each node backs off before it tries again.
+        Refusing to lead would not do: this node may be the only one with the whole log.
+        """
+        core, repair = self._core, self._state_repair
+        donors = repair.donors if repair.wrong_since is not None else ()
+        if self.restore_error is None and not donors:
+            self._hand_overs = self._hand_over_tick = 0
+            return
+        if not core.is_leader or now_ticks < self._hand_over_tick:
+            return
+        # To a new leader, even a dead peer counts as active.
+        peers = [peer for peer in core.status().peers if peer.recently_active and peer.match_index]
+        voters = [peer.node for peer in peers if not peer.is_learner]
+        if voters:
+            voters.sort(key=lambda node: (node not in donors, node < self._node_id, node))
+            with suppress(ReplogError):
+                core.transfer_leadership(voters[self._hand_overs % len(voters)])
+            self._hand_over_tick = now_ticks + (_RETRY_TICKS << min(self._hand_overs, _HAND_OVER_DOUBLINGS_MAX))
+            self._hand_overs += 1
+
     def is_restore_due(self, now_ticks: int) -> bool:
         """Whether to try the newest snapshot again now."""
         if self.restore_error is None:
             return False
         self._bar_while_time_is_unknown()
-        if self._core.is_leader:
-            with suppress(ReplogError):
-                self._core.transfer_leadership(None)
         if self._retry_tick is None:
             self._retry_tick = now_ticks + (_RETRY_TICKS << min(self._failures - 1, _RETRY_DOUBLINGS_MAX))
         return now_ticks >= self._retry_tick

@@ -73,6 +73,10 @@ class PendingReads:
         """`waiter` waits until the change at `entry_id` is applied."""
         self._changes.append((entry_id, waiter))
 
+    def has_reached(self, applied_index: Index) -> bool:
+        """Whether a confirmed read could be answered at `applied_index`."""
+        return bool(self._reads) and self._reads[0][0] <= applied_index
+
     def release(self, applied_index: Index, core: RaftCore) -> Iterator[Answer | Fail]:
         """Answer all whose index is applied."""
         while self._reads and self._reads[0][0] <= applied_index:

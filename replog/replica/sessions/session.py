@@ -103,7 +103,7 @@ class Session:
 
 
 def size_of(results: Sequence[Result]) -> int:
-    """The size as in `StateDigests.add`, without error messages, which may differ by node."""
+    """The size without error messages, which may differ by node."""
     try:
         return sum(map(len, results))  # type: ignore[arg-type]  # a CommandError takes the slow path
     except TypeError:

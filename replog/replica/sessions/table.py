@@ -31,6 +31,7 @@ from replog.errors import Busy, OutcomeUnknown, ReplogError, SessionExpired, Una
 from replog.replica.sessions.format import Change, Operation, Table, read_table
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.session import Result, Session, size_of
+from replog.replica.sessions.tally import Tally
 from replog.types import Index, Origin, Refusal, Term, Time
 
 CLIENT_SESSION_MIN: Final = 2**63
@@ -82,6 +83,7 @@ class Sessions:
         """The total number of cached results."""
         self.without_effect = Ranges()
         """The indexes of duplicate, refused and failed commands, which the change feed omits."""
+        self.tally = Tally()
         self.limits = limits
         self._result_bytes = 0
         self._leader: Term = 0
@@ -350,16 +352,18 @@ class Sessions:
 
     # -- snapshots --------------------------------------------------------------------------------
 
-    def freeze(self, index: Index = 0) -> Table:
+    def freeze(self, index: Index = 0, *, with_tally: bool = False) -> Table:
         """A cheap copy-on-write view of the table, for a snapshot at `index`.
 
-        A placeholder session with the unused id 0 carries `without_effect` as its missing numbers.
-        This keeps the format readable by older nodes, which simply let that session expire.
+        A placeholder session with the unused id 0 carries `without_effect` as its missing numbers,
+        and from cluster version 6 on the tally as its only result. This keeps the format readable
+        by older nodes, which simply let that session expire.
         """
         self._freezes += 1
         noted = Session(0)
         noted.acknowledged, noted.highest = self.without_effect.complete_from, index
         noted.missing = self.without_effect.pairs()
+        noted.results = [(0, [self.tally.pack()])] if with_tally else []
         return Table(self.time, self._leader, self._ended_leader, self._drawn_min, {**self._sessions, _NOTED: noted})
 
     def restore(self, source: BinaryIO, index: Index = 0) -> None:
@@ -369,8 +373,9 @@ class Sessions:
         noted = self._sessions.pop(_NOTED, None)
         if noted is not None and noted.highest == index:
             self.without_effect = Ranges(noted.acknowledged, noted.missing)
-        else:
-            self.without_effect = Ranges(index)  # written by an older node, without the placeholder
+            self.tally = Tally.after(index, next((each for _, run in noted.results for each in run), None))
+        else:  # written by an older node, without the placeholder
+            self.without_effect, self.tally = Ranges(index), Tally.after(index)
         self._expires = self._freezes = 0
         self.result_count = sum([held.result_count for held in self._sessions.values()])
         self._result_bytes = sum([held.result_bytes for held in self._sessions.values()])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import BinaryIO, Final
 
 from replog.cluster_version import VERSION_4, VERSION_5
@@ -12,6 +13,7 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.application import Application
 from replog.replica.apply import Applier
+from replog.replica.audit.auditor import Auditor
 from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.log.timeline import LogTimeline
@@ -52,6 +54,7 @@ class Snapshots:
         applier: Applier,
         quarantine: Quarantine,
         timeline: LogTimeline,
+        auditor: Auditor,
         *,
         tick_seconds: float,
     ) -> None:
@@ -61,6 +64,7 @@ class Snapshots:
         self.taken = 0
         self.last_error: Exception | None = None
         self.streams = SnapshotStreams(config, storage, tick_seconds=tick_seconds)
+        self.streams.late_from = lambda: auditor.trust.reported_late_from
         self._config = config
         self._core = core
         self._storage = storage
@@ -68,6 +72,7 @@ class Snapshots:
         self._applier = applier
         self._quarantine = quarantine
         self._timeline = timeline
+        self._auditor = auditor
         self.is_writing = False
         """A snapshot is being written."""
         self.is_replaying = False
@@ -104,7 +109,7 @@ class Snapshots:
         self._writing: _AfterFlush | None = None
         """The full snapshot of a `DiskStateMachine` that is being written."""
         self._is_flushing = False
-        """A flush runs beside that snapshot."""
+        """A flush runs beside that snapshot, or without one."""
         self._flush_error: Exception | None = None
         self._finished: tuple[SnapshotMeta, Exception | None] | None = None
         """That snapshot's outcome, while it waits for the flush."""
@@ -113,6 +118,16 @@ class Snapshots:
     def index(self) -> Index:
         """Index of the newest durable snapshot; 0 when there is none."""
         return self.meta.index if self.meta is not None else 0
+
+    @property
+    def uncovered_bytes(self) -> int:
+        """The size of the entries that were applied since the last snapshot began."""
+        return self._applier.bytes_since_snapshot
+
+    @property
+    def has_state(self) -> bool:
+        """False while the state is undefined, during a restore or after a failed one."""
+        return self.restoring is None and self._quarantine.restore_error is None
 
     @property
     def is_lost(self) -> bool:
@@ -195,7 +210,10 @@ class Snapshots:
 
     def take_due(self) -> Iterator[Effect]:
         """Begin the snapshot that `is_due`."""
-        if not self.is_writing:
+        if not self.is_writing and self._applier.applied_index == self.index and self._application.built_in:
+            if not self._is_flushing and self._auditor.may_store:  # background work has changed the files
+                yield from self._flush_meanwhile()
+        elif not self.is_writing:
             self._scheduled_index = self._applier.applied_index
             yield from self.take()
         elif self._writing is not None and self._writing.is_flushed and not self._is_flushing:
@@ -226,13 +244,16 @@ class Snapshots:
 
     def take(self, *, is_early: bool = False) -> Iterator[Effect]:
         """Begin a snapshot of the state, unless one is being written or there is nothing new."""
-        if self.is_writing:
+        if self.is_writing or self._is_flushing:
             return
         index = self._applier.applied_index
         if self._quarantine.reason() is not None:
             yield from self._answer_waiters(
                 Unavailable("cannot take a snapshot: the state is diverged or not restored; use another node")
             )
+            return
+        # A full write buffer cannot wait for the verification. Waiters are served at a later tick.
+        if not (self._auditor.may_store or (self._auditor.trust.is_held and self._application.needs_checkpoint())):
             return
         # A joining node has no membership until it applies the first one, and a snapshot must
         # record one.
@@ -244,21 +265,44 @@ class Snapshots:
         self._is_early, self._began_tick = is_early, self._now_ticks
         self._applier.bytes_since_snapshot = 0
         self._application.replay_seconds = 0.0
-        term = self._core.term_at(index)
-        assert term is not None, "the applied index is in the log or at its boundary"
-        meta = SnapshotMeta(
-            index=index,
-            term=term,
-            membership=self._applier.membership,
-            cluster_version=self._application.cluster_version,
-            timeline=self._timeline.upto(index) if self._application.cluster_version >= VERSION_5 else None,
-        )
+        meta = self.describe(index)
         try:
             writer = self._writer(meta, is_full=is_full)
         except StateMachineFailed as error:
             yield from self.on_done(meta, error)
         else:
             yield TakeSnapshot(meta, writer)
+
+    def describe(self, index: Index) -> SnapshotMeta:
+        term, version = self._core.term_at(index), self._application.cluster_version
+        assert term is not None, "the applied index is in the log or at its boundary"
+        timeline = self._timeline.upto(index) if version >= VERSION_5 else None
+        membership = self._applier.membership
+        return SnapshotMeta(index=index, term=term, membership=membership, cluster_version=version, timeline=timeline)
+
+    def final(self) -> Callable[[], object] | None:
+        """The write that saves the next start its replay, which may run with other code.
+
+        The log is not compacted. Raises `StateMachineFailed`, and so does the write.
+        """
+        application, config, index = self._application, self._config, self._applier.applied_index
+        if self._quarantine.reason() or not self._auditor.may_store or not self._applier.membership.voters:
+            return None
+        if application.disk_machine is not None:
+            term = self._core.term_at(index)
+            return application.checkpoint(index, term) if term else None
+        newest = self._storage.newest_snapshot()
+        is_wanted = (
+            bool(config.snapshot_replay_seconds and (config.snapshot_entries or config.snapshot_bytes))
+            and self._applier.last_command > (newest.index if newest is not None else 0)
+            and (application.may_change or application.replay_seconds >= config.snapshot_replay_seconds / 4)
+            and not (application.is_durable or (application.built_in and application.built_in._would_lose_state()))
+        )
+        if not is_wanted:
+            return None
+        # A `snapshot` that writes nothing may be a stub, in a program that relies on the replay.
+        writer = application.snapshot(index, may_be_empty=False)
+        return partial(self._storage.write_snapshot, self.describe(index), writer)
 
     def _is_full_wanted(self) -> bool:
         application = self._application
@@ -390,12 +434,16 @@ class Snapshots:
         if self._application.disk_machine is not None:
             if isinstance(self._flush_error, LocalFailure):
                 raise self._flush_error
+            if self._flush_error is not None and not self.is_writing:
+                self._flush_error, self._not_before_ticks = None, self._now_ticks + RETRY_TICKS
             if self._finished is not None:
                 yield from self.on_done(*self._finished)
             if self._quarantine.reason() is None:
                 self._application.run_background_step()
                 if self.is_due:
                     yield from self.take_due()
+        if self._waiters:
+            yield from self.take()
         if self._is_replay_long and self._is_cheap_now:
             yield from self.take(is_early=True)
         outcome = self.streams.tick(leads=core.is_leader, term=core.term)

@@ -78,10 +78,13 @@ class Restorer:
             return  # that snapshot holds the diverged state, and could overwrite this one
         if meta.index + 1 < self._core.first_index or meta.index <= self._snapshots.index:
             return
-        if meta.index > self._core.applied_index:
+        if meta.index < (self._state_repair.wrong_since or 0):
+            return  # the node would apply the same entry again, with the same code
+        if meta.index > min(self._applier.applied_index + self._applier.unapplied_entries, self._core.persisted_index):
             return  # its last entry may not be written here yet
         yield Persist(Write(install=meta))
         self._snapshots.meta = meta
+        self._core.applied(meta.index)
         self._core.compacted(self._storage.first_index, meta)
         yield from self.restore(meta)
 
@@ -97,6 +100,6 @@ class Restorer:
             self._applier.replaced(meta)
             self._entries.read_again()
             self._clock.restored(self._application.sessions.time, is_end=self._core.last_index == meta.index)
-            yield from self._state_repair.restored(meta.index)
             self.on_restored(meta.index)
+            yield from self._state_repair.restored(meta.index)
         yield from self._quarantine.restore_ended()

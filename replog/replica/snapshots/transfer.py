@@ -98,6 +98,8 @@ class SnapshotStreams:
         self.chunks_received = 0
         self.on_suspect: Callable[[], None] = lambda: None
         """Called when a transfer has failed in a way that a corrupt file here would explain."""
+        self.late_from: Callable[[], Index] = int
+        """Of this node's state (`replog.replica.audit.rules`)."""
 
     def keep_behind(self, match_index: Mapping[NodeId, Index]) -> Index:
         """The highest index that may be compacted.
@@ -215,7 +217,7 @@ class SnapshotStreams:
         """As many chunks as the window and the throttle allow."""
         config = self._config
         window = config.snapshot_chunks_in_flight * config.snapshot_chunk_bytes
-        size = sending.meta.size_bytes
+        size, late_from = sending.meta.size_bytes, self.late_from()
         messages: list[Message] = []
         while (
             not sending.done_sent
@@ -240,6 +242,7 @@ class SnapshotStreams:
                     body_checksum=sending.body_checksum,
                     done=end >= size,
                     requested=sending.asked_tick is not None,
+                    late_from=late_from if late_from <= sending.meta.index else 0,
                 )
             )
             sending.next_offset = end

@@ -240,12 +240,12 @@ def move(fs: FileSystem, directory: str, number: int, plan: Plan, options: WalOp
             make_segment(fs, directory, header, options.preallocation).close()
         except OSError:  # the disk may be too full for the preallocation
             make_segment(fs, directory, header, 0).close()
-    _preallocate(fs, directory, options)
+    preallocate_last(fs, directory, options)
     fs.rename(_marker(directory, number, plan, "moving"), _marker(directory, number, plan, "open"))
     fs.sync_dir(directory)
 
 
-def _preallocate(fs: FileSystem, directory: str, options: WalOptions) -> None:
+def preallocate_last(fs: FileSystem, directory: str, options: WalOptions) -> None:
     """Restore the size of the last segment, by which `replog.storage.extent` notices a loss."""
     last = max(first for name in fs.list(directory) if (first := parse_segment_name(name)) is not None)
     with closing(fs.open(join(directory, segment_name(last)), writable=True)) as file:

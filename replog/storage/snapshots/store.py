@@ -62,6 +62,7 @@ class SnapshotStore:
         self.skipped_index: Index = 0
         """The highest index of a snapshot that was corrupt at the start."""
         self._fs = fs
+        self._sink: BodySink | None = None
         self._retained = retained
         self._arrivals = arrivals
         self._lock = Lock()
@@ -179,6 +180,12 @@ class SnapshotStore:
 
     # -- writing --
 
+    @property
+    def written_bytes(self) -> int:
+        """The size so far of the snapshot that is being written."""
+        sink = self._sink
+        return sink.size_bytes if sink is not None else 0
+
     def write(self, meta: SnapshotMeta, writer: SnapshotWriter) -> SnapshotMeta:
         """Write a snapshot and prune old ones. Returns `meta` with the size filled in.
 
@@ -202,13 +209,15 @@ class SnapshotStore:
             self._publish(temporary, header)
         except OSError as error:
             raise storage_error(error, f"{path}: writing the snapshot") from error
+        finally:
+            self._sink = None
         return header.meta
 
     def _fill(self, file: File, meta: SnapshotMeta, writer: SnapshotWriter) -> SnapshotHeader:
         """Write the body, then the header before it, then sync."""
         offset = header_bytes(meta)
         write_all(file, bytes(offset), 0)
-        sink = BodySink(file, offset)
+        sink = self._sink = BodySink(file, offset)
         with io.BufferedWriter(sink, BUFFER_BYTES) as buffered:
             writer.write(cast("BinaryIO", buffered))
         written = replace(meta, size_bytes=sink.size_bytes)

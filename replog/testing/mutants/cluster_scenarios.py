@@ -44,6 +44,9 @@ def all_crash_before_the_next_mark() -> None:
     simulator.seconds(0.02)
     for node in simulator.nodes.values():
         node.stop(power=False)
+    record = f"{leader.config.node.directory}/outcomes"
+    if leader.disk.exists(record):  # it is not synced, and would prove the commit too
+        leader.disk.remove(record)
     simulator.start_node(leader.node)
     simulator.seconds(2)
 
@@ -87,3 +90,20 @@ def lock_expires_in_an_idle_cluster() -> None:
     simulator, leader = idle_cluster()
     leader.propose_group([b"1 hold k 100"], AdminRequest("hold"))
     hold_quiet(simulator)
+
+
+def leaders_change_while_a_lock_is_held() -> None:
+    """No command follows the one that takes a lock for a minute. Terms are short and long."""
+    simulator, leader = idle_cluster()
+    leader.propose_group([b"1 hold k 60000"], AdminRequest("hold"))
+    simulator.seconds(0.1)
+    for seconds in (0.3, 0.3, 0.8, 3):
+        before = leader.cluster_time
+        assert leader.replica is not None
+        leader.request(partial(leader.replica.core.transfer_leadership, None), AdminRequest("transfer"))
+        simulator.seconds(seconds)
+        assert simulator.leader is not None
+        assert simulator.leader is not leader
+        leader = simulator.leader
+        lost = before + 1000 * seconds - leader.cluster_time
+        assert lost < 250, f"L3: a leader change has delayed an expiry by {lost} ms"

@@ -280,9 +280,9 @@ CORE: tuple[Mutant, ...] = (
         edits=(
             Edit(
                 "replog.replica.snapshots.policy",
-                "Snapshots.take",
-                "membership=self._applier.membership,",
-                "membership=self._core.membership,",
+                "Snapshots.describe",
+                "= self._applier.membership",
+                "= self._core.membership",
             ),
         ),
         kills=(Seed(profile="membership", seed=23, breaks=("S15",)),),

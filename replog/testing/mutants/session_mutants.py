@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from replog.replica.sessions.format import Change, Operation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
-from replog.testing.mutants.cluster_scenarios import lock_expires_in_an_idle_cluster, replaced_leader_leads_again
+from replog.testing.mutants.cluster_scenarios import (
+    leaders_change_while_a_lock_is_held,
+    lock_expires_in_an_idle_cluster,
+    replaced_leader_leads_again,
+)
 from replog.testing.mutants.kills import Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
 from replog.types import Origin
@@ -60,7 +64,7 @@ SESSIONS: tuple[Mutant, ...] = (
         name="results forgotten before they are settled",
         breaks="a client acknowledges results that it is still waiting for",
         edits=(Edit("replog.client.sessions", "Session.take", "self._unsettled[first] = None", "pass"),),
-        kills=(Seed(profile="crash-loop", seed=3, breaks=("S13",)),),
+        kills=(Seed(profile="crash-loop", seed=31, breaks=("S13",)),),
     ),
     Mutant(
         name="clock taken from the wall",
@@ -85,5 +89,11 @@ SESSIONS: tuple[Mutant, ...] = (
         breaks="expiry waits for the next command",
         edits=(Edit("replog.replica.proposals", "Proposals._wake", "wakes_at is None", "True"),),
         kills=(Scenario(lock_expires_in_an_idle_cluster, ("L3",)),),
+    ),
+    Mutant(
+        name="short terms record no time",
+        breaks="nothing expires on an idle cluster whose leader changes every second",
+        edits=(Edit(_CLOCK, "Clock.is_record_due", "> min(", "> max("),),
+        kills=(Scenario(leaders_change_while_a_lock_is_held, ("L3",)),),
     ),
 )

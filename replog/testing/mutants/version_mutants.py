@@ -19,7 +19,11 @@ VERSIONS: tuple[Mutant, ...] = (
     Mutant(
         name="version left out of the snapshot",
         breaks="a node that starts from a snapshot applies the old rules again",
-        edits=(Edit("replog.replica.snapshots.policy", "Snapshots.take", "=self._application.cluster_version", "=2"),),
+        edits=(
+            Edit(
+                "replog.replica.snapshots.policy", "Snapshots.describe", "cluster_version=version", "cluster_version=2"
+            ),
+        ),
         kills=(Seed(profile="snapshots", seed=5, breaks=("S19",)),),
     ),
     Mutant(

@@ -88,7 +88,7 @@ class _Group(Group):
     def _new_application(self) -> Application:
         return self.application
 
-    async def _in_thread(self, work: Callable[..., None], *arguments: Any) -> None:
+    async def _in_thread(self, work: Callable[..., object], *arguments: Any) -> None:
         work(*arguments)
 
     def recover(self, storage: Storage, draw_timeout: Callable[[], int]) -> Replica:

@@ -246,7 +246,7 @@ class SharedKeys:
     async def leases_end(self, store: Store, seconds: float) -> str:
         """Check that all leases expire in time without renewal, and return the violations.
 
-        A new leader renews all leases once, so expiry may take two periods.
+        A new leader may renew a lease once, so expiry may take two periods.
         """
         left: list[Any] = []
         for _ in range(2):

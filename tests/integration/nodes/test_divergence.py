@@ -106,7 +106,7 @@ async def test_a_node_with_another_state_than_the_others_stops_serving_and_takes
         await put(cluster, WINDOW, "c")
 
         await equal_states(cluster)
-        assert any(since is not None and since % WINDOW == 0 for since in told), "the status says since when"
+        assert any(since is not None and since >= 10 for since in told), "the status says since when"
         assert victim.status().diverged_since is None
         assert any("diverged from the majority's" in words for words in refused), (
             "it refused to answer from its wrong state"

@@ -127,7 +127,10 @@ def errors(findings):
 
 
 async def keeps_its_data(fleet, app, before):
-    """Whether the nodes, upgraded one at a time, all run `app` on the same contents."""
+    """Whether the nodes, upgraded one at a time, all run `app` on the same contents.
+
+    A node that has needed a peer's snapshot would have stopped without that peer.
+    """
     with suppress(ApplicationOutdated):
         await fleet.deploy(app)
         with suppress(ReplogError):
@@ -135,6 +138,7 @@ async def keeps_its_data(fleet, app, before):
                 await node.take_snapshot()
             return all(
                 node.state_machine.own_objects[0].contents() == before
+                and not node.status().divergences
                 and node.state_machine.versions.state_versions["App"] == 1 + hasattr(app, "migrate")
                 for node in fleet.nodes.values()
             )

@@ -237,8 +237,10 @@ async def test_a_log_in_which_a_default_became_a_container_before_cluster_versio
     async with Fleet(before := rights(), count=1, cluster_version_max=4) as fleet:
         await fleet.nodes["n1"].call(before().put, "ann")
         with as_in_earlier_releases():
-            await fleet.deploy(rights(hint, None))
-            await fleet.deploy(rights(hint, ()))
+            for default in (None, ()):
+                await fleet.stop()
+                fleet.disks["n1"].remove("data/outcomes")
+                await fleet.deploy(rights(hint, default))
         del fleet._node_options["cluster_version_max"]
         for _ in range(2):
             await fleet.deploy(rights(hint, ()))
@@ -252,7 +254,7 @@ async def test_a_container_as_the_default_of_an_added_parameter_cannot_change_ei
         class Box(listing(str)):
             @replog.command
             def put(self, value: str, tags: frozenset[str] = default) -> None:
-                self.value += [value, *sorted(tags)]
+                self.value.append(value)
 
         return Box
 

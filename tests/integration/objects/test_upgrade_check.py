@@ -10,10 +10,12 @@ import pytest
 import replog
 from replog.cli.main import run
 from replog.errors import ConfigError, IncompatibleSchema
+from replog.filesystem import OS_FILE_SYSTEM
+from replog.storage.outcomes import OutcomesFile
 from replog.testing import check_upgrade
 from tests import ROOT
 from tests.data.compat import generate
-from tests.integration.cluster_of_nodes import free_ports, settled
+from tests.integration.cluster_of_nodes import free_ports, settled, until
 from tests.unit.objects.releases import Sale, Store, release_1, release_2
 
 MODULE = "tests.unit.objects.releases"
@@ -115,6 +117,30 @@ async def test_the_command_exits_with_1_for_code_that_fails_as_the_node_starts(n
 
     assert await asyncio.to_thread(run, ["check", *objects, "--data-dir", node.config.directory]) == 1
     assert says in capsys.readouterr().out
+
+
+class Refusing(Store):
+    @replog.command
+    def sell(self, sale: Sale) -> int:
+        raise LookupError("sold out")
+
+
+class Counting(Store):
+    @replog.command
+    def sell(self, sale: Sale) -> int:
+        self.visits += 1
+        self.sales.append(sale)
+        return len(self.sales)
+
+
+@pytest.mark.parametrize(("cls", "says"), [("Refusing", "another outcome"), ("Counting", "'Store.visits' differs")])
+async def test_the_command_exits_with_1_for_a_body_that_replays_differently(node, capsys, cls, says):
+    record, index = OutcomesFile(OS_FILE_SYSTEM, node.config.directory), node.applied_index
+    await until(lambda: any(mark.parts and mark.index >= index for mark in record.load()))
+    objects = f"Store={__name__}:{cls}", "post=replog.objects:Queue[str]"
+
+    assert await asyncio.to_thread(run, ["check", *objects, "--data-dir", node.config.directory]) == 1
+    assert says in " ".join(capsys.readouterr().out.split())
 
 
 async def test_migrations_are_tried_on_the_data_of_a_directory_that_stays_as_it_is(node, tmp_path):

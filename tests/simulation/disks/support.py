@@ -6,6 +6,7 @@ import asyncio
 import copy
 import json
 from functools import wraps
+from random import Random
 
 from replog import BytesSnapshot, LocalFailure, StateMachine
 from replog.testing.shell import VirtualCluster, run
@@ -63,7 +64,10 @@ class Pairs(StateMachine):
 
 
 def cluster_of(machine=Pairs, count=3, **node_options):
-    return VirtualCluster(machine, count=count, cluster_options=FAST, node_options=node_options)
+    cluster = VirtualCluster(machine, count=count, cluster_options=FAST, node_options=node_options)
+    for name, disk in cluster.disks.items():  # without keys, runs differ only by their numbers
+        disk.run_keys = Random(f"runs {name} {asyncio.get_running_loop().seed}")
+    return cluster
 
 
 async def until(condition, what, seconds=60):
@@ -106,7 +110,8 @@ def wipe(cluster, name):
 
 def image_of(cluster, name):
     """A snapshot of a stopped node's whole disk."""
-    return copy.deepcopy(cluster.disks[name])
+    disk = cluster.disks[name]
+    return copy.deepcopy(disk, {id(disk.run_keys): disk.run_keys})  # or it repeats the original's keys
 
 
 def lose_hard_state(cluster, name):

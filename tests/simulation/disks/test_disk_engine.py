@@ -11,6 +11,7 @@ import pytest
 
 from replog import LocalFailure, ReplogError, StateCorrupt
 from replog.client.cluster_report import report_of
+from replog.errors import StateMachineFailed
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import TO_THE_END, Compact, Delete, Range, encode_command, encode_get, encode_put, encode_query
@@ -89,23 +90,48 @@ async def test_a_corrupt_file_is_repaired_from_a_peer(pattern):
 
 
 @virtual
-async def test_a_node_whose_flush_finds_the_disk_full_stops_and_loses_nothing():
+async def test_a_checkpoint_without_space_is_repeated():
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        await whole(cluster)
+        await fill(cluster, b"a")
+        with patch.object(Database, "free_bytes", return_value=0):
+            await fill(cluster, b"b")
+        with patch.object(Database, "_write", side_effect=lambda _: throw("IO error: No space left on device")):
+            for node in cluster.nodes.values():
+                with pytest.raises(StateMachineFailed, match="no space left"):
+                    await node.take_snapshot()
+        assert await keys_of_all(cluster) == 120
+        await asyncio.sleep(10)
+        await fill(cluster, b"c")
+        for name in cluster.names:
+            await until(lambda name=name: cluster.nodes[name].status().snapshot_index > 120, "a checkpoint succeeds")
+            cluster.kill(name)
+        await cluster.start()
+        assert await keys_of_all(cluster) == 180
+
+
+def throw(text):
+    raise Exception(text)  # noqa: TRY002 - as rocksdict does
+
+
+@virtual
+async def test_a_node_whose_flush_fails_stops_and_loses_nothing():
     write = Database._write
 
-    def write_unless_full(self, rows):
+    def write_or_fail(self, rows):
         if HOST.get().name == victim:
-            raise Exception("IO error: No space left on device")  # noqa: TRY002 - as rocksdict does
+            throw("IO error: Read-only file system")
         write(self, rows)
 
     async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
         _, victim, _ = await whole(cluster)
         await fill(cluster, b"a")
         node = cluster.nodes[victim]
-        with patch.object(Database, "_write", write_unless_full):
+        with patch.object(Database, "_write", write_or_fail):
             await fill(cluster, b"b")
             await until(lambda: node.failure, "the node stops")
         assert type(node.failure) is LocalFailure
-        assert "No space left on device" in str(node.failure)
+        assert "Read-only file system" in str(node.failure)
         await cluster.restart(victim)
         assert await keys_of_all(cluster) == 120
         assert not repairs(cluster.nodes[victim]).get("state_rebuilt")

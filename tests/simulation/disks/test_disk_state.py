@@ -158,9 +158,33 @@ async def unusable_files_are_replaced_from_a_peer(damage=roll_back):
         assert repairs(cluster.nodes[victim])["state_rebuilt"] == 1
 
 
+async def discarded_files_outlive_a_failed_replacement():
+    """All nodes discard an intact state, and one of them then discards half of a restore."""
+    async with cluster_of(Journal, **SMALL) as cluster:
+        await whole(cluster)
+        await fill(cluster)
+        for node in cluster.nodes.values():
+            node._group.owner.replica.storage.state_directory.invalidate()
+        await cluster.stop()
+        await cluster.start()
+        await cluster.stop("n1")
+        overwrite(database(cluster, "n1"), None)
+        await cluster.start("n1")
+        await cluster.stop("n1")
+
+        directory = cluster.state_directory("n1")
+        assert Path(f"{directory}.discarded.1").exists()
+        shutil.rmtree(directory)
+        shutil.copytree(f"{directory}.discarded.1", directory)
+        await cluster.start("n1")
+        assert await counts(cluster) == {160}
+        assert not Path(f"{directory}.discarded.1").exists()
+
+
 @pytest.mark.parametrize(
     "scenario",
     [
+        discarded_files_outlive_a_failed_replacement,
         the_log_is_compacted_without_a_snapshot,
         a_retry_gets_its_first_result_after_a_restart,
         a_follower_gets_a_snapshot_on_demand,
@@ -319,6 +343,13 @@ def test_each_command_is_applied_exactly_once_under_faults(seed):
             "load_disk_state",
             "newest.cluster_version, True",
             "newest.cluster_version, False",
+        ),
+        (
+            discarded_files_outlive_a_failed_replacement,
+            "disk_state",
+            "load_disk_state",
+            "files.emptied()",
+            "files.emptied(); application.remove_discarded(files.path)",
         ),
     ],
 )

@@ -62,7 +62,7 @@ async def test_full_disks_refuse_writes_and_recover_also_after_a_restart(count, 
             cluster.kill(name)
         await cluster.start()
         await whole(cluster)
-        with pytest.raises(DiskFull, match="not enough disk space on n") as refusal:
+        with pytest.raises(DiskFull, match=r"not enough.* disk space on n") as refusal:
             await store.put(b"more", VALUE)
         error = refused(refusal.value, has_leader=True)
         assert (error.status, error.text) == NO_SPACE

@@ -159,7 +159,7 @@ async def test_a_command_that_fails_everywhere_is_no_divergence():
         await asyncio.sleep(3)
         for name in (leader, *followers):
             assert cluster.nodes[name].status().divergences == 0
-            assert not any(cluster.nodes[name]._group.owner.replica.storage.suspects.load())
+            assert not cluster.nodes[name].not_ready_reason()
 
 
 @pytest.mark.long
@@ -172,7 +172,7 @@ async def test_a_command_that_fails_everywhere_is_no_divergence():
         ),
         (
             an_unreported_error_is_found_after_a_restart,
-            Edit("replog.replica.outcomes", "Outcomes.save", "self._file.store(suspects)", "pass"),
+            Edit("replog.replica.audit.auditor", "Auditor._recall", "marks[:1]", "()"),
         ),
     ],
 )

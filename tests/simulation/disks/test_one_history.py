@@ -23,7 +23,17 @@ from replog.storage import hard_state
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import run
-from tests.simulation.disks.support import cluster_of, image_of, repairs, run_with_seeds, until, virtual, whole, wipe
+from tests.simulation.disks.support import (
+    cluster_of,
+    image_of,
+    lose_hard_state,
+    repairs,
+    run_with_seeds,
+    until,
+    virtual,
+    whole,
+    wipe,
+)
 from tests.sweeps import sweep
 
 LONG_ENOUGH = 8
@@ -698,3 +708,64 @@ async def test_a_proposal_is_not_forwarded_to_a_cluster_without_an_id(monkeypatc
         with pytest.raises(OutcomeUnknown):
             await cluster.nodes["n3"].propose(b"stray=1", timeout=LONG_ENOUGH)
         assert pairs(cluster, "n1") == {"own": "1"}
+
+
+async def sole_voter_and_learner():
+    cluster = cluster_of(count=2, auto_promote=False)
+    await start(cluster, "n1", ["n1"])
+    await start(cluster, "n2", ())
+    await cluster.nodes[await cluster.leader()].change_membership(
+        [AddLearner(node="n2", address=cluster.addresses["n2"])]
+    )
+    await write(cluster, "n1", "old=1")
+    await asyncio.sleep(2)
+    return cluster
+
+
+@virtual
+async def test_a_learner_follows_a_sole_voter_that_has_lost_its_hard_state():
+    cluster = await sole_voter_and_learner()
+    lose_hard_state(cluster, "n1")
+    await start(cluster, "n1", ["n1"])
+    await write(cluster, "n1", "new=1")
+    await until(lambda: pairs(cluster, "n2") == {"old": "1", "new": "1"}, "the learner follows")
+    await cluster.stop()
+
+
+@virtual
+async def test_a_learner_keeps_a_write_that_its_sole_voter_has_lost():
+    cluster = await sole_voter_and_learner()
+    images = images_of(cluster, "n1")
+    await write(cluster, "n1", "lost=1")
+    roll_back(cluster, images)
+    await start(cluster, "n1", ["n1"])
+    await asyncio.sleep(2 * LONG_ENOUGH)
+    assert pairs(cluster, "n2") == {"old": "1", "lost": "1"}
+    assert not cluster.leaders()
+    assert "`replog recover`" in cluster.nodes["n1"].not_ready_reason()
+
+    await cluster.stop()
+    recover(cluster, "n2")
+    await start(cluster, "n2", ())
+    await write(cluster, "n2", "new=1")
+    assert pairs(cluster, "n2") == {"old": "1", "lost": "1", "new": "1"}
+    await cluster.stop()
+
+
+@virtual
+async def test_a_recovered_former_member_does_not_fence_a_node_by_adding_its_address():
+    cluster = await grown_cluster()
+    cluster.kill("n3")
+    await cluster.nodes["n1"].change_membership([RemoveNode(node="n3")])
+    await asyncio.sleep(LONG_ENOUGH)
+    recover(cluster, "n3")
+    await cluster.start("n3")
+    await write(cluster, "n3", "copy=1")
+    assert fenced(cluster) == []
+
+    await cluster.nodes["n3"].change_membership([AddLearner(node="n2", address=cluster.addresses["n2"])])
+    await asyncio.sleep(2)
+
+    assert fenced(cluster) == []
+    await write(cluster, "n2", "new=1")
+    await cluster.stop()

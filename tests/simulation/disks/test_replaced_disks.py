@@ -92,7 +92,10 @@ async def test_the_setting_leaves_both_faults_to_an_operator():
 
 async def a_node_without_its_vote_elects_no_leader():
     """The write is on the leader and the victim. The third node must not win without it."""
-    async with cluster_of() as cluster:
+    cluster = cluster_of()
+    for disk in cluster.disks.values():
+        disk.run_keys = None  # or they would reveal the loss even without a new incarnation
+    async with cluster:
         leader, victim, third = await whole(cluster)
         await cluster.stop(victim)
         image = image_of(cluster, victim)

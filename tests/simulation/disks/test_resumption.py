@@ -1,15 +1,17 @@
 """Without a leader, a node resumes only if no node that claims it contradicts its witnesses."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
-from replog.raft.rules.membership import RemoveNode
+from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.replica.admission import table
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import run
 from tests.simulation.disks.support import (
     cluster_of,
+    image_of,
     lose_hard_state,
     repairs,
     run_with_seeds,
@@ -135,6 +137,36 @@ async def with_a_log_that_has_removed_the_witness():
     await while_n3_is_down(cluster)
 
 
+async def resume(cluster, name):
+    """Start the node, and return before any peer has seen that it has resumed."""
+    await start(cluster, name, ())
+    async with asyncio.timeout(2 * LONG_ENOUGH):
+        while "member_readmitted" not in repairs(cluster.nodes[name]):
+            await asyncio.sleep(0.0002)
+
+
+async def after_later_runs_of_its_original_directory():
+    """The volume was only missing for a while, and then goes missing again."""
+    cluster = await pair()
+    await asyncio.sleep(2)
+    cluster.kill("n2")
+    original = image_of(cluster, "n2")
+    wipe(cluster, "n2")
+    await resume(cluster, "n2")
+    cluster.kill("n2")
+    resumed, cluster.disks["n2"] = cluster.disks["n2"], original
+    await start(cluster, "n2", ())
+    await write(cluster, "n1", "kept=1")
+    await cluster.stop()
+
+    cluster.disks["n2"] = resumed
+    await cluster.start("n1", "n2")
+
+    await until(lambda: pairs(cluster, "n2") == EVERYTHING, "it catches up")
+    assert "member_readmitted" in repairs(cluster.nodes["n2"]), "unsafe: it has continued as the same voter"
+    await cluster.stop()
+
+
 def _edit(function, old, new):
     return Edit("replog.replica.admission.readmission", function, old, new)
 
@@ -148,6 +180,7 @@ MUTANTS = {
     after_a_brief_contact_with_a_later_member: [NO_VETO],
     after_that_contact_and_a_restart: [_edit("Readmission.__init__", "set(found.history.claimants)", "set()")],
     with_a_log_that_has_removed_the_witness: [_edit("Readmission._knows_better", "return is_ahead", "return False")],
+    after_later_runs_of_its_original_directory: [_edit("Readmission.resumption", ") + 1, run", ") + 1000, run")],
 }
 
 
@@ -200,17 +233,117 @@ async def test_between_two_unrelated_clusters_it_waits_and_its_remedy_works(monk
 
 
 @virtual
-async def test_a_removed_node_that_has_seen_later_runs_does_not_undo_it():
-    cluster = await pair_without_n1("n3")
-    await cluster.stop("n3")
-    await start(cluster, "n1", ())
-    for _ in range(2):
-        await cluster.restart("n2")
-        await asyncio.sleep(3)
+async def test_a_directory_whose_resumption_has_skipped_runs_keeps_working():
+    cluster = await pair()
+    await write(cluster, "n1", "kept=1")
+    await asyncio.sleep(2)
     wipe(cluster, "n2")
+    skip = _edit("Readmission.resumption", ") + 1, run", ") + 1_000_000, run")
+    with planted(Mutant(name="earlier_release", breaks="", edits=(skip,), kills=())):
+        await resume(cluster, "n2")
+    await write(cluster, "n2", "kept=1")
 
-    for name in ("n3", "n2"):
+    await cluster.restart("n2")
+    await write(cluster, "n2", "kept=1")
+    assert not repairs(cluster.nodes["n2"])
+    wipe(cluster, "n2")
+    await resume(cluster, "n2")
+    await asyncio.sleep(LONG_ENOUGH)
+
+    assert pairs(cluster, "n2") == EVERYTHING
+    assert repairs(cluster.nodes["n2"]) == {"member_readmitted": 1}
+    await cluster.stop()
+
+
+@virtual
+async def test_it_resumes_again_if_a_member_undoes_it():
+    cluster = await pair_without_n1("n3")
+    wipe(cluster, "n2")
+    await resume(cluster, "n2")
+    admission = cluster.nodes["n2"]._group.owner.replica.admission
+
+    for count in (2, 3):
+        before = admission.claim("n3")
+        claim = cluster.nodes["n3"]._group.owner.replica.admission.claim("n2")
+        admission.decide(replace(claim, refused_run=before.run.latest), is_dialled=False)
+
+        await until(lambda count=count: repairs(cluster.nodes["n2"])["member_readmitted"] == count, "it resumes again")
+        assert admission.incarnation == before.incarnation
+        assert admission.claim("n3").run.number > before.run.number
+    await asyncio.sleep(LONG_ENOUGH)
+    await ends_with_everything(cluster)
+
+
+@virtual
+async def test_a_member_that_joined_after_it_can_report_a_rollback():
+    """The process that resumed has come back from an image of its memory."""
+    cluster = await pair()
+    await asyncio.sleep(2)
+    wipe(cluster, "n2")
+    await resume(cluster, "n2")
+    await asyncio.sleep(LONG_ENOUGH)
+    await grow(cluster, await cluster.leader(), "n3")
+    admission = cluster.nodes["n2"]._group.owner.replica.admission
+    before = admission.claim("n3")
+    claim = cluster.nodes["n3"]._group.owner.replica.admission.claim("n2")
+
+    admission.decide(replace(claim, refused_run=before.run.latest), is_dialled=False)
+
+    await until(lambda: admission.incarnation != before.incarnation, "it takes a new incarnation", seconds=5)
+    await cluster.stop()
+
+
+@pytest.mark.parametrize("seed", sweep(range(1, 4)))
+@pytest.mark.parametrize("lose", [wipe, lose_hard_state])
+def test_a_removed_node_that_has_seen_later_runs_does_not_undo_it(lose, seed):
+    async def scenario():
+        cluster = await pair_without_n1("n3")
+        await cluster.stop("n3")
+        await start(cluster, "n1", ())
+        for _ in range(2):
+            await cluster.restart("n2")
+            await asyncio.sleep(3)
+        lose(cluster, "n2")
+
+        for name in ("n3", "n2"):
+            await start(cluster, name, ())
+        await asyncio.sleep(2 * LONG_ENOUGH)
+        assert repairs(cluster.nodes["n2"])["member_readmitted"] == 1
+        await cluster.restart("n2")
+        await asyncio.sleep(2 * LONG_ENOUGH)
+
+        assert not repairs(cluster.nodes["n2"])
+        await ends_with_everything(cluster)
+
+    run(scenario(), seed=seed)
+
+
+@pytest.mark.parametrize("is_up", [False, True])
+@pytest.mark.parametrize(
+    ("lose", "victims"), [(wipe, ["n2"]), (lose_hard_state, ["n2"]), (lose_hard_state, ["n1", "n2"])]
+)
+@virtual
+async def test_beside_a_learner_without_an_incarnation_it_names_a_remedy_that_works(lose, victims, is_up):
+    cluster = await pair()
+    await cluster.nodes[await cluster.leader()].change_membership(
+        [AddLearner(node="n3", address=cluster.addresses["n3"])]
+    )
+    await asyncio.sleep(2)
+    for name in victims:
+        lose(cluster, name)
+    for name in (*victims, *["n3"] * is_up):
         await start(cluster, name, ())
     await asyncio.sleep(2 * LONG_ENOUGH)
 
-    await ends_with_everything(cluster)
+    reason = cluster.nodes["n2"].not_ready_reason()
+    assert not cluster.leaders()
+    assert "waiting for n3; " in reason
+    assert "has never joined" in reason
+    assert "`replog recover`" in reason
+
+    await cluster.stop()
+    recover(cluster, "n1")
+    await start(cluster, "n1", ())
+    await write(cluster, "n1", "kept=1")
+    assert pairs(cluster, "n1") == EVERYTHING
+    await cluster.stop()

@@ -129,6 +129,13 @@ async def restarted_alone_after_a_shutdown(scene):
 
 
 async def restarted_alone_after_an_idle_crash(scene):
+    last_index = None
+    while last_index != (last_index := scene.node.status().last_index):  # a lease makes the leader log its time
+        await asyncio.sleep(0.5)
+    await _restart_alone_after_a_crash(scene)
+
+
+async def _restart_alone_after_a_crash(scene):
     for name in scene.cluster.names:
         scene.cluster.kill(name)
     await scene.cluster.start(scene.victim)
@@ -140,7 +147,7 @@ async def restarted_alone_after_an_idle_crash(scene):
 async def restarted_alone_after_a_crash_under_load(scene):
     await scene.write()
     await scene.node.read_barrier()
-    await restarted_alone_after_an_idle_crash(scene)
+    await _restart_alone_after_a_crash(scene)
 
 
 async def wiped(scene):

@@ -21,7 +21,7 @@ async def test_a_node_killed_under_load_replays_most_of_its_log_alone_but_serves
         await cluster.start(follower)
 
         node = cluster.nodes[follower]
-        assert 4096 <= node.applied_index < node.status().last_index
+        assert 4096 <= node.applied_index <= node.status().last_index
         await asyncio.sleep(2)
         with pytest.raises(Unavailable):
             await node.query(b"k", "stale")

@@ -69,12 +69,12 @@ async def same_terms_in_another_history():
 
 async def own_entries_in_a_foreign_log():
     """The node has appended its salvage to a log whose leader has other entries of that term."""
-    async with scene_with(commands=30) as scene:
+    async with scene_with(commands=30, cluster_version_max=5) as scene:  # or a handshake fences it first
         _, name, _ = await scene.roles()
         await salvage_of_another_log(scene, name)
         path = scene.paths(name, ".wal")[0]
         scene.truncate(name, path, 16 + frames_in(scene.read(name, path)[16:], 1, CODEC.codec).ends[8])
-        scene.remove(name, "data/applied", *scene.paths(name, ".wal")[1:])
+        scene.remove(name, "data/applied", "data/outcomes", *scene.paths(name, ".wal")[1:])
         disk = scene.cluster.disks[name]
         hard_state.store(disk, "data", replace(hard_state.load(disk, "data"), durable_index=9))
         scene.cluster.cut(name)

@@ -78,7 +78,7 @@ def test_an_unapplied_entry_that_the_peers_have_compacted_comes_in_a_snapshot():
             for name in (leader, other):
                 await cluster.nodes[name].take_snapshot()
             cluster.kill(victim)
-            scene.remove(victim, "data/applied")
+            scene.remove(victim, "data/applied", "data/outcomes")
             cluster.cut(victim)
             await cluster.start(victim)  # it has verified its log, and applied none of it
             scene.flip(victim, 10)

@@ -19,10 +19,12 @@ EXCEPTIONS = {
     "discarded by the operator": "the backup or the recovered disk did not have the write",
     "restored beside a quorum": "a majority of the old voters was not restored, and continues",
     "recovery not met": "the old majority has not reached the recovered node",
+    "recovered from another history": "the recovered disk is not of the history that continues; both report it",
     "founded in isolation": "a majority of empty nodes never reached a node that had data",
     "rolled back in isolation": "a majority has no trace of the write, and reaches no node that served it",
     "rolled back before joins": "the witnesses joined after the image was taken, and have not redialled yet",
     "every copy destroyed": "a majority has no trace of the write, and the faults left it on no disk",
+    "last copy cut off": "half of the voters have no trace of the write, and the others only that their logs were cut",
     "disk of a former cluster": "a member of a new cluster returns with an older cluster's disk, and is refused",
     "older branch continues": "the write is from a branch that began later, under one of these exceptions",
     "commit never learned": "no node with a copy of the write had learned that it was committed",
@@ -43,6 +45,8 @@ class Memory:
     """The last history that the node has served."""
     heard: frozenset[str] = frozenset()
     """Writes that continue `served`, and that a peer in contact with this node had served."""
+    cut_off: frozenset[str] = frozenset()
+    """Writes that it has lost with the end of its log and the applied mark, and not regained."""
     has_met_data: bool = False
     """The node has had data, or has been in contact with a cluster that lists it."""
     command: int = 0
@@ -67,6 +71,8 @@ class View:
 
     members: frozenset[str]
     voters: frozenset[str]
+    conflicts: frozenset[str] = frozenset()
+    """The nodes in its `history_conflicts`."""
 
 
 @dataclass(slots=True)
@@ -128,6 +134,10 @@ class Oracle:
         """By node: the first write of each history that it has served, with any disk."""
         self._restores = [0]
         """By the number of a command: the latest restore that its data descends from, or 0."""
+        self._ancestors: list[frozenset[int]] = [frozenset()]
+        """By the number of a recovery: the commands that its data descends from, and 0 for none."""
+        self._rivals: set[tuple[str, str]] = set()
+        """Pairs of nodes that have met in this round, and may both serve their own histories."""
         self._bystanders: dict[str, str] = {}
         """Nodes that must not serve in this round, because a conflicting history does."""
 
@@ -146,16 +156,22 @@ class Oracle:
         self.has_forgotten = True
         self.has_branched |= memory.command == last_command(self.newest()) and not extends(self.newest(), memory.served)
 
+    def cut_off(self, name: str, writes: frozenset[str]) -> None:
+        self.memories[name] = replace(self.memories[name], cut_off=self.memories[name].cut_off | writes)
+
     def command(self, command: Command, names: Iterable[str], served: History) -> None:
         self.commands.append(command)
         is_restore = command.kind == "restore"
-        self._restores.append(len(self.commands) if is_restore else self._restores[self.memories[command.node].command])
+        source = 0 if is_restore else self.memories[command.node].command
+        self._restores.append(len(self.commands) if is_restore else self._restores[source])
+        self._ancestors.append(frozenset() if is_restore else self._ancestors[source] | {source})
         for name in names:
             self.memories[name] = Memory(served, has_met_data=True, command=len(self.commands))
 
     def begin(self, now: float, side: frozenset[str], copies: Mapping[str, frozenset[str]]) -> None:
         self.scene = Scene(now, side, copies, dict(self.memories))
         self._bystanders.clear()
+        self._rivals.clear()
 
     def served(
         self, name: str, history: History, earlier: Iterable[History], now: float, *, is_settled: bool, is_local: bool
@@ -198,7 +214,11 @@ class Oracle:
                 if any(write in scene.memories[name].served for name in holders):
                     raise Violation("last copy destroyed", f"{write} was on {' '.join(holders)}, and is on no disk")
                 self.exceptions.add("commit never learned")
+        for name, peer in sorted(self._rivals | {pair[::-1] for pair in self._rivals}):
+            if {name, peer} <= scene.views.keys() and peer not in scene.views[name].conflicts:
+                raise Violation("conflict not reported", f"{name} has met {peer}, which is of another history")
         for name in scene.views:
+            self.memories[name] = replace(self.memories[name], cut_off=self.memories[name].cut_off - copies[name])
             for peer in scene.contacts(name) - {name}:
                 self._meet(name, peer, copies[peer])
 
@@ -208,7 +228,8 @@ class Oracle:
             own = replace(own, has_met_data=True)
             if own.served and own.command == theirs.command and extends(theirs.served, own.served):
                 own = replace(own, heard=own.heard | (copies & set(theirs.served)))
-        if own.served and self._is_recovered(peer, own.command, self.memories) and peer in views[name].members:
+        is_successor = self._is_recovered(peer, own.command, self.memories) and self._descends(theirs, own.served)
+        if own.served and is_successor and peer in views[name].members:
             own = replace(own, superseded_by=max(own.superseded_by, theirs.command))
         self.memories[name] = own
 
@@ -217,6 +238,11 @@ class Oracle:
         number = memories[name].command
         is_successor = number > since and self._restores[number] == self._restores[since]
         return is_successor and (self.commands[number - 1].kind, self.commands[number - 1].node) == ("recover", name)
+
+    def _descends(self, memory: Memory, history: History) -> bool:
+        """Whether the data was recovered from the cluster that serves `history`."""
+        is_same_founding = not memory.served or memory.served[:1] == history[:1]
+        return is_same_founding and last_command(history) in self._ancestors[memory.command]
 
     # -- a response that lacks acknowledged writes ------------------------------------------------
 
@@ -242,14 +268,17 @@ class Oracle:
             self.has_branched |= any(missing[0] in memory.served for memory in self.scene.memories.values())
         elif is_settled:
             for witness in self._witnesses(name, missing):
-                self.exceptions.add(self._bystander(witness, history, what, is_founded=not shared))
+                self.exceptions.add(self._bystander(name, witness, history, what, is_founded=not shared))
 
-    def _bystander(self, witness: str, history: History, what: str, *, is_founded: bool) -> str:
+    def _bystander(self, name: str, witness: str, history: History, what: str, *, is_founded: bool) -> str:
         """The exception for a later branch that continues after it has met `witness`."""
         memory = self.scene.memories[witness]
         if memory.command > last_command(memory.served) and self.commands[memory.command - 1].kind == "restore":
             exception = "restored beside a quorum"
         elif is_founded and history[0] in self._first_writes[witness]:
+            if memory.command and self.commands[memory.command - 1].kind == "recover":
+                self._rivals.add((name, witness))  # it may be a quorum of its own
+                return "recovered from another history"
             exception = "disk of a former cluster"
         else:
             raise Violation("conflict not caught", f"{what}, although it has met {witness}")
@@ -264,10 +293,12 @@ class Oracle:
                 return "restored beside a quorum"
             raise Violation("two histories", f"{what}, although a majority of its voters was restored")
         listed = scene.views[name].members & scene.reachable(name)
-        has_met = is_settled and any(self._is_recovered(each, own, scene.memories) for each in listed)
-        if has_met or scene.memories[name].superseded_by > own:
+        met = [each for each in listed if is_settled and self._is_recovered(each, own, scene.memories)]
+        has_met_successor = any(self._descends(scene.memories[each], history) for each in met)
+        if has_met_successor or scene.memories[name].superseded_by > own:
             raise Violation("two histories", f"{what}, although it has met the recovered node")
-        return "recovery not met"
+        self._rivals.update((name, each) for each in met)
+        return "recovered from another history" if met else "recovery not met"
 
     def _new_branch(self, name: str, missing: History, what: str, *, is_founded: bool, is_settled: bool) -> str:
         """The exception for a history that drops `missing` for the first time."""
@@ -282,12 +313,24 @@ class Oracle:
         if witnesses and not is_unlisted:
             raise Violation("two histories" if is_founded else "lost write", f"{what}, beside {' '.join(witnesses)}")
         if not self.has_forgotten or not self._has_majority(name, scene.memories.keys() - knowing):
+            if self.has_forgotten and not is_founded and self._is_last_copy_cut_off(name, missing, knowing):
+                return "last copy cut off"
             raise Violation("lost write", f"{what}, although {' '.join(sorted(knowing))} could know better")
         if witnesses:
             return "rolled back before joins"
         if not any(copies.intersection(missing) for copies in scene.copies.values()):
             return "every copy destroyed"
         return "founded in isolation" if is_founded else "rolled back in isolation"
+
+    def _is_last_copy_cut_off(self, name: str, missing: History, knowing: set[str]) -> bool:
+        """A node cannot tell what it lost, so it trusts peers that intersect every quorum."""
+        scene, lost = self.scene, {*missing}
+        voters = scene.views[name].voters
+        return (
+            not any(copies & lost for copies in scene.copies.values())
+            and all(lost <= scene.memories[each].cut_off for each in knowing)
+            and 2 * len((voters & scene.reachable(name)) - knowing) >= len(voters) > 0
+        )
 
     def _witnesses(self, name: str, missing: History) -> list[str]:
         """The nodes in contact that have served one of these writes, and still have it."""

@@ -25,6 +25,7 @@ SAMPLED_KINDS = {
     "shorten": "as truncate, but the applied mark remains",
     "flip": "restart the nodes with a flipped bit in the last write",
     "snapshot": "take a snapshot on the nodes",
+    "strand": "as partition, but each leader among the nodes then appends entries that it may never commit",
 }
 """Variants that are left out of the enumeration, to keep it small."""
 

@@ -85,6 +85,26 @@ def test_a_minority_may_not_forget(script):
         script.serve("n1", "w1")
 
 
+@pytest.mark.parametrize("unlike", ["", "n1 has its applied mark", "n2 was cut too", "n3 has a copy", "three voters"])
+def test_a_truncated_node_may_trust_a_rolled_back_half(script, unlike):
+    oracle, voters = script.oracle, frozenset(NODES if unlike == "three voters" else NODES[:2])
+    cut = {"n1 has its applied mark": ["n3"], "n2 was cut too": NODES}.get(unlike, ["n1", "n3"])
+    script.forget("n3" if "n2" in cut else "n2", keeps="w1")
+    for name in cut:
+        oracle.cut_off(name, frozenset({"w2"}))
+    copies = dict.fromkeys(NODES, frozenset({"w1"}))
+    if unlike == "n3 has a copy":
+        copies["n3"] |= {"w2"}
+    oracle.begin(script.now, frozenset({"n3"}), copies)
+    oracle.scene.views.update(dict.fromkeys(NODES, View(voters, voters)))
+
+    if unlike:
+        with pytest.raises(Violation, match="could know better"):
+            script.serve("n1", "w1 w3")
+    else:
+        assert script.serve("n1", "w1 w3") == {"last copy cut off"}
+
+
 def test_a_recovery_may_discard_only_what_its_disk_lacked(script):
     script.oracle.command(Command("recover", "n1", frozenset({"w1"})), ["n1"], ("w1",))
     script.round()
@@ -118,3 +138,16 @@ def test_a_node_may_not_destroy_the_last_copy(script):
     script.round()
     with pytest.raises(Violation, match="last copy destroyed"):
         script.oracle.end(dict.fromkeys(NODES, frozenset({"w1"})))
+
+
+def test_a_recovery_stops_only_the_histories_that_it_descends_from(script):
+    for number, name in enumerate(("n1", "n2"), 1):
+        script.oracle.command(Command("recover", name, frozenset({"w1", "w2"})), [name], ("w1", "w2"))
+        script.round(name)
+        script.serve(name, f"w1 w2 #{number}")
+    script.round()
+    assert script.serve("n1", "w1 w2 #1") == {"recovered from another history"}
+    with pytest.raises(Violation, match="two histories"):
+        script.serve("n3", "w1 w2")
+    with pytest.raises(Violation, match="conflict not reported"):
+        script.oracle.end(script.copies())

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from replog.replica.admission import table
+from replog.replica.admission.admission import Admission
+from replog.testing.mutants.planting import Edit, Mutant, planted
 from tests.simulation.sequences.search import replay
 from tests.simulation.sequences.steps import Sequence, subsets
 from tests.sweeps import sweep
@@ -27,6 +29,8 @@ REGRESSIONS = {
     "a repaired segment is truncated again": "2: truncate n1, truncate n1 n2",
     "a wiped node votes over an early connection": "3: crash n3, wipe n2, corrupt n1",
     "a sole node ignores a known loss": "1: shorten n1",
+    "a recovered segment is truncated again": "1/5011: shorten n1, recover n1, snapshot n1, truncate n1",
+    "a disk from before its own recovery keeps serving": "1: recover n1, grow n2, rewind n1",
     "a repeated restore diverges": "3: restore n1 n3, crash n3, restore n1 n2",
     "a wiped node of two never rejoins": "2: wipe n2",
     "only one wiped node of four rejoins": "3: grow n4, wipe n1 n4",
@@ -38,15 +42,33 @@ REGRESSIONS = {
     "a recovered node follows a removed one": "2/49: shrink n1, shorten n1, recover n1 n2",
     "only a node that it does not list can prove a rollback": "2/10248: grow n3, crash n2, truncate n1, rewind n1",
     "the same, after a second rollback": "2/11267: grow n3, flip n3, rollback n1 n3, rollback n1 n2",
+    "a node that is rolled back to when it was alone never rejoins": (
+        "1/1014: grow n2, rollback n1, wipe n2, rollback n1 n2, rollback n1"
+    ),
+    "a wiped node refuses a rolled-back leader forever": "3/5035: wipe n2 n3, truncate n1, rewind n1 n2",
+    "a member that was recovered twice is not recognised": (
+        "3: wipe n1, partition n1, rollback n1, recover n1, recover n1, heal"
+    ),
 }
 NEEDING_EXCEPTIONS = {
     "founded in isolation": "3: partition n3, wipe n1 n2",
     "rolled back in isolation": "3: crash n1 n2 n3, rollback n2 n3",
     "every copy destroyed": "2: rollback n1 n2",
+    "last copy cut off": "2/5127: rollback n2, restore n1, truncate n2, rewind n1",
     "discarded by the operator": "1: restore n1",
     "restored beside a quorum": "3: restore n1, recover n1",
     "recovery not met": "3: partition n3, recover n3",
     "disk of a former cluster": "3: wipe n1 n2 n3, rollback n1",
+}
+RIVAL_RECOVERIES = {
+    "of equal epochs": "3: crash n2, recover n1, grow n2 n4, partition n2, rollback n2, recover n2, heal",
+    "the later has the higher epoch": "3: recover n1, grow n2 n3, rollback n2, recover n2",
+    "the later has the lower epoch": (
+        "3: crash n2, recover n1, recover n1, grow n2 n4, partition n2, rollback n2, recover n2, heal"
+    ),
+    # These two end with the same evidence, and the operator wants the opposite outcomes.
+    "a former cluster's disk is recovered": "3: wipe n1 n2 n3, rollback n1, recover n1",
+    "a former cluster's recovered disk returns": "3: recover n1, wipe n1 n2 n3, rollback n1",
 }
 NEEDING_RULES = {
     "usurper": "3: crash n3, wipe n1 n2",
@@ -66,6 +88,25 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
     outcome = replay(Sequence.parse(NEEDING_EXCEPTIONS[exception]))
     assert outcome.violation == ""
     assert exception in outcome.exceptions
+
+
+@pytest.mark.parametrize("name", RIVAL_RECOVERIES)
+def test_a_recovery_from_another_history_is_reported_by_both_sides(name):
+    outcome = replay(Sequence.parse(RIVAL_RECOVERIES[name]))
+    assert outcome.violation == ""
+    assert "recovered from another history" in outcome.exceptions
+
+
+@pytest.mark.parametrize("name", sweep(RIVAL_RECOVERIES))
+def test_the_oracle_notices_a_conflict_that_is_not_reported(name, monkeypatch):
+    monkeypatch.setattr(Admission, "conflicts", lambda _self: {})
+    assert replay(Sequence.parse(RIVAL_RECOVERIES[name])).violation.startswith("conflict not reported")
+
+
+def test_the_oracle_notices_if_a_forgotten_member_passes_for_a_removed_one():
+    edit = Edit("replog.replica.admission.admission", "Admission._was_removed", " and not is_ahead", "")
+    with planted(Mutant(name="forgotten_member", breaks="", edits=(edit,), kills=())):
+        assert replay(Sequence.parse(REGRESSIONS["only a node that it does not list can prove a rollback"])).violation
 
 
 @pytest.mark.parametrize("rules", sweep(NEEDING_RULES))
@@ -92,6 +133,12 @@ def test_no_sequence_violates_a_rule(options):
     done = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "total: 0 " not in done.stdout
+
+
+def test_an_image_of_a_truncated_disk_is_still_truncated():
+    sequence = Sequence.parse("2: crash n2, truncate n1, restore n1, rollback n1, recover n1")
+    outcome = replay(sequence)
+    assert (outcome.violation, outcome.has_effect) == ("", True)
 
 
 def test_a_sequence_repeats_exactly():

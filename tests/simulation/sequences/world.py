@@ -43,7 +43,10 @@ _IDLE_SECONDS = 0.7
 """After the last write of a round, for the nodes to record how far they have applied their logs."""
 _POLL_SECONDS = 0.2
 _FIRST_ENTRY_OFFSET = 40
+_STRANDED = 40
+"""More entries than the next rounds write, so that such a log stays the longest."""
 _NEED_AN_OPERATOR = {"replaced", "too early to repair"}
+_CORRUPTION = frozenset({"corrupt", "lost its end"})
 _WRITE = re.compile(rb"<(w\d+)>")
 
 
@@ -96,6 +99,7 @@ class Image:
     writes: frozenset[str]
     memory: Memory
     starts: int
+    corruption: frozenset[str]
 
 
 @contextmanager
@@ -214,6 +218,7 @@ class World:
             "shorten": with_log,
             "flip": with_log,
             "snapshot": set(self._serving),
+            "strand": set(cluster.leaders()) if len(used) > 1 else (),
             "partition": used - {min(used)},
             "grow": set(cluster.names) - self._members if has_leader else (),
             "shrink": self._members if has_leader else (),
@@ -269,6 +274,12 @@ class World:
                 return ()
             case "partition" | "heal":
                 self._partition(names)
+                return ()
+            case "strand":
+                self._partition(names)
+                # Empty commands leave the history as it is, whether or not they are committed.
+                proposals = (self.cluster.nodes[name].propose(b"", timeout=0.05) for name in names * _STRANDED)
+                await asyncio.gather(*proposals, return_exceptions=True)
                 return ()
             case "snapshot":
                 for name in names:
@@ -330,6 +341,7 @@ class World:
         del images[images.index(image) :]
         self.cluster.disks[name] = image.disk
         image.disk.process_exit()
+        self._faults[name] |= image.corruption
         self._faults[name].add("forgot" if self._is_current(image.memory) else "replaced")
         self.oracle.forget(name, image.memory)
 
@@ -358,7 +370,9 @@ class World:
         return found
 
     def _truncate(self, name: str) -> None:
+        before = self._copies(name)
         self._shorten(name)
+        self.oracle.cut_off(name, before - self._copies(name))
         with suppress(FileNotFoundError):  # this hint is written only when the node is idle
             self.cluster.disks[name].remove("data/applied")
 
@@ -391,7 +405,7 @@ class World:
             execute_lost_quorum_recovery(plan, fs=disk)
         except ReplogError as error:
             raise NoEffect(str(error)) from error
-        kept = () if self._faults[name] & {"corrupt", "lost its end"} else served  # the plan names what it gives up
+        kept = () if self._faults[name] & _CORRUPTION else served  # the plan names what it gives up
         self._command(Command("recover", name, frozenset(kept)), [name], kept)
         self._members = {name}
 
@@ -490,8 +504,9 @@ class World:
         views = self.oracle.scene.views
         views.clear()
         for name, node in self.cluster.nodes.items():
-            membership = node.status().membership
-            views[name] = View(frozenset(membership.members), frozenset(membership.voters))
+            status = node.status()
+            conflicts = frozenset(each.node for each in status.history_conflicts)
+            views[name] = View(frozenset(status.membership.members), frozenset(status.membership.voters), conflicts)
 
     def _is_whole(self, names: Iterable[str]) -> bool:
         """Whether these nodes serve one history as voters, so that waiting changes nothing."""
@@ -533,7 +548,8 @@ class World:
             self._past[name] += (node is not None and node.is_leader, name in self._serving)
             if node is not None:
                 shared = {id(each): each for each in (disk.random, disk.run_keys)}  # randomness is not on the disk
-                self._images[name].append(Image(copy.deepcopy(disk, shared), copies[name], memory, self._starts[name]))
+                image, corruption = copy.deepcopy(disk, shared), _CORRUPTION & self._faults[name]
+                self._images[name].append(Image(image, copies[name], memory, self._starts[name], corruption))
 
     def _follow_newest_branch(self) -> None:
         """A branch that has forgotten writes has also forgotten changes of the membership."""

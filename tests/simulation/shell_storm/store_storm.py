@@ -32,7 +32,7 @@ from tests.unit.kv.steps import tiny_steps
 HEALING_SECONDS_MAX: Final = 30.0
 _FAREWELL_SECONDS_MAX: Final = 6.0
 _LEASES_LATE_SECONDS_MAX: Final = 3.0
-"""A new leader gives all leases their full time again, and a second more."""
+"""A new leader may give leases their full time again, and a second more."""
 _SECONDS_MAX: Final = 600.0
 
 

@@ -87,7 +87,10 @@ async def _storm(random: Random, witness: Witness, seconds: float) -> None:
     weather.end()
 
     keeping = asyncio.create_task(weather.keep_nodes_running())
-    await _until_all_know_the_new_command(cluster)
+    try:
+        await _until_all_know_the_new_command(cluster)
+    except TimeoutError:  # as when the nodes refuse to replay a command that had another outcome
+        raise Broken("the cluster does not know the new command after the storm") from None
     await end(*calling)
     for caller in callers:
         await caller.client.close()

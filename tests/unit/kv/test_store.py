@@ -223,6 +223,25 @@ def test_a_new_leader_gives_all_leases_their_full_time_again() -> None:
     assert store.wakes_at() == 3900 + 1000, "they have to find the new leader first"
 
 
+def test_from_version_6_new_leaders_extend_a_lease_once_per_renewal() -> None:
+    store = KeyValueStore()
+    store.set_cluster_version(6)
+    ask(store, Grant(7, ttl=60))
+
+    def expiry_with_a_leader_from(time: int) -> int | None:
+        store.advance(time)
+        store.begin_term(time)
+        store.snapshot().write(body := io.BytesIO())
+        store.restore(io.BytesIO(body.getvalue()))
+        return store.wakes_at()
+
+    assert [*map(expiry_with_a_leader_from, (30_000, 59_000, 63_000))] == [60_000, 64_000, 64_000]
+    store.leases.renew(7, store.time)
+    assert expiry_with_a_leader_from(122_000) == 127_000
+    store.after_recovery(1)
+    assert store.leases.next_end() == 183_000
+
+
 # -- history -------------------------------------------------------------------------------------
 
 

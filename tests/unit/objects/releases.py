@@ -130,7 +130,7 @@ class Fleet(VirtualCluster):
             lambda: self.releases.get(HOST.get().name, release)(),
             count=count,
             cluster_options={"state_digest_entries": 4},
-            node_options=node_options,
+            node_options={"snapshot_replay_seconds": 0, **node_options},  # so that a restart replays
         )
 
     async def deploy(self, release, *names):

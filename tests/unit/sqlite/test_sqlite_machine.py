@@ -241,7 +241,7 @@ def test_a_command_cannot_exhaust_the_rowids(machine, tmp_path, sql, reopens):
         machine.close()
         machine.open(str(tmp_path))
 
-    with pytest.raises(RefusedSQL, match="rowid"):
+    with pytest.raises(sqlite3.Error, match=r"refused .*rowid|cannot add rowid alias"):  # newer SQLite
         run(machine, sql)
 
     run(machine, "INSERT INTO auto (x) VALUES ('next')")
@@ -305,6 +305,26 @@ def test_a_corrupt_page_is_reported_by_a_query_and_never_sent(machine, tmp_path,
             rows(machine, "SELECT * FROM stamped")
     with pytest.raises(StateCorrupt, match=r"state\.sqlite3"):
         machine.snapshot().write(io.BytesIO()) if is_snapshot else machine.needs_checkpoint()
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "CREATE TABLE u (x); INSERT INTO u VALUES (''); ALTER TABLE u ADD y TEXT AS (json_extract(x, '$.a'))",
+        "CREATE TABLE u (x); INSERT INTO u VALUES (-1 << 63); ALTER TABLE u ADD y TEXT AS (abs(x))",
+        # SQLite 3.44 and later check full-text indexes too.
+        "CREATE VIRTUAL TABLE u USING fts5(x); INSERT INTO u VALUES ('a'); UPDATE u_content SET c0 = 'b'",
+        "CREATE VIRTUAL TABLE u USING fts4(x, content=t); INSERT INTO t VALUES ('a')",
+    ],
+)
+def test_rows_that_commands_have_written_never_fail_a_snapshot(machine, script):
+    run(machine, f"{script}; INSERT INTO t VALUES (7)")
+    checkpoint(machine)()
+
+    machine.snapshot().write(copy := io.BytesIO())
+
+    machine.restore(io.BytesIO(copy.getvalue()))
+    assert "(7,)" in rows(machine)
 
 
 def test_the_sample_of_the_guide_works(tmp_path):
@@ -422,3 +442,16 @@ def test_a_rolled_back_setting_stays_as_in_earlier_releases_until_cluster_versio
     run(pages, f"INSERT INTO t {RANKED} LIMIT 1")
 
     assert rows(pages, "SELECT x FROM t ORDER BY rowid") == "[('raft',), ('other',)]"
+
+
+def test_the_space_needed_includes_commands_that_are_not_measured_yet(machine):
+    machine.gate = threading.Event()
+    batch = [b"INSERT INTO stamped VALUES ('%s', 0)" % (b"x" * 100_000)]
+    machine._apply_some(1, 1, 0, batch, lambda: True)
+    in_flight = machine.space_needed()
+    machine.gate.set()
+    machine.apply_batch(1, 1, 0, batch)
+    rows(machine)
+
+    assert in_flight >= 300_000
+    assert 300_000 <= machine.space_needed() < 450_000

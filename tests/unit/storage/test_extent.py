@@ -73,6 +73,32 @@ def after_a_restart():
     return Script(crashed(script), nothing, script.state)
 
 
+def with_a_short_segment(files, mark):
+    """A recovery leaves one, as do a full disk and a crash during a rollover."""
+    script = Script(files, mark)
+    script.elect(1)
+    script.append(3, 1)
+    script.storage.close()
+    files.open(segments(files)[-1], writable=True).truncate(16 + frames_of(1, 3).size_bytes)
+    return script
+
+
+def start_node(files, **options):
+    options = {"repair": True, "draw_run_key": int, "prepare_segments": False} | options
+    return DiskStorage.open("data", CLUSTER, PREALLOCATING, files, **options)
+
+
+def regrowing_a_short_segment(files, mark):
+    script = with_a_short_segment(files, mark)
+    script.storage = start_node(files)
+    script.append(2, 1)
+    return script
+
+
+def after_a_restart_with_a_short_segment():
+    return regrowing_a_short_segment(MemoryFileSystem(directories=["data"]), nothing)
+
+
 def after_a_conflict_at_the_start_of_a_segment():
     script = written(48, 2)
     script.conflict(47, 3, 2)
@@ -92,6 +118,7 @@ def after_an_installation():
         in_the_first_segment,
         after_a_rollover,
         after_a_restart,
+        after_a_restart_with_a_short_segment,
         after_a_conflict_at_the_start_of_a_segment,
         after_an_installation,
     ],
@@ -109,6 +136,16 @@ def test_a_cut_in_the_unused_space_loses_nothing():
     files = crashed(written(3))
 
     assert open_storage(cut(files, end_of(files) + 4 + FRAME_OVERHEAD_BYTES_MAX)).last_index == 3
+
+
+@pytest.mark.parametrize(("room_bytes", "is_node"), [(6000, True), (1 << 30, False)])
+def test_a_short_segment_stays_short_on_a_nearly_full_disk_or_for_an_offline_tool(room_bytes, is_node):
+    disk = VirtualDisk(Random(1))
+    with_a_short_segment(disk, nothing)
+    disk.room_bytes = room_bytes
+
+    assert start_node(disk, repair=is_node).last_index == 3
+    assert disk.size(segments(disk)[-1]) == 16 + frames_of(1, 3).size_bytes
 
 
 SETTINGS = [{"preallocate": False}, {"segment_bytes_max": 8192}]
@@ -187,11 +224,11 @@ def crash_everywhere(run):
     enumerate_crashes(run, check, base=MemoryFileSystem(directories=["data"]))
 
 
-RUNS = [changing_the_checksum, recovering_from_a_torn_write, changing_settings, *SCRIPTS]
+RUNS = [changing_the_checksum, recovering_from_a_torn_write, changing_settings, regrowing_a_short_segment, *SCRIPTS]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("run", sweep(RUNS, always=RUNS[:3]))
+@pytest.mark.parametrize("run", sweep(RUNS, always=RUNS[:4]))
 def test_no_crash_is_taken_for_a_shrunken_segment(run):
     crash_everywhere(run)
 

@@ -15,7 +15,7 @@ from replog.replica.replica import ReplicaConfig
 from replog.storage import hard_state
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
-from replog.storage.suspects import Suspects, SuspectsFile
+from replog.storage.suspects import SuspectsFile
 from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.types import EntryKind, HardState, Member, Membership, SnapshotMeta
 
@@ -107,10 +107,9 @@ def test_a_corrupt_file_of_suspects_counts_as_empty():
     disk = VirtualDisk(Random(1))
     disk.make_dirs("data")
     file = SuspectsFile(disk, "data")
-    file.store(Suspects((1, 2, 3), 9))
-    file.store(Suspects((5,), 0))
-    assert file.load() == Suspects((5,), 0)
-    for offset in range(28):
+    file.store(9)
+    assert file.load() == 9
+    for offset in range(20):
         disk.rot("data/suspects", offset, 1)
-        assert file.load() == Suspects()
+        assert file.load() == 0
         disk.rot("data/suspects", offset, 1)

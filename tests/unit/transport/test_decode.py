@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -28,14 +29,14 @@ from replog.raft.messages import (
     VoteRequest,
 )
 from replog.replica.messages import (
+    AuditReport,
     LowSpace,
     Message,
-    OutcomeQuery,
-    OutcomeReply,
+    Point,
+    Report,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
-    StateDigest,
 )
 from replog.rpc import raft_pb2 as pb
 from replog.storage.entry_frames import EntryFrameCodec
@@ -99,11 +100,10 @@ MESSAGES: list[Message] = [
     SnapshotChunkReply(**HEAD, snapshot_index=10, snapshot_term=2, next_offset=60),
     SnapshotChunkReply(**HEAD, snapshot_index=10, snapshot_term=2, next_offset=0, refused="old"),
     SnapshotChunk(**HEAD, meta=META, offset=0, data=b"x" * 100, checksum=5, body_checksum=1, done=True, requested=True),
+    SnapshotChunk(**HEAD, meta=META, offset=0, data=b"x" * 100, checksum=5, body_checksum=1, done=True, late_from=1),
     SnapshotRequest(**HEAD, snapshot_index=10),
-    StateDigest(**HEAD, index=4096, digest=b"12345678"),
+    AuditReport(**HEAD, report=Report(points=(Point(7, {"part": 1}, 5, is_digest=True),), wanted_index=3)),
     LowSpace(**HEAD),
-    OutcomeQuery(**HEAD, indexes=(3, 7)),
-    OutcomeReply(**HEAD, succeeded=(3,), failed=(4, 5), forgotten=(1,)),
     VoteReply(**HEAD, granted=False, conditional=True),
     PreVoteReply(**HEAD, granted=False, conditional=True),
 ]
@@ -270,6 +270,7 @@ BROKEN: dict[str, tuple[bytes, str]] = {
     "chunk with an offset of 2^64-1": (wire(term=2, snapshot_chunk=chunk(offset=TOO_LARGE)), "within the size, 100"),
     "last chunk that does not say so": (wire(term=2, snapshot_chunk=chunk(done=False)), "done: found False at 100"),
     "last chunk too early": (wire(term=2, snapshot_chunk=chunk(data=b"x")), "done: found True at 1"),
+    "late beyond the snapshot": (wire(term=2, snapshot_chunk=chunk(late_from=11)), "late_from: found 11"),
     "snapshot of index 0": (wire(term=2, snapshot_chunk=chunk(meta__index=0)), "meta.index: found 0"),
     "snapshot of index 2^63": (wire(term=2, snapshot_chunk=chunk(meta__index=2**63)), "meta.index: found"),
     "snapshot of a later term": (wire(term=2, snapshot_chunk=chunk(meta__term=3)), "meta_term: found 3"),
@@ -288,9 +289,10 @@ BROKEN: dict[str, tuple[bytes, str]] = {
         "refused: found 2000",
     ),
     "offset 2^63": (wire(term=2, snapshot_chunk_reply=pb.SnapshotChunkReply(next_offset=2**63)), "next_offset: found"),
-    "short digest": (
-        wire(term=2, state_digest=pb.StateDigest(index=1, digest=b"x")),
-        "digest: found 1 bytes, allowed: 8 bytes",
+    "truncated report": (wire(term=2, state_digest=pb.StateDigest(report=b"\x81")), "state_digest: report"),
+    "negative point": (
+        wire(term=2, state_digest=pb.StateDigest(report=msgspec.msgpack.encode(Report(points=(Point(-1, {}),))))),
+        "state_digest: report",
     ),
     "request beyond 2^63": (
         wire(term=2, snapshot_request=pb.SnapshotRequest(snapshot_index=2**63)),

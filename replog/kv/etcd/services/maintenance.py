@@ -84,8 +84,7 @@ class Maintenance:
         problems = [] if status.leader is not None else [errors.NO_LEADER[1]]
         if refusal is not None:  # operators need the status even then
             problems.append(f"etcdserver: {refusal}")
-        if status.disk_low:
-            problems.append(f"etcdserver: {status.disk_low}")
+        problems += [f"etcdserver: {low}" for low in (status.disk_low, status.memory_low) if low]
         return pb.StatusResponse(
             header=api.header(),
             version=VERSION,
@@ -126,7 +125,8 @@ class Maintenance:
         else:
             shown = wanted.intersection(api.alarms)
         is_asked = request.action == pb.AlarmRequest.GET and request.alarm in (pb.NONE, pb.NOSPACE)
-        if is_asked and api.node.status().disk_low:  # not replicated: it ends as soon as there is space
+        status = api.node.status()
+        if is_asked and (status.disk_low or status.memory_low):  # not replicated: it ends as soon as there is space
             shown.add((api.member_number, pb.NOSPACE))
         if request.action != pb.AlarmRequest.GET:
             for member, kind in sorted(wanted):

@@ -16,7 +16,7 @@ from unittest.mock import patch
 import pytest
 
 from replog import LocalFailure, StateCorrupt
-from replog.errors import ConfigError, FormatUnknown, SnapshotDamaged
+from replog.errors import ConfigError, DiskFull, FormatUnknown, SnapshotDamaged, Unavailable
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.commands import TO_THE_END, Compact, Delete, Put, Range, Transaction, encode_command, encode_put
 from replog.kv.disk.database import Database
@@ -259,3 +259,64 @@ def test_commands_that_wait_earn_compaction_no_share(tmp_path):
         for _ in range(20):
             store._apply_some(store.applied_index + 1, 1, 0, [encode_put(b"k", b"")] * 512, lambda: True)
         assert 9_500 < store.versions.stored < 10_000
+
+
+@pytest.mark.parametrize("fits_alone", [True, False])
+def test_a_restore_removes_the_old_database_first_if_both_do_not_fit(tmp_path, fits_alone):
+    disk, memory = opened(tmp_path), KeyValueStore()
+    write(disk, encode_put(b"old", b""))
+    checkpoint(disk)
+    write(memory, encode_put(b"new", b""))
+    body = body_of(memory.snapshot())
+
+    with patch.object(Database, "free_bytes", lambda _: 2**30 * (fits_alone and len([*tmp_path.glob("kv-*")]) == 1)):
+        if fits_alone:
+            disk.restore(io.BytesIO(body))
+            assert body_of(disk.snapshot()) == body
+        else:
+            with pytest.raises(DiskFull):
+                disk.restore(io.BytesIO(body))
+    disk.close()
+
+    assert disk.open(str(tmp_path)) is None, "without a checkpoint, the node restores its snapshot again"
+    disk.close()
+
+
+def test_a_read_in_flight_does_not_fail_a_restore_that_removes_its_database(tmp_path):
+    with closing(opened(tmp_path)) as disk:
+        write(disk, encode_put(b"k", b""))
+        checkpoint(disk)
+        body = body_of(disk.snapshot())
+        cursor = disk.versions.database._db.iter()  # holds RocksDB's lock on that path
+        with patch.object(Database, "free_bytes", lambda _: 2**30 * (len([*tmp_path.glob("kv-*")]) == 1)):
+            disk.restore(io.BytesIO(body))
+        del cursor
+        assert body_of(disk.snapshot()) == body
+
+
+def test_a_first_checkpoint_without_space_for_its_pointer_is_repeated(tmp_path):
+    with closing(opened(tmp_path)) as disk:
+        write(disk, encode_put(b"k", b""))
+        full = OSError(errno.ENOSPC, "No space left on device")
+        with patch("replog.kv.disk.generations.write_all", side_effect=full), pytest.raises(DiskFull):
+            checkpoint(disk)
+        checkpoint(disk)
+        disk.close()
+        assert disk.open(str(tmp_path)) is not None
+        assert len(disk) == 1
+
+
+def test_reads_continue_while_the_database_is_reopened_and_views_end(tmp_path):
+    with closing(Database(str(tmp_path), 2**20, create=True)) as database:
+        database.commit([(b"a", b"1")])
+        view, cursor = database.view(), database._db.iter()
+        with patch.object(Database, "_write", side_effect=Exception("No space left")), pytest.raises(DiskFull):
+            database.commit([(b"b", b"2")])
+        with pytest.raises(DiskFull):  # the cursor still holds the former instance
+            database.commit([(b"b", b"2")])
+        assert database.get(b"a") == b"1"
+        with pytest.raises(Unavailable):
+            view.get(b"a")
+        del cursor
+        database.commit([(b"b", b"2")])
+        assert database.scan(b"a", b"c", 9, reverse=False) == [(b"a", b"1"), (b"b", b"2")]

@@ -222,7 +222,7 @@ def test_the_clusters_time_is_the_leaders_monotonic_time_and_goes_on_under_the_n
     assert isinstance(machine, Timed)
     first, second, third = machine.times
     assert second - first == 10 * 20
-    assert second <= third <= second + 20, "no time passes while nobody leads"
+    assert third - second == 2 * 20, "the time with a leader counts, and the election does not"
 
 
 def test_a_state_machine_is_woken_on_every_node_although_nobody_writes() -> None:

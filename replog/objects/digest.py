@@ -1,0 +1,215 @@
+"""Checksums of the attributes of replicated objects, for `replog.replica.audit`.
+
+Each attribute is digested as a snapshot would store it, in the schema that the cluster has
+recorded. So nodes with different versions of the application can compare their states. What may
+differ between healthy nodes is left out: the order of sets and dicts, type tags, whether a
+whole number is an `int` or a `float`, and which fields of a pydantic model were set explicitly.
+So are the empty values of a `defaultdict`, which a direct read of the object may have added.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from functools import cached_property
+from itertools import islice, repeat
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from replog.objects import tags
+from replog.objects.compatibility import Code
+from replog.objects.lineage import Generation, Lineage
+from replog.objects.records import UNSET_KEY
+from replog.objects.schema import current_name, differences, members
+from replog.objects.shapes import Shape
+from replog.objects.versions import Record, Versions
+from replog.statemachine import Digest, Parts
+
+_PLAIN: Final = frozenset({str, int, bytes, bool, type(None)})
+_SEQUENCES: Final = ("List", "VarTuple", "Tuple", "Fields")
+_CONTAINERS: Final = (dict, list, tuple, tags.Pairs)
+_EMPTY: Final = (0, "", b"", None, (0,))
+_PRIME: Final = 2**32 - 5
+_STEP_ITEMS: Final = 256
+_FEW_ITEMS: Final = 16
+"""A container with at most this many items may hold large ones, which are digested in steps."""
+_STEP_DEPTH_MAX: Final = 3
+_STEP_BYTES_MIN: Final = 16 * 1024
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class _Layout:
+    """What the possible shapes of a value say about order. Where they do not, order is ignored."""
+
+    def __init__(self, shapes: Iterable[Shape], *, skips_empty: bool = False) -> None:
+        self.skips_empty = skips_empty
+        self._shapes = [each for shape in shapes for each in members(shape)]
+        words = {each[0] for each in self._shapes}
+        self._is_known = words.isdisjoint({"Any", "Same", "Custom"})
+        self.is_ordered = self._is_known and words.isdisjoint({"Set", "FrozenSet"}) and not words.isdisjoint(_SEQUENCES)
+        self._fields: dict[object, _Layout] = {}
+
+    def _inside(self, shapes: Iterable[Shape]) -> _Layout:
+        return _Layout(shapes if self._is_known else (), skips_empty=self.skips_empty)
+
+    @cached_property
+    def items(self) -> _Layout:
+        arrays = [each for each in self._shapes if each[0] in (*_SEQUENCES, "Set", "FrozenSet")]
+        return self._inside(part[2] if each[0] == "Fields" else part for each in arrays for part in each[2:])
+
+    @cached_property
+    def keys(self) -> _Layout:
+        return self._inside(each[2] for each in self._shapes if each[0] == "Dict")
+
+    @cached_property
+    def _names(self) -> frozenset[object]:
+        return frozenset(field[0] for each in self._shapes if each[0] == "Map" for field in each[2:])
+
+    def value(self, key: object) -> _Layout:
+        """Of a dict's values, or of the field `key` of a record."""
+        name = key if type(key) is str and key in self._names else None
+        if name not in self._fields:
+            fields = [field[2] for each in self._shapes if each[0] == "Map" for field in each[2:] if field[0] == name]
+            self._fields[name] = self._inside([*fields, *(each[3] for each in self._shapes if each[0] == "Dict")])
+        return self._fields[name]
+
+
+_UNKNOWN: Final = _Layout(())
+
+
+def _untagged(value: Any, layout: _Layout) -> tuple[Any, _Layout]:
+    while type(value) is tags.Tagged:
+        value, layout = value.content, _UNKNOWN if value.name in ("set", "frozenset") else layout
+    return value, layout
+
+
+def _normal(value: Any, layout: _Layout) -> Any:
+    """A value whose encoding is the same on every healthy node."""
+    cls = type(value)
+    if cls in _PLAIN:
+        return value
+    if cls is float:
+        return int(value) if value.is_integer() and -(2**63) <= value < 2**64 else value
+    if cls is tags.Tagged:
+        return _normal(*_untagged(value, layout))
+    if cls is dict and _PLAIN.issuperset(map(type, value.values())) and _PLAIN.issuperset(map(type, value)):
+        return (_sum(filter(itemgetter(1), value.items()) if layout.skips_empty else value.items()),)
+    if cls is dict or cls is tags.Pairs:
+        return (_sum_pairs(value.items(), layout),)
+    return (_sum_items(value, layout, 0),) if cls in _CONTAINERS else value
+
+
+def _sum(values: Iterable[Any]) -> int:
+    """CRCs are linear: without the square, swapping two values would often keep their sum."""
+    return sum([each * each % _PRIME for each in map(crc32, map(_encode, values))])
+
+
+def _sum_pairs(pairs: Iterable[tuple[Any, Any]], layout: _Layout) -> int:
+    keys, values = layout.keys, layout.value
+    return _sum_normal(
+        (
+            (
+                key if type(key) in _PLAIN else _normal(key, keys),
+                each if type(each) in _PLAIN else _normal(each, values(key)),
+            )
+            for key, each in pairs
+        ),
+        layout,
+    )
+
+
+def _sum_normal(pairs: Iterable[tuple[Any, Any]], layout: _Layout) -> int:
+    empty = _EMPTY if layout.skips_empty else ()
+    return _sum(pair for pair in pairs if pair[0] != UNSET_KEY and pair[1] not in empty)
+
+
+def _sum_items(items: Any, layout: _Layout, start: int) -> int:
+    normal = items if _PLAIN.issuperset(map(type, items)) else map(_normal, items, repeat(layout.items))
+    return _sum(enumerate(normal, start) if layout.is_ordered else normal)
+
+
+def _normal_in_steps(value: Any, layout: _Layout, depth: int = 0) -> Generator[None, None, Any]:
+    """The same as `_normal`."""
+    value, layout = _untagged(value, layout)
+    if type(value) not in _CONTAINERS:
+        return _normal(value, layout)
+    is_map = type(value) in (dict, tags.Pairs)
+    items, total = value.items() if is_map else value, 0
+    if len(items) <= _FEW_ITEMS and depth < _STEP_DEPTH_MAX:
+        for at, each in enumerate(items):
+            if is_map:
+                normal = yield from _normal_in_steps(each[1], layout.value(each[0]), depth + 1)
+                total += _sum_normal([(_normal(each[0], layout.keys), normal)], layout)
+            else:
+                normal = yield from _normal_in_steps(each, layout.items, depth + 1)
+                total += _sum([(at, normal) if layout.is_ordered else normal])
+        return (total,)
+    remaining = iter(items)
+    for start in range(0, len(items), _STEP_ITEMS):
+        some = list(islice(remaining, _STEP_ITEMS))
+        total += _sum_pairs(some, layout) if is_map else _sum_items(some, layout, start)
+        yield
+    return (total,)
+
+
+class _Plan(NamedTuple):
+    """The layouts of an object's attributes, and what they follow from."""
+
+    layouts: dict[str, _Layout]
+    record: Record
+    generation: Generation
+    defaulting: frozenset[str]
+
+
+def _plan(record: Record, generation: Generation, defaulting: frozenset[str]) -> _Plan:
+    state = generation.schema.state
+    lost = [each.path for each in differences(record.state, state, "") if each.kind == "removed"]
+    # An attribute without an agreed initial value differs between the members by design.
+    compared = record.initial.keys() - {path.replace("[", ".").split(".")[1] for path in lost}
+    layouts = {
+        name: _Layout([shape], skips_empty=current_name(state, name) in defaulting)
+        for name, _, shape in record.state[2:]
+        if name in compared
+    }
+    return _Plan(layouts, record, generation, defaulting)
+
+
+class Digests:
+    def __init__(self, code: Code) -> None:
+        self._code = code
+        self._plans: dict[str, _Plan] = {}
+
+    def steps(self, versions: Versions) -> Generator[None, None, Digest]:
+        """The first step captures the state."""
+        captured = [each for lineage in self._code.lineages.values() for each in self._capture(lineage, versions)]
+        parts: Parts = {}
+        for name, raw, layout in captured:
+            try:
+                if len(raw) < _STEP_BYTES_MIN:
+                    normal = _normal(tags.parse(raw), layout)
+                else:
+                    yield
+                    normal = yield from _normal_in_steps(tags.parse(raw), layout)
+                parts[name] = crc32(_encode(normal))
+            except (RecursionError, TypeError, ValueError, OverflowError):
+                continue  # the attribute is not compared
+        return Digest(parts)
+
+    def _capture(self, lineage: Lineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, _Layout]]:
+        stored, active = versions.stored(lineage.names), lineage.active
+        if stored is None or stored.state is None:
+            return  # its values are provisional, or members may know no schemas
+        record = versions.recorded[stored.name]
+        defaulting = frozenset(active.hosted.state.with_defaultdicts())
+        plan = self._plans.get(stored.name)
+        if plan is None or plan.record is not record or (plan.generation, plan.defaulting) != (active, defaulting):
+            plan = self._plans[stored.name] = _plan(record, active, defaulting)
+        try:
+            attributes = active.downgraded(active.hosted.state.encode(active.hosted.instance), stored.state)
+        except Exception:  # noqa: BLE001 - encoding may call the application; a snapshot reports it
+            return
+        for name, layout in plan.layouts.items():
+            if name in attributes:  # nodes that digest it differently name it differently
+                yield f"{stored.name}.{name}{' (defaultdict)' * layout.skips_empty}", attributes[name], layout

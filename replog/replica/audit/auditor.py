@@ -1,0 +1,474 @@
+"""Chooses where to audit the state, exchanges reports with the peers, and acts on the verdicts.
+
+An audit *point* is an index at which every node computes its parts. Points follow from the log:
+
+- the last entry of each period of cluster time (`replog.replica.audit.digester`)
+- each multiple of `ClusterConfig.state_digest_entries`
+- the first entry of each term
+- the applied index while no entries arrive, repeatedly, since memory can change without them
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Final, NamedTuple
+
+from replog.config import ClusterConfig
+from replog.errors import ApplicationOutdated, IncompatibleSchema, LocalFailure, ReplayDiverged
+from replog.raft.core import RaftCore
+from replog.replica.application import Application
+from replog.replica.apply import Applier, Audit
+from replog.replica.audit.comparison import Comparison, Verdict
+from replog.replica.audit.digester import Digester, boundary
+from replog.replica.audit.disputes import Disputes
+from replog.replica.audit.replay import Replay, recorded
+from replog.replica.audit.rules import Phase, may_replace
+from replog.replica.audit.trust import Trust
+from replog.replica.effects import Effect, Observe, Send
+from replog.replica.events import StateDiverged
+from replog.replica.guards.state_repair import StateRepair
+from replog.replica.messages import AuditReport, Point, Report, SnapshotChunk
+from replog.replica.sessions.tally import Tally
+from replog.statemachine import Digest
+from replog.storage.interface import Recovered
+from replog.storage.outcomes import Mark, OutcomesFile
+from replog.text.loggers import named_logger
+from replog.types import INDEX_MAX, EntryId, Index, NodeId, Term, Time
+
+logger = named_logger("replog")
+
+_IDLE_MS: Final = 2_000
+"""The interval between the points of an idle node."""
+_POINTS_PER_REPORT: Final = 16
+
+
+class _IdlePoint(NamedTuple):
+    at: Index = -1
+    tick: int = 0
+    digests: int = 0
+    """How many were made at that index."""
+
+
+class Auditor(Audit):
+    def __init__(
+        self,
+        node_id: NodeId,
+        cluster: ClusterConfig,
+        core: RaftCore,
+        found: Recovered,
+        file: OutcomesFile | None,
+        application: Application,
+        applier: Applier,
+        repair: StateRepair,
+    ) -> None:
+        """Tells `core` what the record shows to be committed."""
+        self.is_enabled = bool(cluster.state_digest_entries)
+        self.is_blocked = False
+        """The next entry cannot be applied, and waits for a snapshot that covers it."""
+        self._node_id = node_id
+        self._cluster = cluster
+        self._core = core
+        self._found = found
+        self._file = file if self.is_enabled else None
+        self._application = application
+        self._applier = applier
+        self._repair = repair
+        self._comparison = Comparison()
+        self._digester = Digester(application)
+        self.disputes = Disputes(cluster.tick_ms)
+        self._recent: deque[Point] = deque(maxlen=_POINTS_PER_REPORT)
+        self._unsent: deque[Point] = deque(maxlen=_POINTS_PER_REPORT)
+        self._asking: set[NodeId] = set()
+        """The peers that wait for this node's recent points."""
+        self._events: list[StateDiverged] = []
+        self._outvoted: tuple[tuple[NodeId, ...], Index] = ((), 0)
+        """The last verdict that was reported."""
+        self._has_digest = application.built_in is not None
+        self._sent_tick = -cluster.heartbeat_ticks
+        self._quiet: tuple[Index, int] = (-1, 0)
+        """The applied index at the last tick, and the tick since which it has been there."""
+        self._idle_point = _IdlePoint()
+        self._urgent_until = 0
+        """Until this tick, a peer waits for a digest."""
+        self._digested_tick = -INDEX_MAX
+        self._marked = self._marked_digest = applier.applied_index
+        self._loaded_tick, self._loaded_index = -1, applier.applied_index
+        """Of the last snapshot or checkpoint that the state was read from."""
+        if file is not None and not self.is_enabled:
+            file.clear()  # the operator has accepted whatever the replay does
+            if repair.outvoted_index:
+                logger.warning("%s: serves a state that was outvoted, because state_digest_entries is 0", node_id)
+            repair.cancel()  # without reports it could wait forever, for peers that are outvoted too
+        self._replay = Replay(application, self._recall(), applier.applied_index)
+        stored_index = max(applier.applied_index, self._replay.last_index)
+        self.trust = Trust(node_id, cluster, core, repair, self._file, stored_index, may_change=application.may_change)
+        self.trust.on_refuted = self._on_refuted
+        self._plan()
+
+    def _recall(self) -> list[Mark]:
+        core, sessions, applied_index = self._core, self._application.sessions, self._applier.applied_index
+        stored = self._file.load() if self._file is not None else []
+        marks = [mark for mark in stored if mark.index >= applied_index and core.holds(EntryId(mark.term, mark.index))]
+        for mark in marks[:1]:
+            if (mark.index, mark.time) == (applied_index, sessions.time) and sessions.tally.since == applied_index:
+                sessions.tally = Tally.after(applied_index, mark.tally)  # the state was stored without one
+        if marks and not self._found.salvaged_upto:
+            core.recall_commit(marks[-1].index)
+        return marks
+
+    def _plan(self) -> None:
+        """Tell the applier where to call this object next."""
+        interval, trust = self._cluster.state_digest_entries or INDEX_MAX, self.trust
+        self.stop = min(self._replay.stop, (self._applier.applied_index // interval + 1) * interval)
+        self.barrier = INDEX_MAX if trust.is_live and not (trust.is_held or trust.error) else self._replay.last_index
+
+    # -- state ------------------------------------------------------------------------------------
+
+    @property
+    def is_replaying(self) -> bool:
+        return self._replay.stop != INDEX_MAX
+
+    @property
+    def is_unverified(self) -> bool:
+        return self.trust.is_held or self._replay.stop != INDEX_MAX
+
+    @property
+    def may_store(self) -> bool:
+        """Whether the state may be written, where it would outlive the code that has built it."""
+        is_held = self.trust.is_held and self.trust.may_change
+        return not (is_held or self.is_replaying or self.trust.error or self._repair.wrong_since)
+
+    @property
+    def _needs_digest(self) -> bool:
+        return self.trust.is_held and (self.trust.is_live or not self._applier)
+
+    @property
+    def _is_urgent(self) -> bool:
+        return self._needs_digest or self.trust.now_ticks < self._urgent_until
+
+    @property
+    def readable_index(self) -> Index:
+        """The applied index, or -1 while reads must wait for its verification."""
+        is_held = self.barrier != INDEX_MAX and (self.is_unverified or self._repair.wrong_since is not None)
+        return -1 if is_held else self._applier.applied_index
+
+    @property
+    def may_announce(self) -> bool:
+        """A new leader may not have applied the commands yet that will turn out to be late."""
+        is_known = self.trust.is_live or not self._found.last_index
+        return not self.trust.may_change or (is_known and not self.is_unverified)
+
+    def caught_up(self) -> None:
+        """The node applies the following commands at the same time as its peers."""
+        if self._repair.wrong_since is None:
+            self.trust.is_live = True
+            self._review()
+
+    # -- for the applier --------------------------------------------------------------------------
+
+    def may_apply(self, first: Index, last: Index) -> bool:
+        if self._repair.wrong_since is None and not self.trust.is_live:
+            self.trust.applies_late(first, last)
+            return True
+        return not (self.trust.is_held and self._core.is_leader)
+
+    def at_stop(self, index: Index, time: Time) -> None:
+        if index == self._replay.stop:
+            try:
+                self._replay.at_stop(index, time)
+            except ReplayDiverged as error:
+                self.trust.refuted_index = self._replay.last_index  # a snapshot must cover the whole record
+                self.trust.refute(error, self.trust.refuted_index)
+        if index % self._cluster.state_digest_entries == 0:
+            self._audit(index // self._cluster.state_digest_entries, with_digest=self._digester.is_spare())
+        self._plan()
+
+    def before_period(self, before: Time, after: Time) -> None:
+        level, sweep = boundary(before, after)
+        peers = self._comparison.at(self._applier.applied_index).values() if self.trust.is_held else ()
+        is_due = self._digester.is_due(level, is_urgent=self._is_urgent)
+        self._audit(sweep, with_digest=is_due or any(each.is_digest for each in peers))
+
+    def after_term(self, term: Term) -> None:
+        core, is_starting = self._core, not self.trust.is_live
+        is_current = term == core.term > self._found.hard_state.term and core.vote is not None
+        self._audit(term, with_digest=(is_starting and term == core.term) or self._digester.is_due(0))
+        if is_current and is_starting:
+            self.caught_up()
+
+    def after_turn(self) -> None:
+        """Record the outcomes before they are returned, with a digest if that is cheap."""
+        if self._applier.last_command <= self._marked or self._file is None or not self.may_store:
+            return
+        mark, digester = self._new_mark(), self._digester
+        if digester.is_spare() and self.trust.may_change and self._has_digest and self._applier.is_at_rest:
+            digester.begin(mark.index, mark.index, partial(self._mark, mark, sweep=mark.index))
+        if mark.index > self._marked:  # a digest that has finished has written it
+            self._marked = mark.index
+            self._file.add(mark)
+
+    def can_skip(self, error: ApplicationOutdated) -> bool:
+        """Whether a peer's snapshot may replace the entry that has raised `error`.
+
+        A node that started empty does not need the old entries, whose code may be gone.
+        """
+        if self._found.last_index or self.trust.is_live or not isinstance(error, IncompatibleSchema):
+            return False
+        self.is_blocked = True
+        if self._repair.wrong_since is None:
+            self.trust.refute(error, self._applier.applied_index + 1)
+        return True
+
+    def _on_refuted(self, error: ApplicationOutdated, index: Index) -> None:
+        self._replay.skip_to(INDEX_MAX)
+        self._digester.cancel()
+        self._repair.divergences += isinstance(error, ReplayDiverged)
+        self._events.append(StateDiverged(index=index, right=(), wrong=(self._node_id,), cause=str(error)))
+
+    # -- snapshots of peers -----------------------------------------------------------------------
+
+    def accepts(self, chunk: SnapshotChunk) -> bool:
+        """A late state never replaces a record that this code fails to replay, or may yet fail."""
+        is_undecided = self.is_replaying and bool(self._applier) and not self._applier.is_stalled
+        return may_replace(chunk.late_from, self._replay.last_index if is_undecided else self.trust.refuted_index)
+
+    def before_copy(self, chunk: SnapshotChunk) -> None:
+        """The snapshot that ends with `chunk` is about to be installed."""
+        trust, late_from = self.trust, chunk.late_from if self.is_enabled else 0
+        known = max(self._applier.applied_index, self._replay.last_index)
+        upto = trust.late_from - 1 if trust.phase is Phase.HELD else known
+        if self._repair.wrong_since is None and not may_replace(late_from, upto):
+            text = (
+                f"takes the snapshot of {chunk.source}, which has applied entries from {late_from} on after a restart."
+                f" This node's outcomes up to entry {upto} could not be compared with it. If the code of those"
+                " commands changed in that restart, check their effects."
+            )
+            logger.warning("%s: %s", self._node_id, text)  # no alert, since unchanged code gets here too
+        trust.before_copy(late_from)
+
+    def restored(self, index: Index) -> None:
+        """Another node's snapshot has replaced the state. Call it before `StateRepair.restored`."""
+        if self._repair.wrong_since is not None:
+            self._replay = Replay(self._application, (), index)
+            if self._file is not None:
+                self._file.clear_marks()
+        self._comparison.forget(self._node_id)  # those points say nothing of this state
+        self._recent.clear()
+        self._unsent.clear()
+        self._loaded_tick = self.trust.now_ticks
+        self._replay.skip_to(index)
+        self._digester.cancel()
+        self.is_blocked = False
+        self._marked = self._marked_digest = self._loaded_index = index
+        self.trust.restored(index)
+        self.trust.is_live |= not self.is_enabled
+        self._plan()
+
+    # -- this node's parts ------------------------------------------------------------------------
+
+    def _may_record(self) -> bool:
+        return self._file is not None and self.may_store
+
+    def _new_mark(self) -> Mark:
+        applier = self._applier
+        index = applier.applied_index
+        return Mark(index, self._core.term_at(index) or 0, applier.applied_time, applier.sessions.tally.pack())
+
+    def _mark(self, mark: Mark, digest: Digest | None = None, *, sweep: int = 0) -> None:
+        assert self._file is not None
+        if digest is not None and digest.parts and not digest.is_corrupt and mark.index > self._marked_digest:
+            self._marked_digest = mark.index
+            self._file.add(Mark(mark.index, mark.term, mark.time, mark.tally, sweep, recorded(digest.parts)))
+        elif mark.index > self._marked:
+            self._file.add(mark)
+        self._marked = max(self._marked, mark.index)
+
+    def _audit(self, sweep: int, *, with_digest: bool) -> None:
+        """Make a point at the applied index."""
+        index, tally = self._applier.applied_index, self._applier.sessions.tally
+        if not (self.is_enabled and index) or self.is_replaying or self._repair.wrong_since is not None:
+            return
+        results = {f"results after {tally.window_since}": tally.window}
+        all_results = {f"all results after {tally.since}": tally.total}
+        late_from, has_served = self.trust.reported_late_from, self.trust.phase.has_served
+        mark = self._new_mark() if self._may_record() else None
+
+        def publish(digest: Digest | None) -> None:
+            parts = digest.parts if digest is not None else {}
+            if digest is not None:
+                self.trust.all_parts = digest.all_parts
+                if digest.is_corrupt and self._core.membership.all_voters == {self._node_id}:  # no peer can outvote it
+                    raise LocalFailure("stored data has changed in memory; check the machine, and restart the node")
+            # The state outlives a difference in results. Without a digest, only their total does.
+            self._has_digest |= bool(parts)
+            if mark is not None and self._may_record():
+                self._mark(mark, digest, sweep=sweep)
+            own = {**results, **({} if self._has_digest else all_results), **parts}
+            point = Point(index, own, late_from, digest is not None, self.trust.doubt, has_served)
+            if self._recent and self._recent[-1].index == index and point.is_digest:
+                self._recent.pop()
+            self._recent.append(point)
+            self._unsent.append(point)
+            self._compare(self._node_id, point)
+
+        if with_digest and not self._digester.is_busy:
+            self._digested_tick = self.trust.now_ticks
+            self._digester.begin(index, sweep, publish)
+        else:
+            publish(None)
+
+    def _audit_if_idle(self, now_ticks: int) -> None:
+        index, tick_ms = self._applier.applied_index, self._cluster.tick_ms
+        if self._quiet[0] != index:
+            self._quiet = index, now_ticks
+        is_urgent, last = self._is_urgent, self._idle_point
+        is_quiet = now_ticks - self._quiet[1] >= (1 if is_urgent else self._cluster.heartbeat_ticks)
+        if not (is_quiet and self._applier.is_at_rest) or self._digester.is_busy or self.is_replaying:
+            return
+        interval_ms = 1000 * self._digester.interval_seconds(is_urgent=is_urgent)
+        is_due = (now_ticks - self._digested_tick) * tick_ms >= interval_ms
+        digests = last.digests if last.at == index else 0
+        if last.at != index or (is_due and not digests) or (now_ticks - last.tick) * tick_ms >= _IDLE_MS:
+            self._idle_point = _IdlePoint(index, now_ticks, digests + is_due)
+            self._audit(index + digests, with_digest=is_due)
+
+    # -- the peers --------------------------------------------------------------------------------
+
+    def receive(self, message: AuditReport) -> Iterator[Effect]:
+        source, report = message.source, message.report
+        if not self.is_enabled or source not in self._core.membership.members:
+            return
+        self.trust.receive(source, report)
+        if report.needs_digest:
+            self._urgent_until = self.trust.now_ticks + 3 * self._cluster.heartbeat_ticks
+        if report.verified_index == 0:
+            self._asking.add(source)
+        for point in report.points:
+            self._compare(source, point)
+        if report.wanted_index:
+            self._comparison.forget(source)
+        self._review()
+        yield from self.events()
+
+    @property
+    def wanted_index(self) -> Index:
+        """The index that the log must reach before a peer can be repaired."""
+        return max((report.wanted_index for report in self.trust.reports().values()), default=0)
+
+    def _compare(self, node: NodeId, point: Point) -> None:
+        comparison, trust, voters = self._comparison, self.trust, self._core.membership.all_voters
+        comparison.add(node, point)
+        if self._repair.wrong_since is not None:
+            return
+        verdicts: list[Verdict] = []
+        # To end a doubt, the earlier points at this index must agree too.
+        checked = comparison.at(point.index).values() if trust.doubt or trust.late_from else (point,)
+        if not all(comparison.agree(point.index, each.parts) for each in checked):
+            verdicts = self._decide(comparison.differences(point.index, voters))
+        if self.disputes:
+            for verdict in comparison.verdicts(point.index, point.parts, voters):
+                if not verdict.wrong:
+                    self.disputes.note(verdict, trust.now_ticks, is_complete=True)
+        if trust.late_from or trust.doubt:
+            trust.compared(comparison.at(point.index), verdicts)
+
+    def _decide(self, verdicts: list[Verdict]) -> list[Verdict]:
+        """Act on the parts that differ at one index. Returns those that no majority has decided."""
+        voters, trust = self._core.membership.all_voters, self.trust
+        majority = self._comparison.majority(verdicts, voters)
+        if majority is None:
+            held = {node for node, each in trust.reports().items() if not each.verified_index}
+            held |= {self._node_id} if trust.is_held else set()
+            for each in verdicts:
+                if each.has_majority or not each.right or not held.issuperset(each.wrong):  # otherwise they stop
+                    is_complete = voters <= {*each.right, *each.wrong}
+                    self.disputes.note(replace(each, has_majority=False), trust.now_ticks, is_complete=is_complete)
+            return [replace(each, right=()) if each.has_majority else each for each in verdicts]
+        for each in verdicts:
+            self.disputes.note(each, trust.now_ticks, is_complete=True)
+        index, wrong = majority.index, majority.wrong
+        if wrong != self._outvoted[0] or index > self._outvoted[1]:  # a held node repeats its points
+            self._outvoted = wrong, index
+            self._report(majority)
+        for node in wrong:
+            self._comparison.forget(node)
+        if self._node_id in wrong:
+            self._digester.cancel()
+            if self._file is not None:
+                self._file.clear_marks()
+            trust.outvoted(index, tuple(node for node in majority.right if node in voters))
+        return []
+
+    def _report(self, verdict: Verdict) -> None:
+        self._repair.divergences += 1
+        event = StateDiverged(index=verdict.index, right=verdict.right, wrong=verdict.wrong, part=verdict.part)
+        self._events.append(event)
+
+    def _review(self) -> None:
+        self.trust.tick()
+        self._plan()
+
+    def events(self) -> Iterator[Effect]:
+        if self._events:
+            events, self._events = self._events, []
+            yield Observe(events, self._applier.applied_index)
+
+    def tick(
+        self, now_ticks: int, snapshot_index: Index, *, has_state: bool, fresh_tick: int | None
+    ) -> Iterator[Effect]:
+        """`fresh_tick`: when a leader has last confirmed that the state was current.
+
+        Raises `ApplicationOutdated` if the node is refuted, and no peer can repair it.
+        """
+        if not self.is_enabled:
+            return
+        self.trust.now_ticks = now_ticks
+        if has_state:
+            self._digester.step(is_urgent=self.trust.is_held)
+            # A state that was stored inside a long command already has the effects of its time.
+            is_fresh = fresh_tick is not None and fresh_tick > self._loaded_tick
+            if is_fresh or self._applier.applied_index != self._loaded_index:
+                self._audit_if_idle(now_ticks)
+        self._review()
+        if has_state:
+            self.after_turn()
+        if self.disputes and (verdict := self.disputes.tick(now_ticks)) is not None:
+            self._report(verdict)
+        yield from self.events()
+        yield from self._send(now_ticks, snapshot_index, has_state=has_state)
+
+    def _send(self, now_ticks: int, snapshot_index: Index, *, has_state: bool) -> Iterator[Effect]:
+        wrong_since, applied_index = self._repair.wrong_since, self._applier.applied_index
+        is_waiting = self.is_unverified or wrong_since is not None
+        is_due = now_ticks - self._sent_tick >= self._cluster.heartbeat_ticks
+        if not (self._unsent or (is_due and (self._asking or is_waiting))):
+            return
+        members = self._core.membership.nodes
+        self._comparison.keep_only(members)
+        report = partial(
+            Report,
+            verified_index=applied_index if has_state and not is_waiting else 0,
+            late_from=self.trust.reported_late_from,
+            needs_digest=self._needs_digest,
+            doubt=self.trust.doubt,
+            replaying_index=applied_index + 1 if self.is_replaying else 0,
+            refuted_index=self.trust.refuted_index,
+            wanted_index=self._repair.wanted_index(snapshot_index),
+            is_disputed=self.disputes.since is not None,
+        )
+        # While in doubt, repeat the points: the peers' connections may be new.
+        news, recent = report(points=tuple(self._unsent)), report(points=tuple(self._recent))
+        repeats = set() if wrong_since is not None else set(members) if is_waiting else self._asking
+        term = self._core.term_at(applied_index) or 0  # the current one may not be on the disk yet
+        messages = [
+            AuditReport(source=self._node_id, target=node, term=term, report=recent if node in repeats else news)
+            for node in members
+            if node != self._node_id
+        ]
+        self._unsent.clear()
+        self._asking, self._sent_tick = set(), now_ticks
+        if messages:
+            yield Send(messages)

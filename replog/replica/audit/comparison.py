@@ -1,0 +1,137 @@
+"""Compares the parts that nodes report for one index, and decides which nodes are right.
+
+A node that applies a command after its restart, and has no record of it, is *late*: its code may be
+newer than the code that acknowledged the command. Nodes are ranked: those that are not late, then
+copies of a peer's state, then the late ones, from the highest index down. For each part on which
+nodes differ, the first row that applies gives the verdict:
+
+=============================================================  ===================================
+among the voters                                               right is
+=============================================================  ===================================
+those of the highest rank agree                                their value
+a majority agrees, not counting those with a `Doubt`           its value
+otherwise                                                      unknown: the part is *disputed*
+=============================================================  ===================================
+
+A verdict overwrites a state only with a `majority`, one of whose voters `may_replace` that state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from replog.replica.audit.rules import may_replace
+from replog.replica.messages import Doubt, Point
+from replog.types import INDEX_MAX, Index, NodeId
+
+POINTS_KEPT: Final = 128
+"""Of each node. One that lags by more is compared once it has caught up."""
+_PARTS_KEPT: Final = 65_536
+"""At one index. An idle node sweeps over a large state, and adds parts with each report."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Verdict:
+    """On one part. `wrong` is empty if all agree, and `right` if the part is disputed."""
+
+    index: Index
+    part: str
+    right: tuple[NodeId, ...]
+    wrong: tuple[NodeId, ...]
+    has_majority: bool
+    """`right` includes a majority of the voters."""
+
+
+def _rank(point: Point) -> int:
+    return 0 if point.doubt is Doubt.OUTVOTED else point.late_from or INDEX_MAX - point.doubt
+
+
+def _first_hand_upto(point: Point) -> Index:
+    if point.doubt is Doubt.OUTVOTED:
+        return 0
+    return point.late_from - 1 if point.late_from and not point.has_served else point.index
+
+
+class Comparison:
+    def __init__(self) -> None:
+        self._known: dict[NodeId, dict[Index, Point]] = {}
+
+    def add(self, node: NodeId, point: Point) -> None:
+        kept = self._known.setdefault(node, {})
+        before = kept.get(point.index)
+        parts = before.parts if before is not None else {}
+        # What has changed without an entry here may have elsewhere too, so those votes are stale.
+        if changed := [part for part, value in point.parts.items() if parts.get(part, value) != value]:
+            for other, each in self.at(point.index).items():
+                for part in changed:
+                    each.parts.pop(part, None)
+                self._known[other][point.index] = replace(each, is_digest=False)  # a missing part is no agreement
+        for part in list(islice(parts, max(0, len(parts) - _PARTS_KEPT))):
+            del parts[part]
+        parts.update(point.parts)
+        is_digest = point.is_digest or (before is not None and before.is_digest)
+        kept[point.index] = replace(point, parts=parts, is_digest=is_digest)
+        if len(kept) > POINTS_KEPT:
+            # A peer may need seconds for a digest, so these outlive the frequent points without.
+            plain = [index for index, each in kept.items() if not each.is_digest]
+            del kept[min(plain if len(plain) > POINTS_KEPT // 2 else kept)]
+
+    def forget(self, node: NodeId) -> None:
+        self._known.pop(node, None)
+
+    def keep_only(self, nodes: Collection[NodeId]) -> None:
+        for node in self._known.keys() - nodes:
+            del self._known[node]
+
+    def at(self, index: Index) -> dict[NodeId, Point]:
+        return {node: kept[index] for node, kept in sorted(self._known.items()) if index in kept}
+
+    def verdicts(self, index: Index, parts: Iterable[str], voters: Collection[NodeId]) -> Iterator[Verdict]:
+        points = self.at(index)
+        for part in parts:
+            values = {node: point.parts[part] for node, point in points.items() if part in point.parts}
+            votes = [(_rank(points[node]), value) for node, value in values.items() if node in voters]
+            if not votes:
+                continue
+            earliest = {value for rank, value in votes if rank == max(votes)[0]}
+            counted = [value for node, value in values.items() if node in voters and not points[node].doubt]
+            majority = {value for value in counted if counted.count(value) > len(voters) // 2}
+            chosen = earliest if len(earliest) == 1 else majority
+            yield Verdict(
+                index=index,
+                part=part,
+                right=tuple(node for node, value in values.items() if value in chosen),
+                wrong=tuple(node for node, value in values.items() if value not in chosen),
+                has_majority=bool(chosen & majority),
+            )
+
+    def differences(self, index: Index, voters: Collection[NodeId]) -> list[Verdict]:
+        parts = {part: 0 for each in self.at(index).values() for part in each.parts}
+        return [each for each in self.verdicts(index, parts, voters) if each.wrong]
+
+    def majority(self, differences: Sequence[Verdict], voters: Collection[NodeId]) -> Verdict | None:
+        """The verdict on all parts that differ at one index, if it justifies a repair.
+
+        One majority must be right in all of them, or no node might be left to repair the others.
+        """
+        if not (differences and all(each.has_majority for each in differences)):
+            return None
+        index, part = differences[0].index, differences[0].part
+        points = self.at(index)
+        wrong = tuple(sorted({node for each in differences for node in each.wrong}))
+        right = tuple(sorted({node for each in differences for node in each.right}.difference(wrong)))
+        votes = [points[node] for node in right if node in voters and not points[node].doubt]
+        upto = max(_first_hand_upto(points[node]) for node in wrong)
+        if len(votes) > len(voters) // 2 and any(may_replace(each.late_from, upto) for each in votes):
+            return Verdict(index=index, part=part, right=right, wrong=wrong, has_majority=True)
+        return None
+
+    def agree(self, index: Index, parts: Mapping[str, int]) -> bool:
+        """A fast check that no node has another value for one of these parts."""
+        others = [point.parts for point in self.at(index).values() if point.parts != parts]
+        return all(each.get(part, value) == value for each in others for part, value in parts.items())

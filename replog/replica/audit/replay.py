@@ -1,0 +1,94 @@
+"""Checks a replay against the marks that the node wrote when it first applied those commands.
+
+Where the code may change, a leader writes a mark before it returns results, so the record covers
+all that it has acknowledged. The tally is cumulative: any later mark shows a command that now ends
+differently.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+from zlib import crc32
+
+from replog.errors import ReplayDiverged
+from replog.replica.application import Application
+from replog.replica.apply import Audit
+from replog.replica.sessions.tally import Tally
+from replog.statemachine import Parts, finish
+from replog.storage.outcomes import PARTS_MAX, Mark
+from replog.types import INDEX_MAX, Index, Time
+
+_LOCATING_SECONDS: Final = 0.2
+"""Digests before the last one only narrow down the entry, so they may take this long in total."""
+
+
+def recorded(parts: Parts) -> dict[int, int]:
+    """`parts` in the form of `Mark.parts`."""
+    return {_key(name): value for name, value in islice(parts.items(), PARTS_MAX)}
+
+
+def _key(name: str) -> int:
+    return crc32(name.encode(errors="replace"))
+
+
+def refusal(first: Index, last: Index, difference: str, *, is_certain: bool = True) -> ReplayDiverged:
+    """The error for a node whose code gives these entries another meaning."""
+    entries = f"the log entry {last}" if first == last else f"one of the log entries {first} to {last}"
+    return ReplayDiverged(
+        f"this code {'does' if is_certain else 'may'} not replay {entries} as it was first applied: {difference}."
+        " Nothing was changed. Start the previous version, stop it cleanly or take a snapshot, and upgrade again. If"
+        " the code is unchanged, it is not deterministic; to accept the new outcome, start once with"
+        " state_digest_entries=0",
+        first,
+        last,
+    )
+
+
+class Replay(Audit):
+    """Invariant: `stop` is the index of the next mark."""
+
+    def __init__(self, application: Application, marks: Iterable[Mark], applied_index: Index) -> None:
+        self._application = application
+        self._marks = deque(marks)
+        self.last_index = self._marks[-1].index if self._marks else 0
+        """The end of the record."""
+        self._last_digest = max((mark.index for mark in self._marks if mark.parts), default=0)
+        self._seconds = 0.0
+        self.skip_to(applied_index)
+
+    def skip_to(self, index: Index) -> None:
+        """The state at `index` was not replayed, but restored."""
+        while self._marks and self._marks[0].index <= index:
+            self._marks.popleft()
+        self.stop = self._marks[0].index if self._marks else INDEX_MAX
+        self._same_outcomes = self._same_state = index
+
+    def at_stop(self, index: Index, time: Time) -> None:
+        """Raises `ReplayDiverged`."""
+        mark = self._marks.popleft()
+        self.stop = self._marks[0].index if self._marks else INDEX_MAX
+        if mark.time != time:
+            return  # of another history, which a restore has replaced
+        self._check_outcomes(mark)
+        if mark.parts and (index == self._last_digest or self._seconds < _LOCATING_SECONDS):
+            self._check_state(mark)
+
+    def _check_outcomes(self, mark: Mark) -> None:
+        then, now = Tally.after(mark.index, mark.tally), self._application.sessions.tally
+        if then.since == now.since and then.total != now.total:
+            outcome = "result" if self._application.compares_results else "outcome"
+            raise refusal(self._same_outcomes + 1, mark.index, f"a command has another {outcome}")
+        self._same_outcomes = mark.index
+
+    def _check_state(self, mark: Mark) -> None:
+        application = self._application
+        began = application.now()
+        parts = finish(application.digest(mark.index, mark.sweep)).parts
+        self._seconds += application.now() - began
+        for name, value in parts.items():
+            if mark.parts.get(_key(name), value) != value:
+                raise refusal(self._same_state + 1, mark.index, f"{name!r:.200} differs afterwards")
+        self._same_state = mark.index

@@ -1,0 +1,162 @@
+"""Runs commands and queries in the transaction that holds all changes since the last checkpoint.
+
+Some errors of one statement make SQLite give up that whole transaction. It is then *redone*: the
+database is reopened, and the commands that had succeeded run again. So the request fails alone.
+
+==================================  ==========================  ====================================
+the statement                       in a query                  in a command
+==================================  ==========================  ====================================
+meets a fault that `verify` finds   the node stops              the node stops
+lacks disk space or memory          the query fails             the node stops: peers may succeed
+exceeds its limit                   the query fails             the command fails (`budget`)
+aborts for another reason           the query fails             the command fails, at its second try
+==================================  ==========================  ====================================
+"""
+
+from __future__ import annotations
+
+import math
+import sqlite3
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
+from zlib import crc32
+
+from replog.cluster_version import VERSION_5, VERSION_6
+from replog.errors import ApplicationOutdated, DiskFull, LocalFailure, QueryFailed
+from replog.sqlite.budget import STEPS_MAX, Budget
+from replog.sqlite.database import Database
+from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
+from replog.sqlite.files import DatabaseFile
+from replog.sqlite.space import is_full
+from replog.types import CommandError, Entry
+
+_T = TypeVar("_T")
+_BYTES_MAX: Final = 32 << 20
+"""A checkpoint is due when SQLite's WAL, or the commands kept for a redo, are this large."""
+_ENTRY_BYTES: Final = 250
+_VERIFY_PAUSE: Final = 20
+"""After a query has caused a verification, the next waits for this many times its duration."""
+
+
+class _Batch(NamedTuple):
+    cluster_version: int
+    succeeded: list[tuple[Entry, int]]
+    """With the checksums of their results."""
+
+
+class Transaction:
+    """All methods raise `LocalFailure`, and run in the state machine's thread."""
+
+    def __init__(self, file: DatabaseFile, execute: Callable[[Entry, Database], bytes]) -> None:
+        self._file = file
+        self._execute = execute
+        self._batches: list[_Batch] = []
+        self._kept_bytes = 0
+        self._is_redone = False
+        """For a query, which may be repeated. After a checkpoint there is nothing to redo."""
+        self._aborted: dict[Entry, Exception] = {}
+        """The commands of the last batch that have aborted, so that an undo does not repeat it."""
+        self._is_undone = False
+        self._verify_at = -math.inf
+
+    @property
+    def needs_checkpoint(self) -> bool:
+        """Thread-safe."""
+        return self._is_redone or self._kept_bytes > _BYTES_MAX or self._file.unflushed_bytes() > _BYTES_MAX
+
+    def commit(self, record: bytes) -> None:
+        """Raises `DiskFull`, after which the transaction has the same changes as before."""
+        try:
+            self._file.commit(record)
+        except LocalFailure as error:
+            if not is_full(error.__cause__):
+                raise
+            self._redo(verifies=False)
+            raise DiskFull(str(error)) from None
+        self._batches, self._kept_bytes, self._is_redone = [], 0, False
+        self._file.begin()  # after an error here, a redo would repeat committed commands
+
+    def apply(self, entries: Sequence[Entry], cluster_version: int) -> list[bytes | CommandError]:
+        """Run a batch of commands, which `undo` can take back."""
+        if not self._is_undone:
+            self._aborted.clear()
+        self._is_undone = False
+        self._file.begin_batch(cluster_version)
+        if self._batches and not self._batches[-1].succeeded:
+            self._batches.pop()
+        self._batches.append(batch := _Batch(cluster_version, []))
+        allowed = STEPS_MAX if cluster_version >= VERSION_6 else math.inf
+        results: list[bytes | CommandError] = []
+        for entry in entries:
+            try:
+                result = self._command(entry, allowed)
+            except LocalFailure:
+                raise
+            except BaseException as error:
+                if isinstance(error, ApplicationOutdated) and cluster_version >= VERSION_5:
+                    self.undo()  # the node counts none of the batch as applied
+                    raise
+                results.append(CommandError.of(error))
+            else:
+                results.append(result)
+                batch.succeeded.append((entry, crc32(result)))
+                self._kept_bytes += _ENTRY_BYTES + len(entry.payload)
+        return results
+
+    def undo(self) -> None:
+        self._file.undo_batch()
+        self._batches[-1].succeeded.clear()
+        self._is_undone = True
+
+    def _command(self, entry: Entry, allowed: float) -> bytes:
+        budget, is_verified = Budget(allowed), False
+        while not (self._aborted and entry in self._aborted):
+            try:
+                return self._file.command(partial(self._execute, entry), budget)
+            except Aborted as aborted:
+                error = aborted.error
+            if depends_on_machine(error):
+                raise LocalFailure(f"{self._file.path}: entry {entry.index}: {error!r}") from error
+            self._redo(verifies=suggests_corruption(error) and not is_verified)
+            is_verified = suggests_corruption(error)
+            rows = self._file.count_rows()
+            if budget.is_exceeded(rows):
+                self._aborted[entry] = sqlite3.OperationalError(
+                    f"the command exceeded its limit of {budget.limit(rows):,.0f} SQL steps; look for an endless"
+                    " recursion, split the command, or call Database.allow_steps"
+                )
+            elif budget.is_exact:
+                self._aborted[entry] = error
+            budget = Budget(allowed, rows)
+        raise self._aborted[entry]
+
+    def read(self, work: Callable[[], _T]) -> _T:
+        """Run `work`, which calls the file and changes nothing."""
+        try:
+            return work()
+        except Aborted as aborted:
+            error = aborted.error
+        began = time.monotonic()
+        verifies = began >= self._verify_at and not isinstance(error, QueryFailed)
+        self._redo(verifies=verifies)
+        if verifies:
+            self._verify_at = began + _VERIFY_PAUSE * (time.monotonic() - began)
+        self._is_redone = self._kept_bytes > 0
+        raise error
+
+    def _redo(self, *, verifies: bool) -> None:
+        file = self._file
+        file.reopen(verifies=verifies)
+        for batch in self._batches:
+            file.begin_batch(batch.cluster_version)
+            for entry, checksum in batch.succeeded:
+                try:
+                    is_same = crc32(file.command(partial(self._execute, entry), Budget())) == checksum
+                except LocalFailure:
+                    raise
+                except BaseException:  # noqa: BLE001 - any exception is another outcome
+                    is_same = False
+                if not is_same:
+                    raise LocalFailure(f"{file.path}: entry {entry.index} had another outcome when it ran again")

@@ -1,0 +1,132 @@
+"""The file `outcomes`: what the commands since the last snapshot did when they were first applied.
+
+::
+
+    file    | 128 bytes | 64 slots of 128 bytes, for marks without parts | 64 slots of 1,024 bytes |
+    slot    | version u8 = 1 | length u16 | CRC-32 of the mark u32 | a `Mark`, in msgpack |
+
+See `replog.replica.audit.replay`. Slots are overwritten in place, such that recent marks are dense
+and older ones ever sparser. Marks are not synced, and invalid slots count as empty: an older
+mark is still true. The first slot has `Trust.late_from` as its index, and term 1 for a copy.
+Releases that do not know the file ignore it.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from itertools import count
+from typing import Final
+from zlib import crc32
+
+import msgspec
+
+from replog.filesystem import File, FileSystem, join
+from replog.types import Index, Term, Time
+
+FILE_NAME: Final = "outcomes"
+VERSION: Final = 1
+PARTS_MAX: Final = 90
+"""The number of parts that fit into a slot."""
+
+_HEAD: Final = struct.Struct("<BHI")
+_LEVELS: Final = 16
+_SLOTS_PER_LEVEL: Final = 4
+_SLOTS: Final = _LEVELS * _SLOTS_PER_LEVEL
+_RINGS: Final = ((128, 128), (128 + 128 * _SLOTS, 1024))
+"""The offset and the slot size."""
+
+
+class Mark(msgspec.Struct, array_like=True, frozen=True):
+    """The node's checksums after the entry `index`, which `term` and `time` identify."""
+
+    index: Index
+    term: Term
+    time: Time
+    tally: bytes
+    sweep: int = 0
+    """Selects the parts of a large state."""
+    parts: dict[int, int] = {}
+    """Checksums of the state, by the CRC-32 of their names."""
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Mark).decode
+
+
+class OutcomesFile:
+    """Failures are ignored: a node without the record relies on its peers."""
+
+    def __init__(self, fs: FileSystem, directory: str) -> None:
+        self._fs = fs
+        self._directory = directory
+        self._path = join(directory, FILE_NAME)
+        self._file: File | None = None
+        self._numbers = (count(1), count(1))
+
+    def add(self, mark: Mark) -> None:
+        ring = bool(mark.parts)
+        (offset, size), number, data = _RINGS[ring], next(self._numbers[ring]), _encode(mark)
+        # Level n takes every 2**n-th mark, so it reaches back twice as far as the one below.
+        level = min((number & -number).bit_length(), _LEVELS)
+        slot = (level - 1) * _SLOTS_PER_LEVEL + (number >> level) % _SLOTS_PER_LEVEL
+        assert _HEAD.size + len(data) <= size
+        self._write(data, offset + slot * size)
+
+    def store_standing(self, late_from: Index, *, is_copy: bool, syncs: bool) -> None:
+        self._write(_encode(Mark(late_from, int(is_copy), 0, b"")), 0)
+        if syncs and self._file is not None:
+            with suppress(OSError):
+                self._file.sync()
+                self._fs.sync_dir(self._directory)
+
+    def _write(self, data: bytes, offset: int) -> None:
+        try:
+            if self._file is None:
+                fs, path = self._fs, self._path
+                self._file = fs.open(path, writable=True) if fs.exists(path) else fs.create(path)
+            self._file.pwrite(_HEAD.pack(VERSION, len(data), crc32(data)) + data, offset)
+        except OSError:
+            self.close()
+
+    def load(self) -> list[Mark]:
+        """One mark for each index, in ascending order."""
+        starts = [offset + slot * size for offset, size in _RINGS for slot in range(_SLOTS)]
+        found = {mark.index: mark for mark in self._read(starts)}  # those with parts come last
+        return [found[index] for index in sorted(found)]
+
+    def standing(self) -> tuple[Index, bool]:
+        return next(((mark.index, bool(mark.term)) for mark in self._read([0])), (0, False))
+
+    def _read(self, starts: Sequence[int]) -> Iterator[Mark]:
+        try:
+            with closing(self._fs.open(self._path)) as file:
+                content = file.pread(starts[-1] + _RINGS[-1][1], 0)
+        except OSError:
+            return
+        for start in starts:
+            with suppress(struct.error, msgspec.DecodeError):
+                version, length, checksum = _HEAD.unpack_from(content, start)
+                data = content[start + _HEAD.size : start + _HEAD.size + length]
+                if (version, checksum) == (VERSION, crc32(data)):
+                    yield _decode(data)
+
+    def clear_marks(self) -> None:
+        """They describe a state that was wrong. The first slot stays."""
+        offset = _RINGS[0][0]
+        with suppress(OSError), closing(self._fs.open(self._path, writable=True)) as file:
+            file.truncate(min(offset, file.size()))
+            file.sync()
+
+    def clear(self) -> None:
+        self.close()
+        with suppress(OSError):
+            if self._fs.exists(self._path):
+                self._fs.remove(self._path)
+
+    def close(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            with suppress(OSError):
+                file.close()

@@ -1,0 +1,105 @@
+"""The memory limits of this process on Linux, and how much of them it uses.
+
+The page cache does not count, because the kernel reclaims it before it kills a process. In a
+shared cgroup the limit is what the other processes leave, so a small node needs a small margin.
+"""
+
+from __future__ import annotations
+
+import gc
+import mmap
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from time import monotonic
+from typing import Final
+
+PROCESS: Final = Path("/proc/self")
+_UNLIMITED: Final = 2**60
+"""cgroup v1 reports the absence of a limit as a number above this."""
+_REST_FACTOR: Final = 50
+"""Releasing memory walks the heap, so it may take only 1/n of the time."""
+
+
+class MemoryMeter:
+    """Implements `replog.replica.memory.Meter`. A limit whose files cannot be read is ignored."""
+
+    def __init__(self, limit_bytes: int, *, reads_cgroups: bool) -> None:
+        self._limit_bytes = limit_bytes
+        self._cgroups: list[Path] = []
+        self._rests_until = 0.0
+        if reads_cgroups:
+            with suppress(OSError, ValueError):
+                self._cgroups = list(_cgroups())
+
+    def measure(self) -> tuple[int, int] | None:
+        groups: list[tuple[int, int]] = []
+        for path in self._cgroups:
+            with suppress(OSError, ValueError, KeyError):
+                groups += _usage(path)
+        own_bytes = _own_bytes() if groups or self._limit_bytes else None
+        found = [(own_bytes, self._limit_bytes)] if own_bytes and self._limit_bytes else []
+        for used_bytes, limit_bytes in groups:
+            share_bytes = min(own_bytes or used_bytes, used_bytes)
+            found.append((share_bytes, share_bytes + max(0, limit_bytes - used_bytes)))
+        return min(found, key=lambda each: each[1] - each[0], default=None)
+
+    def release(self, *, collects: bool) -> int | None:
+        began = monotonic()
+        if began < self._rests_until:
+            return None
+        if collects:
+            gc.collect()
+        with suppress(ImportError, OSError, AttributeError):  # only glibc has it, and needs it
+            import ctypes
+
+            ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
+        blocks = sys.getallocatedblocks()
+        self._rests_until = began + _REST_FACTOR * (monotonic() - began)
+        return blocks
+
+
+def _own_bytes() -> int | None:
+    """The anonymous resident memory of this process."""
+    try:
+        _, resident, shared, *_ = map(int, (PROCESS / "statm").read_bytes().split())
+    except (OSError, ValueError):
+        return None
+    return (resident - shared) * mmap.PAGESIZE
+
+
+def _cgroups() -> Iterator[Path]:
+    """The limit files of this process's cgroup and of its visible ancestors."""
+    own = {}
+    for line in (PROCESS / "cgroup").read_text(errors="surrogateescape").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers or "memory" in controllers.split(","):
+            own["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
+    for line in (PROCESS / "mountinfo").read_text(errors="surrogateescape").splitlines():
+        mount, _, filesystem = line.partition(" - ")
+        kind = filesystem.partition(" ")[0]
+        root, point = map(_unescaped, mount.split(" ")[3:5])
+        if kind in own and own[kind].is_relative_to(root) and ".." not in own[kind].parts:
+            inner = own[kind].relative_to(root)
+            name = "memory.max" if kind == "cgroup2" else "memory.limit_in_bytes"
+            yield from filter(Path.exists, (Path(point, each, name) for each in (inner, *inner.parents)))
+
+
+def _unescaped(field: str) -> str:
+    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field)
+
+
+def _usage(limit_file: Path) -> Iterator[tuple[int, int]]:
+    """The used bytes and the limit of a cgroup, if it has one."""
+    text = limit_file.read_text().strip()
+    if text == "max" or int(text) > _UNLIMITED:
+        return
+    lines = limit_file.with_name("memory.stat").read_text().splitlines()
+    stat = {name: int(value) for name, value in map(str.split, lines)}
+    if limit_file.name == "memory.max":
+        reclaimable_bytes = stat["active_file"] + stat["inactive_file"] + stat.get("slab_reclaimable", 0)
+        yield int(limit_file.with_name("memory.current").read_text()) - reclaimable_bytes, int(text)
+    else:
+        yield stat["total_rss"] + stat.get("total_shmem", 0), int(text)

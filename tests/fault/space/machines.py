@@ -1,0 +1,56 @@
+"""State machines whose commands are `+value`, which adds a row, and `-n`, which keeps 1 in n."""
+
+import pickle
+
+from replog import BytesSnapshot, StateMachine
+from replog.sqlite import SQLiteStateMachine
+
+
+class Table(SQLiteStateMachine):
+    schema = "CREATE TABLE rows (id INTEGER PRIMARY KEY, value BLOB); CREATE INDEX heads ON rows (substr(value, 1, 16))"
+
+    def execute(self, db, entry):
+        if self.frees_space(entry.payload):
+            db.execute("DELETE FROM rows WHERE id % ?", [int(entry.payload[1:])])
+        else:
+            db.execute("INSERT INTO rows (value) VALUES (?)", [entry.payload])
+        return b""
+
+    def read(self, db, _request):
+        return b"%d" % db.execute("SELECT count(*) FROM rows").fetchone()
+
+    def frees_space(self, command):
+        return command.startswith(b"-")
+
+
+class Cycles(StateMachine):
+    """Only the garbage collector frees its rows, and its snapshot is a copy in memory."""
+
+    def __init__(self):
+        self.rows = []
+
+    def apply(self, entry):
+        if self.frees_space(entry.payload):
+            self.rows = self.rows[:: int(entry.payload[1:])]
+        else:
+            self._add(entry.payload)
+        return b""
+
+    def _add(self, value):
+        row = [value]
+        row.append(row)
+        self.rows.append(row)
+
+    def query(self, _request):
+        return b"%d" % len(self.rows)
+
+    def frees_space(self, command):
+        return command.startswith(b"-")
+
+    def snapshot(self):
+        return BytesSnapshot(pickle.dumps([value for value, _ in self.rows]))
+
+    def restore(self, source):
+        self.rows = []
+        for value in pickle.load(source):
+            self._add(value)

@@ -1,0 +1,50 @@
+"""Bad SQL on whole nodes, which checkpoint and restart at different points."""
+
+import asyncio
+
+import pytest
+
+from replog.errors import CommandFailed, QueryFailed
+from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.shell import run
+from tests.simulation.disks.support import cluster_of, whole
+from tests.unit.sqlite.test_containment import BAD_COMMANDS, SEARCH, STALE_INDEX, Sql, shrink_limits
+
+
+class Synchronous(Sql):
+    def checkpoint(self, checkpoint):
+        flush = super().checkpoint(checkpoint)
+        flush()  # in virtual time a crash must not race with a real thread
+        return flush
+
+
+async def bad_requests_fail_alone():
+    async with cluster_of(Synchronous) as cluster, cluster.client() as client:
+        await whole(cluster)
+        await client.propose(STALE_INDEX.encode())
+        for number, (sql, message) in enumerate(BAD_COMMANDS.values(), 1):
+            await client.propose(b"INSERT INTO t VALUES (%d)" % number)
+            with pytest.raises(CommandFailed) as failed:
+                await client.propose(sql.encode())
+            assert message in str(failed.value)
+            with pytest.raises(QueryFailed, match="malformed"):
+                await client.query(SEARCH.encode())
+            await asyncio.sleep(1)
+            for node in cluster.nodes.values():
+                assert await node.query(b"SELECT count(*) FROM t") == b"[(%d,)]" % number
+                assert (node.failure, node.status().divergences) == (None, 0)
+            cluster.kill(victim := cluster.names[number % 3], power=True)
+            await cluster.start(victim)
+            await whole(cluster)
+
+
+def test_bad_requests_fail_alone(monkeypatch):
+    shrink_limits(monkeypatch)
+    run(bad_requests_fail_alone(), seed=1)
+
+
+def test_the_scenario_finds_a_redo_that_drops_commands(monkeypatch):
+    shrink_limits(monkeypatch)
+    edit = Edit("replog.sqlite.transaction", "Transaction._redo", "in self._batches:", "in self._batches[:1]:")
+    with planted(Mutant(name="short redo", breaks="", edits=(edit,), kills=())), pytest.raises(AssertionError):
+        run(bad_requests_fail_alone(), seed=1)

@@ -1,0 +1,98 @@
+"""Leader changes and restarts delay a timer by the time without a leader, plus a bound."""
+
+import asyncio
+
+import pytest
+
+from replog.kv import KeyValueClient, KeyValueStore
+from replog.objects import Queue
+from tests.simulation.disks.support import Pairs, cluster_of, until, virtual, whole
+
+SECONDS = 4
+
+
+class Alarm(Pairs):
+    def apply(self, entry):
+        self.pairs["due"] = entry.time + int(entry.payload)
+        return b""
+
+    def advance(self, time):
+        self.pairs = {key: due for key, due in self.pairs.items() if due > time}
+
+    def wakes_at(self):
+        return self.pairs.get("due")
+
+
+async def set_alarm(_cluster, node):
+    await node.propose(b"%d" % (1000 * SECONDS))
+
+
+async def delay_job(_cluster, node):
+    await node.call(Queue[str]().put_later, "mail", 1000 * SECONDS)
+
+
+async def grant_lease(cluster, _node):
+    async with KeyValueClient(cluster.client()) as store:
+        await store.grant(SECONDS)
+
+
+async def transfer(cluster, leader):
+    await cluster.nodes[leader].transfer_leadership()
+
+
+async def kill_leader(cluster, leader):
+    await cluster.restart(leader)
+
+
+async def stop_all(cluster, _leader):
+    await cluster.stop()
+    await cluster.start()
+
+
+async def cut_power(cluster, _leader):
+    for name in cluster.names:
+        cluster.kill(name, power=True)
+    await asyncio.sleep(60)
+    await cluster.start()
+
+
+@pytest.mark.parametrize(("change", "tenure"), [(transfer, 0.3), (kill_leader, 0.9), (stop_all, 1.5), (cut_power, 1.9)])
+@pytest.mark.parametrize(
+    ("machine", "set_timer", "grace"),
+    [(Alarm, set_alarm, 0), (Queue[str], delay_job, 0), (KeyValueStore, grant_lease, 5)],
+)
+@virtual
+async def test_a_timer_fires_on_an_idle_cluster_whose_leaders_keep_changing(machine, set_timer, grace, change, tenure):
+    clock = asyncio.get_running_loop().time
+    async with cluster_of(machine) as cluster:
+        leader, *_ = await whole(cluster)
+        began, counted = clock(), 0.0
+        await set_timer(cluster, cluster.nodes[leader])
+        while True:
+            await asyncio.sleep(tenure)
+            if cluster.nodes[leader].state_machine.wakes_at() is None:
+                break
+            counted += 0.9 * tenure - 0.02
+            assert counted < SECONDS + grace
+            await change(cluster, leader)
+            began += 60 * (change is cut_power)
+            leader = await cluster.leader()
+        assert clock() - began >= SECONDS
+
+
+@virtual
+async def test_an_idle_leader_writes_once_a_second_while_a_timer_is_pending_and_otherwise_nothing():
+    async with cluster_of(Alarm) as cluster:
+        node = cluster.nodes[(await whole(cluster))[0]]
+
+        async def entries_in(seconds):
+            before = node.status().last_index
+            await asyncio.sleep(seconds)
+            return node.status().last_index - before
+
+        await asyncio.sleep(1)
+        assert await entries_in(10) == 0
+        await set_alarm(cluster, node)
+        assert await entries_in(3.5) == 3
+        await until(lambda: not node.state_machine.pairs, "the alarm rings")
+        assert await entries_in(5) == 0

@@ -1,0 +1,121 @@
+"""The digest of an object differs if its state does, and not for what varies between nodes."""
+
+from collections import defaultdict, deque
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+import replog
+from replog.cluster_version import NEWEST_VERSION
+from replog.objects.calls import encode
+from replog.objects.machine import ObjectMachine
+from replog.objects.versions import Announcement
+from replog.statemachine import finish
+
+
+@dataclass
+class Item:
+    weight: float = 0.0
+    tags: set[int] = field(default_factory=set)
+    steps: list[int] = field(default_factory=list)
+
+
+@dataclass
+class Tree:
+    leaves: set[int]
+    children: list["Tree"]
+
+
+def hosting(hint):
+    class Holder(replog.Replicated):
+        def __init__(self) -> None:
+            self.value = None
+
+        @replog.query
+        def get(self) -> int:
+            return 0
+
+    Holder.__annotations__ = {"value": hint | None if hint is not Any else Any}
+    machine = ObjectMachine(Holder())
+    machine.set_cluster_version(NEWEST_VERSION)
+    machine.announce(encode(Announcement(["n1"], {"n1": machine.commands}, {"n1": machine.code.schema})))
+    return machine
+
+
+def digest(hint, value):
+    machine = hosting(hint)
+    machine.own_objects[0].value = value
+    parts = finish(machine._digest(0)).parts
+    return parts.get("Holder.value") or parts["Holder.value (defaultdict)"]
+
+
+ONE, OTHER = [0, 8, 16], [16, 8, 0]  # they collide in a small set, so its order follows theirs
+MANY = list(range(20_000))
+
+
+@pytest.mark.parametrize(
+    ("hint", "one", "other"),
+    [
+        (set[int], set(ONE), set(OTHER)),
+        (dict[int, str], dict.fromkeys(ONE, ""), dict.fromkeys(OTHER, "")),
+        (dict[int, int], dict.fromkeys(MANY, 1), dict.fromkeys(reversed(MANY), 1)),
+        (dict[frozenset[int], int], {frozenset(ONE): 1}, {frozenset(OTHER): 1}),
+        (set[frozenset[int]], {frozenset(ONE)}, {frozenset(OTHER)}),
+        (list[Item], [Item(1, set(ONE))] * 1, [Item(1.0, set(OTHER))]),
+        (tuple[int, set[int]], (1, set(ONE)), (1, set(OTHER))),
+        (Tree, Tree(set(), [Tree(set(ONE), [])]), Tree(set(), [Tree(set(OTHER), [])])),
+        (Any, {"key": [set(ONE)]}, {"key": [set(OTHER)]}),
+        (defaultdict[str, set[int]], defaultdict(set, a=set(ONE)), defaultdict(set, a=set(OTHER))),
+        (deque[set[int]], deque([set(ONE)]), deque([set(OTHER)])),
+        (list[float], [1, 2.5, *MANY], [1.0, 2.5, *map(float, MANY)]),
+    ],
+)
+def test_equal_states_have_equal_digests(hint, one, other):
+    assert list(set(ONE)) != list(set(OTHER))
+    assert digest(hint, one) == digest(hint, other)
+
+
+@pytest.mark.parametrize(
+    ("hint", "one", "other"),
+    [
+        (list[int], ONE, OTHER),
+        (list[int], MANY, [*MANY[:-2], MANY[-1], MANY[-2]]),
+        (deque[int], deque(ONE), deque(OTHER)),
+        (dict[str, int], {"a": 1, "b": 2}, {"a": 2, "b": 1}),
+        (dict[str, list[int]], {"a": MANY}, {"a": MANY[::-1]}),
+        (dict[tuple[int, int], int], {(1, 2): 0}, {(2, 1): 0}),
+        (list[Item], [Item(steps=ONE)], [Item(steps=OTHER)]),
+        (list[Item], [Item(0.1)], [Item(0.2)]),
+        (set[int], {1, 4}, {2, 3}),
+        (Any, {"key": [1]}, {"key": [2]}),
+        (float, 1e300, float("inf")),
+    ],
+)
+def test_different_states_have_different_digests(hint, one, other):
+    assert digest(hint, one) != digest(hint, other)
+
+
+def test_a_large_state_is_captured_at_once_and_digested_in_steps():
+    machine = hosting(dict[int, int])
+    state = machine.own_objects[0].value = dict.fromkeys(MANY, 1)
+    expected = finish(machine._digest(0)).parts
+    steps = machine._digest(0)
+    next(steps)
+    state.clear()
+    for _ in range(50):
+        next(steps)
+    assert finish(steps).parts == expected
+
+
+def test_a_state_that_cannot_be_encoded_is_left_out():
+    machine = hosting(int)
+    machine.own_objects[0].value = object()
+    assert "Holder.value" not in finish(machine._digest(0)).parts
+
+
+def test_values_that_change_places_change_the_digest():
+    """A plain sum of CRCs is the same for these."""
+    one, other = {"acct7596": 28552, "acct6186": 50167}, {"acct7596": 50167, "acct6186": 28552}
+
+    assert digest(dict[str, int], one) != digest(dict[str, int], other)

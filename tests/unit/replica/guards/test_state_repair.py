@@ -1,0 +1,110 @@
+"""A node whose state differs from the majority's takes theirs."""
+
+from __future__ import annotations
+
+import zlib
+
+from replog.errors import NotLeader, Unavailable
+from replog.replica.effects import Observe
+from replog.replica.events import StateDiverged
+from replog.replica.messages import SnapshotRequest
+from replog.types import Entry
+from tests.unit.replica.harness import LocalCluster, LocalNode, Register
+
+
+class Forgetful(Register):
+    """Loses every command that it is told to lose: a state machine with bad memory."""
+
+    loses: frozenset[bytes] = frozenset()
+
+    def apply(self, entry: Entry) -> bytes:
+        if entry.payload in self.loses:
+            return b"%d:" % entry.index + entry.payload
+        return super().apply(entry)
+
+    def state_digest(self) -> bytes:
+        return zlib.crc32(b"\n".join(self.commands)).to_bytes(4, "little")
+
+
+def forgetful_cluster(loser: str) -> LocalCluster:
+    cluster = LocalCluster(digest_entries=8, snapshot_entries=1000, machine=Forgetful)
+    machine = cluster[loser].machine
+    assert isinstance(machine, Forgetful)
+    machine.loses = frozenset({b"c5"})
+    return cluster
+
+
+def serves(node: LocalNode) -> bool:
+    return node.replica.state_repair.wrong_since is None
+
+
+def states(cluster: LocalCluster) -> list[list[bytes]]:
+    return [node.machine.commands for node in cluster.nodes.values()]
+
+
+def test_a_follower_that_forgot_a_command_stops_serving_and_takes_a_right_state() -> None:
+    cluster = forgetful_cluster("n3")
+    cluster.elect()
+    commands = [b"c%d" % number for number in range(8)]
+    cluster.passes = lambda message: not isinstance(message, SnapshotRequest)
+    for command in commands:
+        cluster.propose("n1", command)
+    cluster.tick(2)
+    loser = cluster["n3"]
+    assert not serves(loser)
+    assert isinstance(loser.replica.refusal(), Unavailable)
+    loser.inputs.reads.append("read")
+    cluster.stabilize()
+    assert isinstance(loser.failures["read"], Unavailable)
+    cluster.passes = lambda _: True
+    cluster.tick(60)
+
+    assert serves(loser)
+    assert states(cluster) == [commands] * 3
+    cluster.propose("n1", *[b"d%d" % number for number in range(20)])
+    cluster.tick(2)
+    assert states(cluster)[0] == states(cluster)[2]
+    assert serves(loser)
+    assert loser.replica.state_repair.repaired == 1
+    loser.start()
+    cluster.tick(5)
+    assert states(cluster)[0] == states(cluster)[2]
+
+
+def test_a_leader_that_forgot_a_command_leads_no_more() -> None:
+    cluster = forgetful_cluster("n1")
+    cluster.elect()
+    commands = [b"c%d" % number for number in range(8)]
+    for command in commands:
+        cluster.propose("n1", command)
+    cluster.tick(2)
+
+    (waiter,) = cluster.propose("n1", b"too late")
+    cluster.tick(100)
+
+    assert isinstance(cluster["n1"].failures[waiter], Unavailable | NotLeader)
+    assert not cluster["n1"].replica.core.is_leader
+    assert states(cluster) == [commands] * 3
+
+
+def test_two_nodes_that_differ_cannot_tell_who_is_right_and_both_go_on() -> None:
+    cluster = LocalCluster(2, digest_entries=8, machine=Forgetful)
+    machine = cluster["n2"].machine
+    assert isinstance(machine, Forgetful)
+    machine.loses = frozenset({b"c5"})
+    cluster.elect()
+
+    for number in range(8):
+        cluster.propose("n1", b"c%d" % number)
+    cluster.tick(2)
+
+    assert [node.replica.state_repair.wrong_since for node in cluster.nodes.values()] == [None, None]
+    told = [
+        event
+        for node in cluster.nodes.values()
+        for effect in node.effects
+        if isinstance(effect, Observe)
+        for event in effect.events
+        if isinstance(event, StateDiverged)
+    ]
+    assert {(event.index, event.right, event.wrong) for event in told} == {(8, (), ("n1", "n2"))}
