@@ -88,6 +88,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is too full for writes."
           runbook: docs/monitoring.md#replogdiskfull
+      - alert: ReplogMemoryFull
+        expr: replog_memory_low == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is too near its memory limit for writes."
+          runbook: docs/monitoring.md#replogmemoryfull
       - alert: ReplogQuotaNearlyFull
         expr: replog_kv_size_bytes / replog_kv_quota_bytes > 0.8
         for: 5m
@@ -120,10 +128,27 @@ groups:
         annotations:
           summary: "Backup uploads or cleanups fail on {{ $labels.instance }}."
           runbook: docs/monitoring.md#replogbackupfailing
+      - alert: ReplogBackupUnverified
+        expr: max by (namespace, job) (replog_backup_unverified) == 1
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The leader cannot verify that the newest backup is intact."
+          runbook: docs/monitoring.md#replogbackupunverified
+      - alert: ReplogBackupGap
+        expr: |-
+          increase(replog_backup_gaps_total[1h]) > 0
+          or (replog_backup_gaps_total > 0 unless replog_backup_gaps_total offset 1h)
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} reports that the continuous backup has lost restore points."
+          runbook: docs/monitoring.md#replogbackupgap
       - alert: ReplogStorageRepaired
         expr: |-
-          increase(replog_repairs_total{kind!~"disk_.*"}[1h]) > 0
-          or (replog_repairs_total{kind!~"disk_.*"} > 0 unless replog_repairs_total{kind!~"disk_.*"} offset 1h)
+          increase(replog_repairs_total{kind!~"disk_.*|memory_low"}[1h]) > 0
+          or (replog_repairs_total{kind!~"disk_.*|memory_low"} > 0 unless replog_repairs_total{kind!~"disk_.*|memory_low"} offset 1h)
         labels:
           severity: warning
         annotations:
@@ -159,6 +184,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found that the nodes' states differ."
           runbook: docs/monitoring.md#replogstatediverged
+      - alert: ReplogStateDisputed
+        expr: replog_state_disputed == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has found that the nodes' states differ, and none has a majority."
+          runbook: docs/monitoring.md#replogstatedisputed
       - alert: ReplogStateMachineFailing
         expr: |-
           increase(replog_application_failures_total{hook!~"apply|query"}[1h]) > 0

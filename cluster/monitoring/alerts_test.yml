@@ -181,6 +181,20 @@ tests:
             exp_annotations:
               summary: "The disk of n1 is too full for writes."
               runbook: docs/monitoring.md#replogdiskfull
+  - name: "MemoryFull: writes are refused"
+    interval: 1m
+    input_series:
+      - series: replog_memory_low{job="replog", instance="n1"}
+        values: 0 0 1 1
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogMemoryFull}
+      - eval_time: 3m
+        alertname: ReplogMemoryFull
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: critical}
+            exp_annotations:
+              summary: "n1 is too near its memory limit for writes."
+              runbook: docs/monitoring.md#replogmemoryfull
   - name: "QuotaNearlyFull: the store grows past 80%"
     interval: 1m
     input_series:
@@ -243,6 +257,36 @@ tests:
             exp_annotations:
               summary: "Backup uploads or cleanups fail on n1."
               runbook: docs/monitoring.md#replogbackupfailing
+  - name: "BackupUnverified: the retries fail too"
+    interval: 1m
+    input_series:
+      - series: replog_backup_unverified{job="replog", instance="n1"}
+        values: 1 1 0 1x20
+    alert_rule_test:
+      - {eval_time: 16m, alertname: ReplogBackupUnverified}
+      - eval_time: 19m
+        alertname: ReplogBackupUnverified
+        exp_alerts:
+          - exp_labels: {job: replog, severity: critical}
+            exp_annotations:
+              summary: "The leader cannot verify that the newest backup is intact."
+              runbook: docs/monitoring.md#replogbackupunverified
+  - name: "BackupGap: a loss, also in the first sample"
+    interval: 1m
+    input_series:
+      - series: replog_backup_gaps_total{job="replog", instance="n1"}
+        values: _ _ 1 1
+      - series: replog_backup_gaps_total{job="replog", instance="n2"}
+        values: 0 0 0 0
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogBackupGap}
+      - eval_time: 3m
+        alertname: ReplogBackupGap
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "n1 reports that the continuous backup has lost restore points."
+              runbook: docs/monitoring.md#replogbackupgap
   - name: "StorageRepaired: a repair at startup, in the first sample"
     interval: 1m
     input_series:
@@ -311,6 +355,21 @@ tests:
             exp_annotations:
               summary: "n1 has found that the nodes' states differ."
               runbook: docs/monitoring.md#replogstatediverged
+  - name: "StateDisputed: no state has a majority"
+    interval: 1m
+    input_series:
+      - series: replog_state_disputed{job="replog", instance="n1"}
+        values: 0 0 1 1 0
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogStateDisputed}
+      - eval_time: 3m
+        alertname: ReplogStateDisputed
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: critical}
+            exp_annotations:
+              summary: "n1 has found that the nodes' states differ, and none has a majority."
+              runbook: docs/monitoring.md#replogstatedisputed
+      - {eval_time: 4m, alertname: ReplogStateDisputed}
   - name: "StateMachineFailing: the first failure creates the series; a rejected command does not count"
     interval: 1m
     input_series:

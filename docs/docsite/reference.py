@@ -137,7 +137,7 @@ def node_metrics() -> Iterator[str]:
     with replog.testing.cluster(replog.objects.Counter, size=1) as cluster:
         (node,) = cluster.nodes.values()
         # Some metrics exist only with TLS, or on a leader with continuous backup.
-        backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0)
+        backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0, verified_age_seconds=0)
         status = dataclasses.replace(node.status(), certificate_seconds_left=1, backup=backup)
     counts = Counts(**{field.name: 0 for field in dataclasses.fields(Counts)})
     NodeCollector(registry := CollectorRegistry(), lambda: (status, counts), lambda: run(_service_metrics(), seed=1))

@@ -22,11 +22,14 @@ import struct
 import zlib
 from collections.abc import Iterator
 from enum import IntEnum
+from itertools import chain
 from typing import Final
 
 import msgspec
 
+from replog.backup import encryption
 from replog.backup.interface import Store, Upload
+from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest
 from replog.cluster_version import check_supported
 from replog.config import KIB, MIB
@@ -47,8 +50,8 @@ _START: Final = struct.Struct("<4sH")
 _HEAD: Final = struct.Struct("<BI")
 _CHECK: Final = struct.Struct("<I")
 _BLOCK_BYTES_MAX: Final = DATA_BYTES_MAX + 8 * MIB
-_READ_BYTES_FIRST: Final = 64 * KIB
-"""Enough for a manifest."""
+_READ_BYTES_FIRST: Final = 96 * KIB
+"""Enough for a manifest, also in the first chunk of an encrypted file."""
 _READ_BYTES: Final = 4 * MIB
 
 
@@ -67,7 +70,6 @@ class ArchiveWriter:
     """Writes one file: first the snapshot's body, if the manifest has one, and then the log."""
 
     def __init__(self, upload: Upload, manifest: Manifest) -> None:
-        self.size_bytes = 0
         self._upload = upload
         self._manifest = manifest
         self._hash = hashlib.sha256()
@@ -102,23 +104,38 @@ class ArchiveWriter:
     def _write(self, data: bytes) -> None:
         self._hash.update(data)
         self._upload.write(data)
-        self.size_bytes += len(data)
+
+
+def stored_bytes(store: Store, name: str, size_bytes: int) -> Iterator[bytes]:
+    """A file in pieces, of which the first is small."""
+    offset = 0
+    while wanted := min(size_bytes - offset, _READ_BYTES if offset else _READ_BYTES_FIRST):
+        if not (data := store.read(name, offset, wanted)):
+            return
+        offset += len(data)
+        yield data
 
 
 class ArchiveReader:
     """Reads one file, once. Nothing is yielded before the checksum of its block is verified.
 
-    Raises `BackupCorrupt`, `FormatUnknown` or `BackupStoreFailed`.
+    Raises `BackupCorrupt`, `BackupKeyMismatch`, `FormatUnknown` or `BackupStoreFailed`.
     """
 
-    def __init__(self, store: Store, name: str, size_bytes: int) -> None:
+    def __init__(self, store: Store, name: str, size_bytes: int, identities: Identities = NO_IDENTITIES) -> None:
         self.path = store.describe(name)
-        self._store, self._name, self._size = store, name, size_bytes
+        stored = stored_bytes(store, name, size_bytes)
+        start = next(stored, b"")
+        is_encrypted = start.startswith(encryption.MAGIC)
+        self._pieces = (
+            encryption.decrypt(self.path, start, stored, identities) if is_encrypted else chain([start], stored)
+        )
         self._buffer = bytearray()
         self._position = 0
         self._hash = hashlib.sha256()
         self._check_version()
-        self._records = self._read_records()
+        if not is_encrypted:
+            encryption.check_unencrypted_allowed(self.path, identities)
         self.manifest = self._read_manifest()
         self._snapshot_left = self.manifest.snapshot.size_bytes if self.manifest.snapshot is not None else 0
 
@@ -126,7 +143,7 @@ class ArchiveReader:
         """The snapshot's body. Its last block is yielded only if the whole body is intact."""
         checksum = 0
         while self._snapshot_left:
-            kind, data = next(self._records, (_Kind.END, b""))
+            kind, data = self._read_record()
             if kind != _Kind.SNAPSHOT:
                 raise self._corrupt(f"{self._snapshot_left} bytes of the snapshot are missing")
             block = self._decompress(data)
@@ -145,7 +162,7 @@ class ArchiveReader:
             codec = EntryFrameCodec(manifest.source.length_encoding, manifest.source.checksum_type)
         except KeyError as error:
             raise self._corrupt(f"unknown log encoding {error}") from None
-        for kind, data in self._records:
+        for kind, data in iter(self._read_record, (_Kind.END, b"")):
             if kind != _Kind.LOG:
                 raise self._corrupt(f"unexpected record of kind {kind}")
             try:
@@ -158,7 +175,7 @@ class ArchiveReader:
             raise self._corrupt(f"the log ends at index {index}, but the manifest says {manifest.last_index}")
 
     def _check_version(self) -> None:
-        self._fill(min(self._size, len(MAGIC)))
+        self._fill(1)
         if not MAGIC.startswith(self._buffer[: len(MAGIC)]):
             raise BackupCorrupt(f"{self.path}: not a replog backup, or its first bytes are corrupt")
         start = self._take(_START.size)
@@ -168,7 +185,7 @@ class ArchiveReader:
             raise FormatUnknown(self.path, version, VERSION, "backup format")
 
     def _read_manifest(self) -> Manifest:
-        kind, data = next(self._records, (_Kind.END, b""))
+        kind, data = self._read_record()
         try:
             manifest = msgspec.json.decode(data if kind == _Kind.MANIFEST else b"", type=Manifest)
         except msgspec.DecodeError as error:
@@ -176,23 +193,23 @@ class ArchiveReader:
         check_supported(manifest.source.cluster_version, self.path)
         return manifest
 
-    def _read_records(self) -> Iterator[tuple[int, bytes]]:
-        while True:
-            position, digest = self._position, self._hash.digest()
-            head = self._take(_HEAD.size)
-            kind, length = _HEAD.unpack(head)
-            if length > _BLOCK_BYTES_MAX:
-                raise self._corrupt(f"invalid length of the record at byte {position}")
-            data = self._take(length)
-            if self._take(_CHECK.size) != _CHECK.pack(zlib.crc32(data, zlib.crc32(head))):
-                raise self._corrupt(f"checksum mismatch in the record at byte {position}")
-            if kind == _Kind.END:
-                break
-            yield kind, data
+    def _read_record(self) -> tuple[int, bytes]:
+        """The next kind and data. The last record is verified, and returned without data."""
+        position, digest = self._position, self._hash.digest()
+        head = self._take(_HEAD.size)
+        kind, length = _HEAD.unpack(head)
+        if length > _BLOCK_BYTES_MAX:
+            raise self._corrupt(f"invalid length of the record at byte {position}")
+        data = self._take(length)
+        if self._take(_CHECK.size) != _CHECK.pack(zlib.crc32(data, zlib.crc32(head))):
+            raise self._corrupt(f"checksum mismatch in the record at byte {position}")
+        if kind != _Kind.END:
+            return kind, data
         if data != digest:
             raise self._corrupt("the file does not match its SHA-256")
-        if self._position != self._size:
-            raise self._corrupt(f"{self._size - self._position} bytes follow its end")
+        if extra := len(self._buffer) + sum(map(len, self._pieces)):
+            raise self._corrupt(f"{extra} bytes follow its end")
+        return kind, b""
 
     def _decompress(self, data: bytes) -> bytes:
         stream = zlib.decompressobj()
@@ -206,10 +223,8 @@ class ArchiveReader:
 
     def _fill(self, length: int) -> None:
         while len(self._buffer) < length:
-            offset = self._position + len(self._buffer)
-            wanted = min(self._size - offset, _READ_BYTES if offset else _READ_BYTES_FIRST)
-            data = self._store.read(self._name, offset, wanted) if wanted else b""
-            if not data:
+            if not (data := next(self._pieces, b"")):
+                offset = self._position + len(self._buffer)
                 raise BackupCorrupt(f"{self.path}: the backup is truncated: it ends after {offset} bytes")
             self._buffer += data
 

@@ -5,21 +5,28 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import pairwise
-from typing import NamedTuple
+from operator import attrgetter
+from typing import Final, NamedTuple
 
+from replog.backup import encryption
 from replog.backup.archive import MAGIC, SUFFIX, ArchiveReader
 from replog.backup.interface import Store
+from replog.backup.keys import IdentityArgument, load_identities
 from replog.backup.layout import LOG, SNAPSHOTS, Part, chain, list_log, list_snapshots
 from replog.backup.location import parse_location
 from replog.backup.manifest import EPOCH, Manifest, Source, datetime_of, format_time, unix_ms_of
 from replog.backup.point import RestorePoint
 from replog.backup.store import open_store
 from replog.backup.verify import Verification, verify_files
-from replog.errors import BackupCorrupt, BackupNotFound, ConfigError, FormatUnknown
+from replog.errors import BackupCorrupt, BackupKeyMismatch, BackupNotFound, ConfigError, FormatUnknown
 from replog.types import Entry, EntryKind, Index
+
+_DISORDER_MS_MAX: Final = 1000
+"""Nodes date the same entry this differently without a fault of their clocks."""
 
 
 class RestoreRange(NamedTuple):
@@ -97,42 +104,59 @@ class Catalog:
 
     Opening reads only names and manifests. It raises `ConfigError` for an invalid location,
     `BackupNotFound` if it has no backup, and `BackupStoreFailed`.
+
+    `identities` are the private keys of an encrypted backup: paths of files from `age-keygen`, or
+    their contents. With them, a file that is not encrypted is refused unless `allow_unencrypted`.
     """
 
-    def __init__(self, location: str | os.PathLike[str]) -> None:
+    def __init__(
+        self, location: str | os.PathLike[str], *, identities: IdentityArgument = (), allow_unencrypted: bool = False
+    ) -> None:
+        self._identities = load_identities(identities, allow_unencrypted=allow_unencrypted)
         parsed = parse_location("SOURCE", location)
         self._store = store = open_store(parsed)
         self.backups: list[Backup] = []
         """Ordered by the time of their last entry."""
-        self.unreadable: dict[str, BackupCorrupt | FormatUnknown] = {}
+        self.unreadable: dict[str, BackupCorrupt | BackupKeyMismatch | FormatUnknown] = {}
         """The errors of the backups that could not be listed, by name."""
         size = None if parsed.is_folder else store.size("")
         if size is not None:
             self._add("", size)
         else:
-            files, folders = store.children()
-            for name, size in sorted(files.items()):
-                if name.startswith("."):  # as from macOS, or a transfer in progress
-                    continue
-                if name.endswith(SUFFIX) or (size >= len(MAGIC) and store.read(name, 0, len(MAGIC)) == MAGIC):
-                    self._add(name, size)
-            for folder in ["", *sorted(folders)] if {SNAPSHOTS, LOG} & set(folders) else sorted(folders):
-                self._add(folder, None)
+            self._add_children()
         self.backups.sort(key=lambda backup: (backup.ranges[-1].last_time, backup.ranges[-1].last_index))
         if not self.backups and not self.unreadable:
             raise BackupNotFound(f"{store.describe()}: no backup found")
 
+    def _add_children(self) -> None:
+        files, folders = self._store.children()
+        encrypted = []
+        for name, size in sorted(files.items()):
+            if name.startswith("."):  # as from macOS, or a transfer in progress
+                continue
+            length = 0 if name.endswith(SUFFIX) else min(size, len(encryption.MAGIC))
+            start = self._store.read(name, 0, length) if length else b""
+            if name.endswith(SUFFIX) or start.startswith(MAGIC):
+                self._add(name, size)
+            elif start == encryption.MAGIC:
+                encrypted.append(name)
+        for folder in ["", *sorted(folders)] if {SNAPSHOTS, LOG} & set(folders) else sorted(folders):
+            self._add(folder, None)
+        if self._identities.keys or not self.backups:  # beside plain backups, they may be anything
+            for name in encrypted:
+                self._add(name, files[name])
+
     def _add(self, name: str, size: int | None) -> None:
         try:
             backup = self._folder(name) if size is None else self._file(name, size)
-        except (BackupCorrupt, FormatUnknown) as error:
+        except (BackupCorrupt, BackupKeyMismatch, FormatUnknown) as error:
             self.unreadable[os.path.basename(self._store.describe(name).rstrip("/"))] = error
         else:
             if backup is not None:
                 self.backups.append(backup)
 
     def _file(self, name: str, size: int) -> Backup:
-        reader = ArchiveReader(self._store, name, size)
+        reader = ArchiveReader(self._store, name, size, self._identities)
         if reader.manifest.snapshot is None:
             raise BackupCorrupt(f"{reader.path}: the backup is incomplete: this is a log file; name the whole folder")
         return Backup.of_file(self._store, name, size, reader.manifest)
@@ -146,22 +170,26 @@ class Catalog:
             if log:
                 raise BackupCorrupt(f"{store.describe(folder)}: the backup is incomplete: it has no snapshot")
             return None
-        # One corrupt file must not hide the points that do not need it.
+        # One unreadable file must not hide the points that do not need it.
         for part in [*log[-1:], *reversed(snapshots[1:])]:
             try:
-                source = part.open(store).manifest.source
+                source = part.open(store, self._identities).manifest.source
                 break
-            except BackupCorrupt:
+            except (BackupCorrupt, BackupKeyMismatch):
                 continue
         else:
-            source = snapshots[0].open(store).manifest.source
+            source = snapshots[0].open(store, self._identities).manifest.source
         return Backup._of(store, folder, source, snapshots, log, is_continuous=True)
 
     def select(self, *, index: Index | None = None, time: datetime | None = None, backup: str = "") -> RestorePoint:
         """The point at `index`, the last one at or before `time`, or by default the latest.
 
         `time` needs a time zone. `backup` names one of `backups`, which is necessary if the point
-        could be in several clusters. Raises `BackupNotFound`, `BackupCorrupt` or `FormatUnknown`.
+        could be in several clusters. A time after the backup's end selects its last point, although
+        later writes may be missing; compare `RestorePoint.time`.
+
+        Raises `BackupCorrupt`, `BackupKeyMismatch`, `FormatUnknown` or `BackupNotFound`, which
+        includes a time that a wrong wall clock has made ambiguous.
         """
         if index is not None and time is not None:
             raise ConfigError("index", index, "an index or a time, but not both")
@@ -184,24 +212,31 @@ class Catalog:
         if time is not None and time < newest[-1].ranges[-1].last_time:
             return self._point_at(newest, time)
         latest = max(reversed(newest), key=lambda each: each.ranges[-1].last_index)
+        self._check_not_rolled_back(latest, newest[-1])
         if (incomplete := latest._missing_after(latest.ranges[-1].last_index)) is not None:
             raise incomplete
+        if time is not None:
+            self._check_clock(latest, latest.ranges[-1].last_index, time)
         return self._point(latest, latest.ranges[-1].last_index)
 
     def newest(self, backup: str = "") -> Backup:
         """The backup with this name, or by default the one with the latest entry."""
         return self._named(backup)[-1]
 
-    def entries(self, backup: Backup, since: datetime | None = None) -> Iterator[tuple[Entry, datetime]]:
+    def entries(
+        self, backup: Backup, since: datetime | None = None, until: datetime | None = None
+    ) -> Iterator[tuple[Entry, datetime]]:
         """All log entries in `backup`, with the times at which they were appended.
 
-        Files that end before `since` are skipped.
+        Files that end before `since`, or begin after `until`, are skipped.
         """
-        done = 0
-        for part in backup._log:
+        done, log = 0, backup._log
+        if until is not None:  # a wrong clock may have dated an earlier file after it
+            log = log[: 2 + max((at for at, part in enumerate(log) if part.unix_ms <= _unix_ms(until)), default=-1)]
+        for part in log:
             if part.last_index <= done or (since is not None and datetime_of(part.unix_ms) < since):
                 continue
-            for entry, unix_ms in _timed_entries(part.open(self._store)):
+            for entry, unix_ms in _timed_entries(part.open(self._store, self._identities)):
                 if entry.index > done:
                     yield entry, datetime_of(unix_ms)
             done = part.last_index
@@ -214,7 +249,7 @@ class Catalog:
         defects, gaps = list(map(str, self.unreadable.values())), []
         for backup in self.backups:
             parts = [*backup._snapshots, *backup._log]
-            found, after_gaps = verify_files(self._store, parts, advance or (lambda _: None))
+            found, after_gaps = verify_files(self._store, self._identities, parts, advance or (lambda _: None))
             defects += found
             for before, after in pairwise(backup.ranges):
                 missing = backup._missing_after(before.last_index, after.first_index)
@@ -233,7 +268,7 @@ class Catalog:
             if name in ("", unreadable):  # it may be the one that the caller wants
                 if name or not self.backups or isinstance(error, FormatUnknown):
                     raise error
-                raise BackupCorrupt(f"{error}; to use another backup, name it, such as {self.backups[-1].path}")
+                raise type(error)(f"{error}; to use another backup, name it, such as {self.backups[-1].path}")
         found = [backup for backup in self.backups if name in ("", backup.name)]
         if not found:
             names = ", ".join(backup.name for backup in self.backups[-5:])
@@ -245,6 +280,14 @@ class Catalog:
             paths = ", ".join(cluster[-1].path for cluster in clusters)
             raise BackupNotFound(f"{self._store.describe()} has backups of several clusters; name one of {paths}")
 
+    def _check_not_rolled_back(self, longest: Backup, newest: Backup) -> None:
+        later_ms = _unix_ms(newest.ranges[-1].last_time) - _unix_ms(longest.ranges[-1].last_time)
+        if longest.is_continuous and newest.is_continuous and later_ms > _DISORDER_MS_MAX:
+            raise BackupNotFound(
+                f"the latest point is ambiguous, as after disks were rolled back or a clock was wrong: {newest.path} "
+                f"has the latest time, and {longest.path} the highest index; name one of them"
+            )
+
     def _not_covered(self, point: str, backups: Sequence[Backup]) -> BackupNotFound:
         ranges = [str(each) for backup in backups for each in backup.ranges]
         shown = ranges if len(ranges) <= 5 else [ranges[0], "...", *ranges[-3:]]
@@ -254,22 +297,62 @@ class Catalog:
         snapshot = next(part for part in reversed(backup._snapshots) if part.last_index <= index)
         parts = chain(snapshot, backup._log)
         count = next(count for count, part in enumerate(parts, 1) if part.last_index >= index)
-        return RestorePoint(self._store, backup.name, parts[:count], index)
+        return RestorePoint(self._store, backup.name, parts[:count], index, self._identities)
 
     def _point_at(self, cluster: Sequence[Backup], time: datetime) -> RestorePoint:
         """The last point of one cluster at or before `time`, which its newest backup is beyond."""
-        unix_ms = (time - EPOCH) // timedelta(milliseconds=1)
+        unix_ms = _unix_ms(time)
         covering = [b for b in cluster if any(r.first_time <= time <= r.last_time for r in b.ranges)]
         if not covering:
             raise self._not_covered(format_time(time), cluster)
         backup = max(covering, key=lambda each: each.is_continuous)  # its times are more precise
-        snapshot = next(part for part in reversed(backup._snapshots) if part.unix_ms <= unix_ms)
-        index = snapshot.last_index
+        index = next(r.first_index for r in backup.ranges if r.first_time <= time <= r.last_time)
+        # Only the log dates the entries: a snapshot may have been uploaded, and dated, much later.
+        snapshot = next(part for part in backup._snapshots if part.last_index == index)
         for part in chain(snapshot, backup._log)[1:]:
             if part.unix_ms > unix_ms:
-                return self._point(backup, max(index, _last_index_at(part.open(self._store), unix_ms)))
+                index = max(index, _last_index_at(part.open(self._store, self._identities), unix_ms))
+                break
             index = part.last_index
+        self._check_clock(backup, index, time)
         return self._point(backup, index)
+
+    def _check_clock(self, backup: Backup, index: Index, time: datetime) -> None:
+        """Raise `BackupNotFound` unless the whole backup agrees that `time` follows entry `index`.
+
+        With a right wall clock the times of the files ascend, and its offset from cluster time
+        never falls. If either does not hold, nothing says which of two readings was wrong.
+        """
+        before = [part for part in backup._log if part.last_index <= index]
+        after = [part for part in backup._log if part.last_index > index]
+        unix_ms = _unix_ms(time)
+        # Entry `index` as it is dated, and the latest that it may be; the reverse for the next one.
+        last, latest = -math.inf, max((part.unix_ms for part in before), default=-math.inf)
+        following, earliest = math.inf, min((part.unix_ms for part in after), default=math.inf)
+        offset_max, following_time = -math.inf, math.inf
+        # The neighbours show a short fault, and the files with the extreme times a longer one.
+        by_time = attrgetter("unix_ms")
+        extremes = (*sorted(before, key=by_time)[-1:], *sorted(after, key=by_time)[:1])
+        for part in sorted({*before[-2:], *after[:2], *extremes}):
+            with suppress(BackupCorrupt, BackupKeyMismatch):  # it must not hide the points that do not need it
+                for entry, appended in _timed_entries(part.open(self._store, self._identities)):
+                    if entry.index <= index:
+                        offset_max = max(offset_max, appended - entry.time)
+                        last, latest = appended, max(latest, entry.time + offset_max)
+                    else:
+                        if entry.time < following_time:
+                            following, following_time = appended, entry.time
+                        earliest = min(earliest, following_time + appended - entry.time)
+        if latest > max(unix_ms, last + _DISORDER_MS_MAX) or earliest <= min(unix_ms, following - _DISORDER_MS_MAX):
+            raise BackupNotFound(
+                f"{backup.path}: {format_time(time)} is ambiguous: the backup's times are out of order, as after a "
+                f"step of the wall clock; find the point with `replog backup log`, near index {index}, and restore it "
+                "with --to-index"
+            )
+
+
+def _unix_ms(time: datetime) -> int:
+    return (time - EPOCH) // timedelta(milliseconds=1)
 
 
 def _precedes(cluster: Sequence[Backup], successor: Sequence[Backup]) -> bool:

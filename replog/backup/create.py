@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import PurePath
 from typing import Final, NamedTuple, Protocol
 
 from replog.backup.archive import SUFFIX, ArchiveWriter
 from replog.backup.catalog import Backup
+from replog.backup.encryption import EncryptedUpload
 from replog.backup.interface import Store, Upload
+from replog.backup.keys import NO_RECIPIENTS, Recipients, parse_recipients
 from replog.backup.layout import new_name
 from replog.backup.location import parse_location
 from replog.backup.manifest import Manifest
+from replog.backup.receipt import ReceiptedUpload
 from replog.backup.store import open_store
 from replog.backup.worker import Worker
 from replog.errors import ConfigError, HistoryCompacted, SnapshotDamaged
@@ -52,9 +55,12 @@ class OpenExport(Protocol):
         ...
 
 
-async def create_backup(open_export: OpenExport, destination: str | PurePath, progress: Progress | None) -> Backup:
+async def create_backup(
+    open_export: OpenExport, destination: str | PurePath, progress: Progress | None, recipients: Sequence[str] = ()
+) -> Backup:
     """See `replog.Node.create_backup`."""
     location = parse_location("DEST", destination)
+    keys = parse_recipients("recipients", recipients)
     store = open_store(location)
     with Worker() as worker:
         if not location.is_folder and await worker.run(store.size, "") is not None:
@@ -64,7 +70,7 @@ async def create_backup(open_export: OpenExport, destination: str | PurePath, pr
     async def attempt(*, fresh: bool) -> Backup:
         async with open_export(fresh=fresh) as export:
             name = new_name(export.manifest.source.cluster_id) + SUFFIX if is_folder else ""
-            size_bytes = await write_archive(store, name, export, progress, replace=False)
+            size_bytes = await write_archive(store, name, export, progress, recipients=keys, is_part=False)
         return Backup.of_file(store, name, size_bytes, export.manifest)
 
     try:
@@ -73,17 +79,42 @@ async def create_backup(open_export: OpenExport, destination: str | PurePath, pr
         return await attempt(fresh=True)
 
 
+class _CountedUpload:
+    def __init__(self, upload: Upload) -> None:
+        self.size_bytes = 0
+        self._upload = upload
+        self.commit, self.abort = upload.commit, upload.abort
+
+    def write(self, data: bytes) -> None:
+        self._upload.write(data)
+        self.size_bytes += len(data)
+
+
 async def write_archive(
-    store: Store, name: str, export: Export, progress: Progress | None = None, *, replace: bool = True
+    store: Store,
+    name: str,
+    export: Export,
+    progress: Progress | None = None,
+    *,
+    recipients: Recipients = NO_RECIPIENTS,
+    is_part: bool = True,
 ) -> int:
-    """Write and publish a file, and return its size. After a failure there is no file."""
+    """Write and publish a file, and return its size. After a failure there is no file.
+
+    A part of a continuous backup may replace a file, and has a receipt if it is encrypted.
+    """
     uploads: list[Upload] = []
 
-    def begin() -> ArchiveWriter:
-        uploads.append(store.upload(name, replace=replace))
+    def begin() -> tuple[ArchiveWriter, _CountedUpload]:
+        snapshot = export.manifest.snapshot
+        stored = _CountedUpload(store.upload(name, replace=is_part, size_hint=snapshot.size_bytes if snapshot else 0))
+        uploads.append(stored)
+        if recipients.keys:
+            sink = ReceiptedUpload(stored, store, name, export.manifest, recipients.fingerprint) if is_part else stored
+            uploads[0] = EncryptedUpload(sink, recipients)
         writer = ArchiveWriter(uploads[0], export.manifest)
         writer.begin()
-        return writer
+        return writer, stored
 
     def add(block: Block) -> float:
         began = time.thread_time()
@@ -96,15 +127,15 @@ async def write_archive(
 
     with Worker() as worker:
         try:
-            writer = await worker.run(begin)
+            writer, stored = await worker.run(begin)
             async for block in export.blocks:
                 cpu_seconds = block.cpu_seconds + await worker.run(add, block)
                 if progress is not None:
-                    progress(block.done, writer.size_bytes)
+                    progress(block.done, stored.size_bytes)
                 if block.is_loaded:
                     await asyncio.sleep(_PAUSE_FACTOR * cpu_seconds)
             await worker.run(writer.commit)
         except BaseException:
             await asyncio.wait([worker.run(abort)], timeout=_ABORT_SECONDS)
             raise
-    return writer.size_bytes
+    return stored.size_bytes

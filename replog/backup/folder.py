@@ -79,7 +79,7 @@ class FolderStore:
             file.seek(offset)
             return file.read(length)
 
-    def upload(self, name: str, *, replace: bool = True) -> Upload:
+    def upload(self, name: str, *, replace: bool = True, size_hint: int = 0) -> Upload:  # noqa: ARG002
         with _translated(self.describe(name), "write"):
             return _FileUpload(self.describe(name), replace=replace)
 

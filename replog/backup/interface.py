@@ -55,8 +55,11 @@ class Store(Protocol):
 
     def read(self, name: str, offset: int, length: int) -> bytes: ...
 
-    def upload(self, name: str, *, replace: bool = True) -> Upload:
-        """Begin a file. Without `replace`, its commit fails if the name is taken by then."""
+    def upload(self, name: str, *, replace: bool = True, size_hint: int = 0) -> Upload:
+        """Begin a file. Without `replace`, its commit fails if the name is taken by then.
+
+        `size_hint` estimates the size of a very large file.
+        """
         ...
 
     def delete(self, names: Sequence[str]) -> None:

@@ -6,6 +6,7 @@
     CLUSTER-DATE-RANDOM/                           the continuous backup of one cluster
         snapshots/INDEX-MILLISECONDS.rbk
         log/LAST-FIRST-MILLISECONDS.rbk
+        */FILE.rbk.ID.json                         the receipt of an encrypted file
 
 Files are immutable and hold only committed entries. There is no shared index file, so a deposed
 leader that still uploads can only add log files that overlap those of its successor.
@@ -13,6 +14,7 @@ leader that still uploads can only add log files that overlap those of its succe
 
 from __future__ import annotations
 
+import math
 import re
 import secrets
 from collections.abc import Iterable
@@ -21,14 +23,18 @@ from typing import Final, NamedTuple
 
 from replog.backup.archive import SUFFIX, ArchiveReader
 from replog.backup.interface import Store, join
+from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest
+from replog.backup.receipt import SUFFIX_PATTERN, Receipt, read_receipt
 from replog.errors import BackupCorrupt
 from replog.types import INDEX_MAX, Index
 
 SNAPSHOTS: Final = "snapshots"
 LOG: Final = "log"
+SNAPSHOTS_KEPT_MIN: Final = 3
 _SNAPSHOT_NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,14})\.rbk")
 _LOG_NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,20})-([0-9]{1,14})\.rbk")
+_RECEIPT_NAME: Final = re.compile(r"[0-9]{20}-[0-9-]+\.rbk" + SUFFIX_PATTERN)
 
 
 class Part(NamedTuple):
@@ -41,15 +47,23 @@ class Part(NamedTuple):
     name: str
     size_bytes: int
 
-    def open(self, store: Store) -> ArchiveReader:
-        reader = ArchiveReader(store, self.name, self.size_bytes)
-        found = reader.manifest
+    def open(self, store: Store, identities: Identities = NO_IDENTITIES) -> ArchiveReader:
+        reader = ArchiveReader(store, self.name, self.size_bytes, identities)
+        self._check_name(reader.path, reader.manifest)
+        return reader
+
+    def inspect(self, store: Store) -> Receipt:
+        """What can be known of the file without a key."""
+        receipt = read_receipt(store, self.name, self.size_bytes) or Receipt(manifest=self.open(store).manifest)
+        self._check_name(store.describe(self.name), receipt.manifest)
+        return receipt
+
+    def _check_name(self, path: str, found: Manifest) -> None:
         is_snapshot = self.base_index == self.last_index
         if found.base_index != self.base_index or (
             found.snapshot is None if is_snapshot else found.last_index != self.last_index
         ):
-            raise BackupCorrupt(f"{reader.path}: the backup is corrupt: the contents do not match the file's name")
-        return reader
+            raise BackupCorrupt(f"{path}: the backup is corrupt: the contents do not match the file's name")
 
 
 def new_name(cluster_id: str) -> str:
@@ -60,8 +74,12 @@ def new_name(cluster_id: str) -> str:
 def part_name(folder: str, manifest: Manifest) -> str:
     """The name of a file in the continuous backup `folder`."""
     if manifest.snapshot is not None:
-        return join(folder, SNAPSHOTS, f"{manifest.last_index:020d}-{manifest.last_unix_ms}{SUFFIX}")
+        return snapshot_name(folder, manifest.last_index, manifest.last_unix_ms)
     return join(folder, LOG, f"{manifest.last_index:020d}-{manifest.base_index + 1}-{manifest.last_unix_ms}{SUFFIX}")
+
+
+def snapshot_name(folder: str, index: Index, unix_ms: int) -> str:
+    return join(folder, SNAPSHOTS, f"{index:020d}-{unix_ms}{SUFFIX}")
 
 
 def list_snapshots(store: Store, folder: str) -> list[Part]:
@@ -93,10 +111,38 @@ def chain(snapshot: Part, log: Iterable[Part]) -> list[Part]:
     return parts
 
 
-def prune(store: Store, folder: str, oldest_ms: float) -> None:
-    """Delete what is not needed to restore any point since the Unix time `oldest_ms`."""
-    expired = [snapshot for snapshot in list_snapshots(store, folder) if snapshot.unix_ms <= oldest_ms]
-    if len(expired) > 1:
-        # Snapshots go first, so that an interruption never leaves one without its log.
-        store.delete([snapshot.name for snapshot in expired[:-1]])
-        store.delete([part.name for part in list_log(store, folder, upto=expired[-1].last_index)])
+def retention_base(store: Store, folder: str, oldest_ms: float, oldest_time: float = math.inf) -> Part | None:
+    """The oldest snapshot to keep; None if nothing has expired.
+
+    It covers the points since the Unix time `oldest_ms`, and since the cluster time `oldest_time`.
+    Cluster time never runs fast, so it protects the history from a wall clock that is ahead.
+    """
+    snapshots = list_snapshots(store, folder)
+    for count in range(len(snapshots) - SNAPSHOTS_KEPT_MIN, 0, -1):
+        base = snapshots[count]
+        if base.unix_ms <= oldest_ms and (oldest_time == math.inf or _cluster_time(store, base) <= oldest_time):
+            return base
+    return None
+
+
+def prune(store: Store, folder: str, base: Part) -> None:
+    """Delete what only the points before the snapshot `base` need."""
+    # Snapshots go first, so that an interruption never leaves one without its log.
+    store.delete([snapshot.name for snapshot in list_snapshots(store, folder) if snapshot.name < base.name])
+    store.delete([part.name for part in list_log(store, folder, upto=base.last_index)])
+    store.delete(_receipts(store, join(folder, SNAPSHOTS), before=base.last_index))
+    store.delete(_receipts(store, join(folder, LOG), before=base.last_index + 1))
+
+
+def _receipts(store: Store, folder: str, *, before: Index) -> list[str]:
+    """Those of interrupted uploads are included."""
+    return [join(folder, name) for name in store.files(folder, "", f"{before:020d}") if _RECEIPT_NAME.fullmatch(name)]
+
+
+def _cluster_time(store: Store, snapshot: Part) -> float:
+    """At least the cluster time of `snapshot`. A corrupt one never expires its predecessors."""
+    try:
+        manifest = snapshot.inspect(store).manifest
+    except BackupCorrupt:
+        return math.inf
+    return manifest.snapshot_unix_ms - min(anchor.offset_ms for anchor in manifest.anchors)

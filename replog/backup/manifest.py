@@ -50,6 +50,8 @@ class EntryMark(Struct, frozen=True):
     term: Term
     digest: str = ""
     """A hash of the entry; empty if it was compacted."""
+    nonce: int = 0
+    """That of the term's leader, or 0 if unknown. Unlike the hash, it reveals no data."""
 
     @classmethod
     def of(cls, frames: EntryFrames, index: Index) -> EntryMark:
@@ -57,7 +59,8 @@ class EntryMark(Struct, frozen=True):
         return cls(entry.terms[0][1], hashlib.sha256(entry.buffer).hexdigest()[:16])
 
     def matches(self, other: EntryMark) -> bool:
-        return self.term == other.term and (self.digest == other.digest or not (self.digest and other.digest))
+        pairs = (self.digest, other.digest), (self.nonce, other.nonce)
+        return self.term == other.term and all(own == its for own, its in pairs if own and its)
 
 
 class Source(Struct, frozen=True, kw_only=True):

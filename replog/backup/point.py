@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, BinaryIO, cast
 
 from replog.backup.interface import Store
+from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.layout import Part
 from replog.backup.manifest import EntryMark, Source, datetime_of, unix_ms_of
 from replog.errors import BackupCorrupt
@@ -20,16 +21,26 @@ if TYPE_CHECKING:
 class RestorePoint:
     """The state of a cluster at one index, as a snapshot and the committed entries after it.
 
-    Its streams verify what they yield, and raise `BackupCorrupt`, `FormatUnknown` or
-    `BackupStoreFailed`. Read them to their end before you rely on the result.
+    Its streams verify what they yield, and raise a `BackupError` or `FormatUnknown`. Read them to
+    their end before you rely on the result.
     """
 
-    def __init__(self, store: Store, backup: str, parts: Sequence[Part], index: Index) -> None:
+    def __init__(
+        self, store: Store, backup: str, parts: Sequence[Part], index: Index, identities: Identities = NO_IDENTITIES
+    ) -> None:
         """`parts`: a snapshot, and the log files from there to `index`."""
         self._store = store
+        self._identities = identities
         self._parts = parts
-        base, last = parts[0].open(store).manifest, parts[-1].open(store)
+        base, last = parts[0].open(store, identities).manifest, parts[-1].open(store, identities)
         assert base.snapshot is not None
+        # The entry of a snapshot may have been compacted, and then its mark has only a term.
+        ancestry = last.manifest.source.ancestry
+        if ancestry and base.source.history_id not in ("", *ancestry):
+            raise BackupCorrupt(
+                f"{store.describe(parts[0].name)}: the backup is corrupt: another cluster wrote either this snapshot "
+                f"or {last.path}; move that file away"
+            )
         self.backup: str = backup
         """The name of the backup that has the point."""
         self.index: Index = index
@@ -54,13 +65,15 @@ class RestorePoint:
 
     def open_snapshot(self) -> BinaryIO:
         """The snapshot's body, as in a data directory. The stream is not seekable."""
-        return cast("BinaryIO", io.BufferedReader(_Blocks(self._parts[0].open(self._store).snapshot())))
+        return cast(
+            "BinaryIO", io.BufferedReader(_Blocks(self._parts[0].open(self._store, self._identities).snapshot()))
+        )
 
     def entries(self) -> Iterator[EntryFrames]:
         """Each entry after the snapshot, up to and including `index`, exactly once and in order."""
         done, mark = self.snapshot.index, self._base_mark
         for part in self._parts[1:]:
-            reader = part.open(self._store)
+            reader = part.open(self._store, self._identities)
             if part.base_index == done:
                 check_continues(reader.path, done, mark, reader.manifest.base_mark)
             joint = done

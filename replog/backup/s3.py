@@ -12,27 +12,38 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from itertools import takewhile
-from typing import Any, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode
 
 import obstore
-from obstore.exceptions import BaseError
+from obstore.exceptions import BaseError, PermissionDeniedError
 
 from replog.backup.interface import LAST_NAME, Upload, join
 from replog.backup.location import Location
-from replog.config import MIB
+from replog.config import KIB, MIB
 from replog.errors import BackupStoreFailed
 
-_PART_BYTES: Final = 8 * MIB
+if TYPE_CHECKING:
+    from obstore import WritableFile
+
+_PART_BYTES_MIN: Final = 8 * MIB
+_PARTS_PLANNED: Final = 5000
+"""Half of S3's limit, since the size of a file is only estimated."""
+_SMALL_UPLOAD_BYTES: Final = 256 * KIB
 _REQUEST_TIMEOUT: Final = timedelta(seconds=30)
+"""For a response to begin, and between its pieces."""
+_TRANSFER_TIMEOUT: Final = timedelta(minutes=5)
+"""For a whole request. A large upload has only this one, as its progress is not visible."""
 _CONNECT_TIMEOUT: Final = timedelta(seconds=5)
 _RETRIES: Final = 4
 _CREDENTIAL_VARIABLES: Final = (
-    "AWS_ACCESS_KEY_ID",
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
 )
+"""The library skips a source unless all its variables are set."""
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _DENIED: Final = "access denied; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the bucket's policy"
 _CAUSES: Final = {
@@ -44,7 +55,7 @@ _CAUSES: Final = {
     r"ConnectionRefused|Connection refused": "connection refused",
     r"TimedOut|timed out": "timed out",
     r"dns error": "the host name does not resolve",
-    r"InvalidCertificate": "the server's certificate is not trusted",
+    r"InvalidCertificate": "the server's certificate is not trusted; check AWS_CA_BUNDLE",
 }
 """By a pattern in the library's message; the first match counts."""
 
@@ -66,19 +77,27 @@ class S3Store:
         endpoint = options.get("endpoint") or next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), "")
         self._at = f" at {re.sub('//.*@', '//', endpoint)}" if endpoint else ""
         config: Any = {"region": options["region"]} if "region" in options else {}
-        if endpoint:
-            config["endpoint"] = endpoint.rstrip("/")
-        with self._translated("", "configure the client"):
-            self._client = obstore.store.S3Store(
-                location.bucket,
-                config=config,
-                client_options={
-                    "allow_http": endpoint.lower().startswith("http://"),
-                    "timeout": _REQUEST_TIMEOUT,
-                    "connect_timeout": _CONNECT_TIMEOUT,
-                },
-                retry_config={"max_retries": _RETRIES, "retry_timeout": _REQUEST_TIMEOUT},
+        config["disable_bulk_delete"] = True  # some stores lack it
+        if endpoint:  # the library prefers the second, which it also reads from the environment
+            config["endpoint"] = config["aws_endpoint_url_s3"] = endpoint.rstrip("/")
+        common: dict[str, Any] = {
+            "allow_http": endpoint.lower().startswith("http://"),
+            "timeout": _TRANSFER_TIMEOUT,
+            "connect_timeout": _CONNECT_TIMEOUT,
+        }
+        with suppress(KeyError, OSError):  # a server that needs it is then reported as not trusted
+            common["root_certificate"] = Path(os.environ["AWS_CA_BUNDLE"]).read_bytes()
+
+        def client(retry_timeout: timedelta, **more: timedelta) -> obstore.store.S3Store:
+            client_options: Any = common | more
+            retry: Any = {"max_retries": _RETRIES, "retry_timeout": retry_timeout}
+            return obstore.store.S3Store(
+                location.bucket, config=config, client_options=client_options, retry_config=retry
             )
+
+        with self._translated("", "configure the client"):
+            self._client = client(_REQUEST_TIMEOUT, read_timeout=_REQUEST_TIMEOUT)
+            self._upload_client = client(_TRANSFER_TIMEOUT / 2)
 
     @contextmanager
     def _translated(self, name: str, doing: str) -> Iterator[None]:
@@ -117,15 +136,25 @@ class S3Store:
     def size(self, name: str) -> int | None:
         if self._key(name):
             with self._translated(name, "read"), suppress(FileNotFoundError):
-                return obstore.head(self._client, self._key(name))["size"]
+                try:
+                    return obstore.head(self._client, self._key(name))["size"]
+                except PermissionDeniedError:
+                    # An account that is limited to a prefix gets this for the prefix itself, and
+                    # S3 can give it for a missing key.
+                    if (name or not self.is_folder()) and self._is_listed(self._key(name)):
+                        raise
         return None
+
+    def _is_listed(self, key: str) -> bool:
+        pages = obstore.list(self._client, key.rpartition("/")[0], offset=key[:-1] or None)
+        return next((each["path"] for page in pages for each in page if each["path"] >= key), "") == key
 
     def read(self, name: str, offset: int, length: int) -> bytes:
         with self._translated(name, "read"):
             return bytes(obstore.get_range(self._client, self._key(name), start=offset, length=length))
 
-    def upload(self, name: str, *, replace: bool = True) -> Upload:
-        return _ObjectUpload(self, name, replace=replace)
+    def upload(self, name: str, *, replace: bool = True, size_hint: int = 0) -> Upload:
+        return _ObjectUpload(self, name, max(_PART_BYTES_MIN, size_hint // _PARTS_PLANNED), replace=replace)
 
     def delete(self, names: Sequence[str]) -> None:
         if names:
@@ -136,24 +165,34 @@ class S3Store:
 class _ObjectUpload:
     """One PUT, or a multipart upload if the object is larger than a part."""
 
-    def __init__(self, store: S3Store, name: str, *, replace: bool) -> None:
+    def __init__(self, store: S3Store, name: str, part_bytes: int, *, replace: bool) -> None:
         self._replace = replace
         self._store = store
         self._name = name
-        with store._translated(name, "write"):
-            self._file = obstore.open_writer(
-                store._client, store._key(name), buffer_size=_PART_BYTES, max_concurrency=2
-            )
+        self._part_bytes = part_bytes
+        self._start = b""
+        """Held back until the size of the object selects a client."""
+        self._file: WritableFile | None = None
 
     def write(self, data: bytes) -> None:
+        if self._file is None and len(self._start) + len(data) <= _SMALL_UPLOAD_BYTES:
+            self._start += data
+            return
         with self._store._translated(self._name, "write"):
+            if self._file is None:
+                client, key = self._store._upload_client, self._store._key(self._name)
+                self._file = obstore.open_writer(client, key, buffer_size=self._part_bytes, max_concurrency=2)
+                self._file.write(self._start)
             self._file.write(data)
 
     def commit(self) -> None:
         if not self._replace and self._store.size(self._name) is not None:
             raise BackupStoreFailed(f"{self._store.describe(self._name)}: cannot write: the object exists")
         with self._store._translated(self._name, "write"):
-            self._file.close()
+            if self._file is None:
+                obstore.put(self._store._client, self._store._key(self._name), self._start)
+            else:
+                self._file.close()
 
     def abort(self) -> None:
         """Nothing to do: an object appears only when its writer is closed."""
@@ -161,12 +200,15 @@ class _ObjectUpload:
 
 def _check_credentials(location: Location) -> None:
     """Without credentials the library would wait for the instance metadata service."""
-    if "credentials" not in location.options and not any(map(os.environ.get, _CREDENTIAL_VARIABLES)):
+    begun = [names for names in _CREDENTIAL_VARIABLES if os.environ.get(names[0])]
+    if "credentials" not in location.options and not any(all(map(os.environ.get, names)) for names in begun):
+        if begun:
+            raise BackupStoreFailed(f"{location}: set both of {' and '.join(begun[0])}")
         raise BackupStoreFailed(
             f"{location}: no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add "
             "?credentials=instance to use the machine's role"
         )
-    key = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+    key = _CREDENTIAL_VARIABLES[0]
     if bool(os.environ.get(key[0])) != bool(os.environ.get(key[1])):
         raise BackupStoreFailed(f"{location}: set both of {' and '.join(key)}")
     for name in (*key, "AWS_SESSION_TOKEN"):

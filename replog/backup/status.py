@@ -23,12 +23,18 @@ class BackupStatus:
     index: Index = 0
     """On the leader, the last index that can be restored; 0 if not known yet."""
     error: str = ""
-    """Why the last upload, cleanup or check of the store failed; empty once one succeeds."""
+    """Why the last upload, cleanup, verification or check failed; empty once one succeeds."""
     gap: str = ""
-    """The latest entries that were compacted before this node could upload them; empty if none."""
+    """The latest loss of restore points, to an outage or from the store; empty if none."""
     failures: int = 0
     """Failed uploads and cleanups since the node started."""
     gaps: int = 0
-    """Gaps since the node started."""
+    """Such losses since the node started."""
     uploaded_bytes: int = 0
     """Compressed bytes uploaded since the node started."""
+    recipients: str = ""
+    """A fingerprint of `backup_recipients`; empty if the node does not encrypt."""
+    verified_age_seconds: float | None = None
+    """The time since this leader last found the newest backup intact; None if it has not yet."""
+    unverified: bool = False
+    """On the leader, the last verification failed, or the next is more than an hour overdue."""

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import hashlib
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from replog.backup.archive import ArchiveReader, stored_bytes
 from replog.backup.interface import Store
+from replog.backup.keys import Identities
 from replog.backup.layout import Part
-from replog.backup.manifest import EntryMark, Manifest
+from replog.backup.manifest import EntryMark
 from replog.backup.point import check_continues
-from replog.errors import BackupCorrupt, FormatUnknown
+from replog.errors import BackupCorrupt, BackupKeyMismatch, FormatUnknown
 from replog.types import Index
 
 
@@ -18,37 +21,62 @@ class Verification:
     """The result of `Catalog.verify`."""
 
     defects: tuple[str, ...]
-    """One message for each corrupt, truncated, missing or unsupported file."""
+    """One message for each corrupt, truncated, missing, unsupported or undecryptable file."""
     gaps: tuple[str, ...]
     """Entries that were never uploaded, because an outage outlasted the log. They are no defect."""
 
 
-def verify_files(store: Store, parts: list[Part], advance: Callable[[int], None]) -> tuple[list[str], set[Index]]:
+def verify_files(
+    store: Store, identities: Identities, parts: list[Part], advance: Callable[[int], None]
+) -> tuple[list[str], set[Index]]:
     """The defects of one backup, and the indexes of its snapshots that follow a gap."""
     defects: list[str] = []
     after_gaps: set[Index] = set()
     marks: dict[Index, EntryMark] = {}
     for part in sorted({part.name: part for part in parts}.values()):
         try:
-            manifest = _read(store, part, marks)
-        except (BackupCorrupt, FormatUnknown) as error:
+            reader = part.open(store, identities)
+            for _ in _read(reader, marks):
+                pass
+        except (BackupCorrupt, BackupKeyMismatch, FormatUnknown) as error:
             defects.append(str(error))
         else:
-            marks = {index: mark for index, mark in marks.items() if index >= part.base_index}
-            marks[manifest.last_index] = manifest.last_mark
-            if manifest.follows_gap:
-                after_gaps.add(manifest.base_index)
+            if reader.manifest.follows_gap:
+                after_gaps.add(part.base_index)
         advance(part.size_bytes)
     return defects, after_gaps
 
 
-def _read(store: Store, part: Part, marks: dict[Index, EntryMark]) -> Manifest:
-    """Read a file, and compare it with the last entries of the files that it touches."""
-    reader = part.open(store)
-    if part.base_index in marks:
-        check_continues(reader.path, part.base_index, marks[part.base_index], reader.manifest.base_mark)
+def verify_without_key(store: Store, parts: list[Part]) -> Iterator[str]:
+    """Read a chain in small steps, and raise `BackupCorrupt` at its first defect.
+
+    Each step yields the fingerprint of the current file's recipients.
+    """
+    marks: dict[Index, EntryMark] = {}
+    for part in parts:
+        receipt, found = part.inspect(store), hashlib.sha256()
+        if not receipt.recipients:
+            yield from ("" for _ in _read(part.open(store), marks))
+            continue
+        for data in stored_bytes(store, part.name, part.size_bytes):
+            found.update(data)
+            yield receipt.recipients
+        if found.hexdigest() != receipt.sha256:
+            raise BackupCorrupt(f"{store.describe(part.name)}: the backup is corrupt: it does not match its receipt")
+
+
+def _read(reader: ArchiveReader, marks: dict[Index, EntryMark]) -> Iterator[None]:
+    """Read a file block by block. Compare it with the `marks` of earlier files, and add its own."""
+    manifest, base = reader.manifest, reader.manifest.base_index
+    for index in [each for each in marks if each < base]:
+        del marks[index]
+    if base in marks:
+        check_continues(reader.path, base, marks[base], manifest.base_mark)
+    for _ in reader.snapshot():
+        yield
     for frames in reader.entries():
         for index, mark in marks.items():
             if frames.first_index <= index <= frames.last_index:
                 check_continues(reader.path, index, mark, EntryMark.of(frames, index))
-    return reader.manifest
+        yield
+    marks[manifest.last_index] = manifest.last_mark

@@ -10,15 +10,25 @@ from typing import Annotated, Final, Self
 import typer
 
 from replog.backup import Backup, Catalog
+from replog.backup.keys import parse_recipients
 from replog.backup.location import parse_location
 from replog.backup.manifest import format_time
 from replog.cli import backup_restore
+from replog.cli.backup_restore import AllowUnencrypted, Identity
 from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
 from replog.cli.output import JSON_OPTION, Form, Json, emit, emit_one, format_size, progress, say, say_progress
 from replog.client.admin import AdminClient
-from replog.errors import BackupCorrupt, FormatUnknown, NodeStopped, PeerRefused, ReplogError, TryLater
+from replog.errors import (
+    BackupCorrupt,
+    BackupKeyMismatch,
+    FormatUnknown,
+    NodeStopped,
+    PeerRefused,
+    ReplogError,
+    TryLater,
+)
 from replog.security.discovery import DIRECTORY_DEFAULT
 
 _PROGRESS_SECONDS: Final = 5.0
@@ -47,6 +57,12 @@ def create(
             show_default=False,
         ),
     ],
+    recipient: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--recipient", metavar="KEY", help="Encrypt to this public age key. May be repeated.", show_default=False
+        ),
+    ] = None,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
     certificates: ClientCertificates = None,
@@ -59,21 +75,25 @@ def create(
     admin role. --timeout limits each request, and not the whole transfer.
     """
     parse_location("DEST", destination)
+    parse_recipients("--recipient", recipient or [])
     where = find_cluster(endpoints, directory, certificates)
-    created = asyncio.run(_create(where, destination, timeout))
+    created = asyncio.run(_create(where, destination, timeout, recipient or []))
     if as_json:
         emit_one(Form.JSON, _as_json(created))
     else:
         say(
             f"created {created.path}: cluster {created.source.cluster_id} at index {created.ranges[-1].last_index}, "
-            f"{format_size(created.size_bytes)}"
+            f"{format_size(created.size_bytes)}{', encrypted' if recipient else ''}"
         )
 
 
-async def _create(where: Where, destination: str, timeout: float) -> Backup:
+async def _create(where: Where, destination: str, timeout: float, recipients: list[str]) -> Backup:
     """Try each node in turn. Followers come first, which spares the leader the work."""
     async with ClusterCalls(where.addresses, timeout, tls=where.tls) as calls:
         statuses = await calls.statuses()
+    continuous = [each.get("backup") or {} for each in statuses.values() if not isinstance(each, str)]
+    if not recipients and any(each.get("recipients") for each in continuous):
+        say("! the continuous backup is encrypted, but this file will not be; pass --recipient", stderr=True)
     ranks = {address: 2 if isinstance(each, str) else each["role"] == "leader" for address, each in statuses.items()}
     addresses = sorted(ranks, key=ranks.__getitem__)
     errors: list[ReplogError] = []
@@ -81,7 +101,7 @@ async def _create(where: Where, destination: str, timeout: float) -> Backup:
         try:
             async with AdminClient(address, timeout=timeout, tls=where.tls) as admin:
                 with _ProgressLine() as line:
-                    return await admin.create_backup(destination, progress=line.show)
+                    return await admin.create_backup(destination, progress=line.show, recipients=recipients)
         except (TryLater, NodeStopped, PeerRefused) as error:
             errors.append(error)
     raise errors[0]
@@ -108,12 +128,17 @@ class _ProgressLine:
 
 
 @backup.command(name="list")
-def list_backups(source: SourceArgument, as_json: bool = JSON_OPTION) -> None:
+def list_backups(
+    source: SourceArgument,
+    identity: Identity = None,
+    allow_unencrypted: AllowUnencrypted = False,
+    as_json: bool = JSON_OPTION,
+) -> None:
     """List the backups at a location, and the points that can be restored.
 
     It reads only names and manifests. Exits with 1 if there is no backup, or one is unreadable.
     """
-    catalog = Catalog(source)
+    catalog = Catalog(source, identities=identity or (), allow_unencrypted=allow_unencrypted)
     if as_json:
         emit(Form.JSON, map(_as_json, catalog.backups))
     else:
@@ -125,18 +150,23 @@ def list_backups(source: SourceArgument, as_json: bool = JSON_OPTION) -> None:
 
 
 @backup.command()
-def verify(source: SourceArgument, as_json: bool = JSON_OPTION) -> None:
+def verify(
+    source: SourceArgument,
+    identity: Identity = None,
+    allow_unencrypted: AllowUnencrypted = False,
+    as_json: bool = JSON_OPTION,
+) -> None:
     """Read every backup at a location and check it.
 
-    Exits with 1 if a file is corrupt, truncated, missing or of a newer format.
+    Exits with 1 if a file is corrupt, truncated, missing, of a newer format or cannot be decrypted.
     It also checks a file from `etcdctl snapshot save` or `replog snapshot export`.
     """
     from replog.restore.sources import is_snapshot_file
 
     if is_snapshot_file(source):
-        _verify_snapshot_file(source, as_json=as_json)
+        _verify_snapshot_file(source, identity=identity, allow_unencrypted=allow_unencrypted, as_json=as_json)
         return
-    catalog = Catalog(source)
+    catalog = Catalog(source, identities=identity or (), allow_unencrypted=allow_unencrypted)
     with progress("verifying", sum(each.size_bytes for each in catalog.backups)) as advance:
         result = catalog.verify(advance)
     if as_json:
@@ -154,10 +184,11 @@ def verify(source: SourceArgument, as_json: bool = JSON_OPTION) -> None:
         raise typer.Exit(EXIT_DAMAGE)
 
 
-def _verify_snapshot_file(source: str, *, as_json: bool) -> None:
+def _verify_snapshot_file(source: str, *, identity: Identity, allow_unencrypted: bool, as_json: bool) -> None:
     try:
-        lines, defects = backup_restore.plan_of(source, None, None).describe().splitlines(), []
-    except (BackupCorrupt, FormatUnknown) as error:
+        plan = backup_restore.plan_of(source, None, None, identity=identity, allow_unencrypted=allow_unencrypted)
+        lines, defects = plan.describe().splitlines(), []
+    except (BackupCorrupt, BackupKeyMismatch, FormatUnknown) as error:
         lines, defects = [], [str(error)]
     if as_json:
         emit_one(Form.JSON, {"ok": not defects, "defects": defects, "gaps": [], "backups": []})

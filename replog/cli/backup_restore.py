@@ -48,6 +48,18 @@ BackupName = Annotated[
         "--backup", metavar="NAME", help="One backup at SOURCE, as named by `replog backup list`.", show_default=False
     ),
 ]
+Identity = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--identity",
+        metavar="FILE",
+        help="Private key file of an encrypted backup, from age-keygen. May be repeated.",
+        show_default=False,
+    ),
+]
+AllowUnencrypted = Annotated[
+    bool, typer.Option("--allow-unencrypted", help="With --identity, also accept files that are not encrypted.")
+]
 Force = Annotated[bool, typer.Option("--force", help="Delete the node data that is already in the data directory.")]
 
 
@@ -89,6 +101,8 @@ def restore(
     to_index: ToIndex = None,
     to_time: ToTime = None,
     backup: BackupName = "",
+    identity: Identity = None,
+    allow_unencrypted: AllowUnencrypted = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Verify the source and show the plan. It needs no node settings.")
     ] = False,
@@ -125,7 +139,15 @@ def restore(
     target = load(config, environment) if has_node else None
     if target is not None:
         _check_target(target, force=force or dry_run)
-    plan = plan_of(source, to_index, to_time, backup=backup, skip_hash_check=skip_hash_check)
+    plan = plan_of(
+        source,
+        to_index,
+        to_time,
+        backup=backup,
+        skip_hash_check=skip_hash_check,
+        identity=identity,
+        allow_unencrypted=allow_unencrypted,
+    )
     lines = plan.describe().splitlines()
     if target is not None:
         cluster, node = target.cluster, target.node
@@ -157,7 +179,14 @@ def restore(
 
 
 def plan_of(
-    source: str, to_index: int | None, to_time: str | None, *, backup: str = "", skip_hash_check: bool = False
+    source: str,
+    to_index: int | None,
+    to_time: str | None,
+    *,
+    backup: str = "",
+    skip_hash_check: bool = False,
+    identity: Identity = None,
+    allow_unencrypted: AllowUnencrypted = False,
 ) -> RestorePlan:
     """`plan_restore`, with errors that name the options."""
     from replog.restore import plan_restore
@@ -165,7 +194,15 @@ def plan_of(
     if to_index is not None and to_time is not None:
         raise typer.BadParameter("--to-index and --to-time are mutually exclusive")
     time = _time("--to-time", to_time)
-    return plan_restore(source, to_index=to_index, to_time=time, backup=backup, skip_hash_check=skip_hash_check)
+    return plan_restore(
+        source,
+        to_index=to_index,
+        to_time=time,
+        backup=backup,
+        skip_hash_check=skip_hash_check,
+        identities=identity or (),
+        allow_unencrypted=allow_unencrypted,
+    )
 
 
 def _time(option: str, text: str | None) -> datetime | None:
@@ -219,6 +256,8 @@ def log(
     ] = None,
     limit: Annotated[int, typer.Option("--limit", min=0, help="Show only the last so many; 0 for all.")] = 50,
     backup: BackupName = "",
+    identity: Identity = None,
+    allow_unencrypted: AllowUnencrypted = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Show the commands in a backup with their indexes and times, to find a point to restore.
@@ -226,10 +265,17 @@ def log(
     Commands of the key-value store are decoded, without their values. A command that was refused
     when it was applied is shown too.
     """
+    from replog.backup import Catalog
     from replog.backup.manifest import format_time
     from replog.restore.commands import logged_commands
 
-    found = logged_commands(source, backup=backup, since=_time("--since", since), until=_time("--until", until))
+    start, end = _time("--since", since), _time("--until", until)
+    catalog = Catalog(source, identities=identity or (), allow_unencrypted=allow_unencrypted)
+    searched = catalog.newest(backup)
+    if not backup and (others := [each.name for each in catalog.backups if each is not searched]):
+        names = ", ".join(["...", *others[-5:]] if len(others) > 5 else others)
+        say(f"! searched only {searched.name}; select an earlier backup with --backup: {names}", stderr=True)
+    found = logged_commands(catalog, backup=backup, since=start, until=end)
     matching = (each for each in found if grep in each.text)
     shown = deque(matching, maxlen=limit) if limit else matching
     if as_json:

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from replog.backup.keys import parse_recipients
 from replog.cli import values
 from replog.server.config_file import Configuration, load
 from replog.server.process import run
@@ -57,6 +58,15 @@ def serve(
             show_default=False,
         ),
     ] = None,
+    backup_recipient: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--backup-recipient",
+            metavar="KEY",
+            help="Encrypt the continuous backup to this public age key. May be repeated.",
+            show_default=False,
+        ),
+    ] = None,
     join: Annotated[
         list[str] | None,
         typer.Option(
@@ -94,9 +104,11 @@ def serve(
     app = ",".join(machine) if machine else None
     if app is not None:
         check_machine("MACHINE", app)
+    parse_recipients("--backup-recipient", backup_recipient or [])
     given = {
         "REPLOG_CERTIFICATES": certificates,
         "REPLOG_BACKUP_TO": backup_to,
+        "REPLOG_BACKUP_RECIPIENTS": ",".join(backup_recipient) if backup_recipient else None,
         "REPLOG_JOIN": ",".join(join) if join else None,
         "REPLOG_EXPECTED_SIZE": expected_size,
         "REPLOG_INSECURE": "true" if insecure else None,

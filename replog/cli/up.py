@@ -17,10 +17,11 @@ from rich.console import RenderableType
 from rich.live import Live
 from rich.table import Table
 
+from replog.backup.keys import parse_recipients
 from replog.backup.location import parse_location
 from replog.backup.store import open_store
 from replog.cli import values
-from replog.cli.backup_restore import Force, ToIndex, ToTime, plan_of, restore_local_nodes
+from replog.cli.backup_restore import AllowUnencrypted, Force, Identity, ToIndex, ToTime, plan_of, restore_local_nodes
 from replog.cli.options import NODES_DEFAULT, Directory
 from replog.cli.output import console, format_size, say
 from replog.cli.rendering import styled
@@ -89,6 +90,15 @@ def up(
             show_default=False,
         ),
     ] = "",
+    backup_recipient: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--backup-recipient",
+            metavar="KEY",
+            help="Encrypt the continuous backup to this public age key. May be repeated.",
+            show_default=False,
+        ),
+    ] = None,
     restore: Annotated[
         str | None,
         typer.Option(
@@ -100,6 +110,8 @@ def up(
     ] = None,
     to_index: ToIndex = None,
     to_time: ToTime = None,
+    identity: Identity = None,
+    allow_unencrypted: AllowUnencrypted = False,
     force: Force = False,
 ) -> None:
     """Run a local cluster, one process per node, and show its status. Ctrl-C shuts it down.
@@ -116,10 +128,23 @@ def up(
         raise typer.BadParameter("--to-index, --to-time and --force need --restore")
     if backup_to:
         open_store(parse_location("--backup-to", backup_to))  # report a mistake once, and not from each node
-    plan = plan_of(restore, to_index, to_time) if restore is not None else None
+    parse_recipients("--backup-recipient", backup_recipient or [])
+    plan = (
+        plan_of(restore, to_index, to_time, identity=identity, allow_unencrypted=allow_unencrypted)
+        if restore is not None
+        else None
+    )
     with keeping_owner(directory), asyncio.Runner(loop_factory=loop_factory()) as runner:
         running = run_up(
-            directory, nodes, port, insecure=insecure, app=app, plan=plan, force=force, backup_to=backup_to
+            directory,
+            nodes,
+            port,
+            insecure=insecure,
+            app=app,
+            plan=plan,
+            force=force,
+            backup_to=backup_to,
+            backup_recipients=tuple(backup_recipient or ()),
         )
         raise typer.Exit(runner.run(running))
 
@@ -134,6 +159,7 @@ async def run_up(
     plan: RestorePlan | None = None,
     force: bool = False,
     backup_to: str = "",
+    backup_recipients: tuple[str, ...] = (),
 ) -> int:
     """Run the cluster in `directory` until SIGINT or SIGTERM, and return the exit code.
 
@@ -164,6 +190,7 @@ async def run_up(
             restore_local_nodes(plan, [local.config_path for local in cluster.nodes.values()], force=force)
         if backup_to:
             cluster.command += (f"--backup-to={backup_to}",)
+        cluster.command += tuple(f"--backup-recipient={key}" for key in backup_recipients)
         return await _run(cluster, directory)
 
 

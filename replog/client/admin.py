@@ -173,17 +173,24 @@ class AdminClient:
         return await self._do(methods.SCRUB, pb.ScrubRequest())
 
     async def create_backup(
-        self, destination: str | PurePath, *, progress: Callable[[float, int], None] | None = None
+        self,
+        destination: str | PurePath,
+        *,
+        progress: Callable[[float, int], None] | None = None,
+        recipients: Sequence[str] = (),
     ) -> Backup:
         """Download a backup from the node, as `Node.create_backup` writes it. Any member will do.
 
         `destination` is on this machine, or is accessed with its credentials. `timeout` limits each
-        request; the first one may have to wait for a snapshot.
+        request; the first one may have to wait for a snapshot. Only `recipients` encrypts the file;
+        the node's `backup_recipients` does not.
         """
         from replog.backup.create import create_backup  # other clients need no storage code
         from replog.client.backup import download
 
-        return await create_backup(partial(download, partial(self._ask, harmless=True)), destination, progress)
+        return await create_backup(
+            partial(download, partial(self._ask, harmless=True)), destination, progress, recipients
+        )
 
     async def close(self) -> None:
         """Close the connection, failing any calls in flight. Closing twice is harmless."""

@@ -277,7 +277,11 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         if row.bootstrap_pending:
             notes.append(f"{row.node}: {row.bootstrap_pending}")
         # A disk may run low again and again, so only the last time is shown.
-        latest = {repair["kind"]: repair for repair in row.repairs if repair["kind"] in ("disk_low", "disk_full")}
+        latest = {
+            repair["kind"]: repair
+            for repair in row.repairs
+            if repair["kind"] in ("disk_low", "disk_full", "memory_low")
+        }
         notes += [f"{row.node}: {each['text']}" for each in row.repairs if latest.get(each["kind"], each) is each]
         # A failure of `apply` goes to the command's caller. The other methods have no caller.
         notes += [f"{row.node}: {each['last']}" for each in row.application_failures if each["hook"] != "apply"]
@@ -312,6 +316,8 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         for each in status.get("snapshot_progress", ())
     ]
     notes += [f"{node}: {low}" for node, status in sorted(found.by_node.items()) if (low := status.get("disk_low"))]
+    notes += [f"{node}: {low}" for node, status in sorted(found.by_node.items()) if (low := status.get("memory_low"))]
+    notes += _divergence_notes(found)
     silent = {row.node for row in rows if not row.answers}
     shut_out = {row.node for row in rows if row.shut_out_by_epoch or row.fenced}
     for node, status in sorted(found.by_node.items()):
@@ -323,6 +329,20 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
                 notes.append(f"{node}: {peer} was removed, but is unreachable and cannot be notified: {_cause(error)}")
             else:
                 notes.append(f"{node}: not connected to {peer}: {_cause(error)}")
+    return notes
+
+
+def _divergence_notes(found: _Sorted) -> list[str]:
+    notes = [
+        f"{node}: its state has diverged at or before index {index}; it serves nothing until a peer has repaired it"
+        for node, status in sorted(found.by_node.items())
+        if (index := status.get("diverged_since"))
+    ]
+    if disputed := [index for status in found.by_node.values() if (index := status.get("disputed_since"))]:
+        notes.append(
+            f"the nodes' states differ since index {min(disputed)}, and none has a majority, so reads depend on the"
+            " node: their logs name what differs. Choose one to keep, and reset the others (`replog reset`)"
+        )
     return notes
 
 
@@ -354,6 +374,9 @@ def _backup_notes(found: _Sorted) -> list[str]:
     if len({backup["destination"].rstrip("/") for backup in backups.values()}) > 1:
         destinations = ", ".join(f"{node} has {backup['destination']}" for node, backup in backups.items())
         notes.append(f"backup_to differs between nodes: {destinations}")
+    keys = {node: backup.get("recipients") or "none" for node, backup in backups.items()}
+    if len(set(keys.values())) > 1:
+        notes.append("backup_recipients differs between nodes: " + ", ".join(map(" has ".join, keys.items())))
     for node, backup in backups.items():
         age = backup["age_seconds"] or 0.0
         if backup["error"]:
@@ -361,6 +384,8 @@ def _backup_notes(found: _Sorted) -> list[str]:
             notes.append(f"{node}: backup {backup['error']}{since}")
         elif age > _BACKUP_DELAY_SECONDS + backup["interval_seconds"]:
             notes.append(f"{node}: the backup is {duration(age)} behind: the store is slow or does not respond")
+        elif backup.get("unverified"):
+            notes.append(f"{node}: the verification of the backup is overdue: the store is slow or does not respond")
         if backup["gap"]:
             notes.append(f"{node}: backup gap: {backup['gap']}")
     return notes

@@ -143,7 +143,7 @@ class Node(ObjectAccess):
             self._objects = NodeObjects(config.node_id, state_machine)
             self._observers += (self._objects.observe,)
         self._query_waiters = state_machine._query_waiters(config.caller_bytes_max)
-        self._exporter = Exporter(self._group)
+        self._exporter = Exporter(self._group, state_machine)
         self._shipper = Shipper(self._group, self._exporter) if config.backup_to else None
         self._host: Host | None = None
         self._joiner = Joiner(self._group)
@@ -161,13 +161,15 @@ class Node(ObjectAccess):
         """Recover from the data directory, bind the listeners and start serving.
 
         On return, the state machine has applied every command that the node knew to be committed
-        when it last stopped. There may be no leader yet.
+        when it last stopped. There may be no leader yet. Call `read_barrier` before you read the
+        state machine directly: it also waits until peers have confirmed that state.
 
         From now on SIGTERM stops the node gracefully before it ends the process, unless the
         application has its own handler.
 
-        Raises a `StorageError` for a problem with the directory, and `PortTaken` if an address
-        cannot be bound. Everything that was opened is then closed again.
+        Raises a `StorageError` for a problem with the directory, `ApplicationOutdated` if this code
+        cannot replay the log as it was first applied, and `PortTaken` if an address cannot be
+        bound. Everything that was opened is then closed again.
         """
         if self._start_is_over is not None:
             raise RuntimeError(f"{self.config.node_id}: a node can be started only once; create a new Node")
@@ -243,6 +245,8 @@ class Node(ObjectAccess):
                 await operations.hand_over(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
                 steps.push_async_callback(self._group.close)
+                if self._shipper is not None:
+                    steps.push_async_callback(self._shipper.upload_rest)
                 if self._join_service is not None:
                     steps.push_async_callback(self._join_service.calls.close)
                 if self._host is not None:
@@ -651,19 +655,25 @@ class Node(ObjectAccess):
         return await self._group.scrubber.scrub_now()
 
     async def create_backup(
-        self, destination: str | PurePath, *, progress: Callable[[float, int], None] | None = None
+        self,
+        destination: str | PurePath,
+        *,
+        progress: Callable[[float, int], None] | None = None,
+        recipients: Sequence[str] = (),
     ) -> Backup:
         """Back up the cluster, with every write acknowledged before this call. Writes continue.
 
         `destination` is a new file, as a path or `s3://BUCKET/KEY`. In a folder, or after a
         trailing slash, the name is generated. `progress` receives the completed fraction and the
-        bytes written. After an error or a cancellation there is no file.
+        bytes written. After an error or a cancellation there is no file. It is encrypted to the
+        public age keys in `recipients`, or else to those in `backup_recipients`, if any.
 
         Raises `ConfigError` if the file exists, `BackupStoreFailed` if it cannot be written, and
         `Unavailable` if no leader confirms that this node is up to date.
         """
         self._group.running()
-        return await create_backup(self._export_backup, destination, progress)
+        keys = recipients if recipients or isinstance(recipients, str) else self.config.backup_recipients
+        return await create_backup(self._export_backup, destination, progress, keys)
 
     def _export_backup(self, *, fresh: bool) -> AbstractAsyncContextManager[Export]:
         return self._exporter.export(fresh=fresh)

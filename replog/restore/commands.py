@@ -35,16 +35,18 @@ class LoggedCommand(NamedTuple):
 
 
 def logged_commands(
-    source: str | os.PathLike[str], *, backup: str = "", since: datetime | None = None, until: datetime | None = None
+    source: str | os.PathLike[str] | Catalog,
+    *,
+    backup: str = "",
+    since: datetime | None = None,
+    until: datetime | None = None,
 ) -> Iterator[LoggedCommand]:
     """The commands of the backup named `backup`, by default the newest. Raises like `Catalog`."""
-    catalog = Catalog(source)
+    catalog = source if isinstance(source, Catalog) else Catalog(source)
     found = catalog.newest(backup)
     is_store = found.source.state_machine == KeyValueStore.__name__
-    for entry, time in catalog.entries(found, since):
-        if until is not None and time > until:
-            return
-        if entry.kind is EntryKind.COMMAND and (since is None or time >= since):
+    for entry, time in catalog.entries(found, since, until):
+        if entry.kind is EntryKind.COMMAND and (since or time) <= time <= (until or time):
             yield LoggedCommand(entry.index, time, _decoded(entry.payload) if is_store else _raw(entry.payload))
 
 

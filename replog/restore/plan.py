@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
+from replog.backup.keys import IdentityArgument
 from replog.backup.manifest import format_time
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import BackupCorrupt, ConfigError, MalformedMessage
@@ -72,6 +73,8 @@ def plan_restore(
     to_time: datetime | str | None = None,
     backup: str = "",
     skip_hash_check: bool = False,
+    identities: IdentityArgument = (),
+    allow_unencrypted: bool = False,
 ) -> RestorePlan:
     """Select a point in `source`, and read and verify everything that it needs. Changes nothing.
 
@@ -81,15 +84,24 @@ def plan_restore(
       then. The default is the latest. A time without a zone is local time.
     - `backup`: the name of one backup, if the location has those of several clusters.
     - `skip_hash_check`: accept an etcd database that was copied from a data directory.
+    - `identities`, `allow_unencrypted`: for an encrypted backup, as in `replog.backup.Catalog`.
 
-    Raises `BackupNotFound`, `BackupCorrupt`, `BackupStoreFailed`, `FormatUnknown` or `ConfigError`.
+    Raises a `BackupError`, `FormatUnknown` or `ConfigError`.
     """
     if to_index is not None and type(to_index) is not int:
         raise WrongArgument("to_index", to_index, "a log index")
     if to_index is not None and to_time is not None:
         raise ConfigError("to_index", to_index, "an index or a time, but not both")
     time = parse_time("to_time", to_time) if to_time is not None else None
-    reader = open_source(source, index=to_index, time=time, backup=backup, skip_hash_check=skip_hash_check)
+    reader = open_source(
+        source,
+        index=to_index,
+        time=time,
+        backup=backup,
+        skip_hash_check=skip_hash_check,
+        identities=identities,
+        allow_unencrypted=allow_unencrypted,
+    )
     last, command_bytes_max = _verify(reader)
     return RestorePlan(
         source=reader.path,

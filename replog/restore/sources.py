@@ -8,10 +8,11 @@ import shutil
 import zlib
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import BinaryIO, Final
 
-from replog.backup import Catalog, archive
+from replog.backup import Catalog, archive, encryption
+from replog.backup.keys import IdentityArgument, load_identities
 from replog.backup.location import parse_location
 from replog.backup.manifest import format_time
 from replog.cluster_version import VERSION_2, VERSION_3
@@ -24,6 +25,7 @@ from replog.kv.store import KeyValueStore
 from replog.replica.sessions.format import Table, read_table
 from replog.storage.snapshots import files
 from replog.storage.snapshots import format as snapshot_format
+from replog.text.escaping import quote
 from replog.types import EntryFrames, Index, Membership, SnapshotMeta, Time
 
 _READ_BYTES: Final = 1 << 20
@@ -83,17 +85,25 @@ def is_snapshot_file(location: str) -> bool:
 
 
 def open_source(
-    location: str | os.PathLike[str], *, index: Index | None, time: datetime | None, backup: str, skip_hash_check: bool
+    location: str | os.PathLike[str],
+    *,
+    index: Index | None,
+    time: datetime | None,
+    backup: str,
+    skip_hash_check: bool,
+    identities: IdentityArgument = (),
+    allow_unencrypted: bool = False,
 ) -> Source:
     """The source at `location`, recognized by its contents. Raises as `plan_restore`."""
     parsed = parse_location("SOURCE", location)
-    if parsed.bucket or not os.path.isfile(parsed.path):
-        return _Backup(Catalog(location), index, time, backup)
-    with _opened(parsed.path) as file:
-        start = file.pread(64, 0)
+    start = None
+    if not parsed.bucket and os.path.isfile(parsed.path):
+        with _opened(parsed.path) as file:
+            start = file.pread(64, 0)
+    if start is None or start.startswith((archive.MAGIC, encryption.MAGIC)):
+        catalog = Catalog(location, identities=identities, allow_unencrypted=allow_unencrypted)
+        return _Backup(catalog, index, time, backup)
     source: Source
-    if start.startswith(archive.MAGIC):
-        return _Backup(Catalog(location), index, time, backup)
     if start.startswith(snapshot_format.MAGIC):
         source = _ExportedSnapshot(parsed.path)
     elif is_bolt(start):
@@ -104,6 +114,7 @@ def open_source(
             f"{parsed.path}: {defect}; expected a file from `replog backup create`, `replog snapshot export` or "
             "`etcdctl snapshot save`" + ("; decompress it first" if start.startswith(b"\x1f\x8b") else "")
         )
+    encryption.check_unencrypted_allowed(parsed.path, load_identities(identities, allow_unencrypted=allow_unencrypted))
     if time is not None or index not in (None, source.snapshot.index):
         raise BackupNotFound(
             f"{source.path}: this {source.kind} has only the state at index {source.snapshot.index}; "
@@ -130,16 +141,24 @@ class _Backup(Source):
         backup = next(each for each in catalog.backups if each.name == point.backup)
         end = backup.ranges[-1]
         if time is not None and time > end.last_time:
-            # It may lack writes before that time, and nodes restored later could find more of them.
-            raise BackupNotFound(
-                f"{backup.path}: the backup ends before {format_time(time)}; available: {end}. "
-                "To restore all of it, give no time"
+            # An idle cluster uploads nothing, which looks the same as uploads that have stopped.
+            if not backup.is_continuous or time > datetime.now(UTC):
+                raise BackupNotFound(
+                    f"{backup.path}: the backup ends before {format_time(time)}; available: {end}. "
+                    "To restore all of it, give no time"
+                )
+            doubt = (
+                f"this is the state at {format_time(time)} only if the cluster was idle until then; writes that "
+                "were not uploaded, or whose files were deleted, are missing"
             )
+            self.notes += (f"! the backup has no entry after {format_time(end.last_time)}: {doubt}",)
         self.path, self.backup, self.snapshot, self.time = backup.path, point.backup, point.snapshot, point.time
         self.cluster_id, self.state_machine = point.source.cluster_id, point.source.state_machine
         self.later_entries = end.last_index - point.index
         if backup.is_continuous and index is None:
-            self.notes = (f"restore the other nodes with --to-index {point.index}, as the backup may still grow",)
+            # The new cluster reuses indexes, and may back up to this location, hence the name.
+            options = f"--backup {quote(backup.name)} --to-index {point.index}"
+            self.notes += (f"restore the other nodes with {options}, as the backup may still grow",)
 
     def verify_snapshot(self) -> Time:
         with self._point.open_snapshot() as body:

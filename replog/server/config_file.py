@@ -164,17 +164,27 @@ def _keyword(source: str, value: object) -> str:
     return re.sub("[-_]", "", parsing.string(source, value).lower())
 
 
+def _list(source: str, value: object) -> list[str]:
+    is_empty = isinstance(value, str) and re.fullmatch(r"\[\s*\]", parsing.trim(value))
+    return [] if is_empty else parsing.items(source, value)
+
+
+def _recipients(source: str, value: object) -> list[str]:
+    """An empty item, as from an unset template variable, is kept so that it is refused."""
+    if isinstance(value, list):
+        return [key for each in value for key in parsing.items(source, each) or [""]]
+    return _list(source, value)
+
+
 def _seeds(source: str, value: object) -> tuple[str, ...]:
     """Addresses. An item may be written as in `initial_members`, whose node id is then ignored."""
-    items = (
-        [] if isinstance(value, str) and re.fullmatch(r"\[\s*\]", parsing.trim(value)) else parsing.items(source, value)
-    )
-    return tuple(parsing.address(source, re.sub(r"^[\w.-]+=", "", item)) for item in items)
+    return tuple(parsing.address(source, re.sub(r"^[\w.-]+=", "", item)) for item in _list(source, value))
 
 
 _PARSERS: Final[Mapping[str, _Parser]] = {
     "app": _app,
     "join": _seeds,
+    "backup_recipients": _recipients,
     "log_level": parsing.log_level,
     "length_encoding|checksum_type|sync_mode|log_format|storage": _keyword,
     "data_dir|certificates|tls_.*|.*_file": parsing.path,
@@ -204,6 +214,7 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
 
     Raises `ConfigError`, which names file or variable, field, value and what is allowed.
     """
+    environment = _respelled(environment)
     document = _normalized(_read(path), f"{path}: ") if path is not None else {}
     for section, table in document.items():
         if section not in _SECTIONS:
@@ -221,6 +232,11 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
     is_bound = "bind_address" in document.get("node", {}) or PREFIX + "BIND_ADDRESS" in environment
     if listed is not None and not is_bound:
         node = replace(node, bind_address=listed)  # where the others will look for it
+    if (
+        "memory_limit_from_cgroup" not in document.get("node", {})
+        and PREFIX + "MEMORY_LIMIT_FROM_CGROUP" not in environment
+    ):
+        node = replace(node, memory_limit_from_cgroup=True)
     process = _section("process", ProcessConfig, document, path, environment)
     etcd = _section("etcd", EtcdOptions, document, path, environment)
     return Configuration(cluster=cluster, node=node, process=process, etcd=etcd)
@@ -243,8 +259,16 @@ def known_variables(environment: Mapping[str, str]) -> list[str]:
 
 def unknown_variables(environment: Mapping[str, str]) -> list[str]:
     """Variables that begin with ``REPLOG_`` and name no field."""
-    mine = {name for name in environment if name.startswith(PREFIX)}
+    mine = {name for name in environment if name.startswith(PREFIX)} & _respelled(environment).keys()
     return sorted(mine - {*known_variables(environment), *_NOT_FIELDS})
+
+
+def _respelled(environment: Mapping[str, str]) -> Mapping[str, str]:
+    """Accept the spelling of `--backup-recipient`: ignoring it would leave backups unencrypted."""
+    found, singular = dict(environment), PREFIX + "BACKUP_RECIPIENT"
+    if found.get(singular) and not found.get(singular + "S"):
+        found[singular + "S"] = found.pop(singular)
+    return found
 
 
 def _read(path: str) -> dict[str, Any]:

@@ -28,6 +28,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 
+from replog.backup.keys import parse_recipients
 from replog.backup.location import parse_location
 from replog.compat import settings as old_settings
 from replog.config import NodeConfig
@@ -105,6 +106,7 @@ def check(configuration: Configuration, *, reads_certificates: bool = True) -> N
     check_installed(configuration)
     if node.backup_to:
         parse_location("backup_to", node.backup_to)
+    parse_recipients("backup_recipients", node.backup_recipients)
     if reads_certificates and node.certificate_files is not None:
         Certificates(node.certificate_files, node=node.node_id)
 

@@ -20,6 +20,8 @@ from replog.kv.client import KeyValueClient
 from replog.kv.store import KeyValueStore
 from replog.restore import plan_restore, restore_node
 from replog.server.local_files import free_ports
+from tests.integration.backup.support import PRIVATE, PUBLIC, Writer, commands_at, real_node, shipped
+from tests.integration.backup.test_verification import verified
 from tests.s3_server import ACCESS_KEY, SECRET_KEY, S3Server, use_credentials
 
 pytestmark = [pytest.mark.fault, pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("s3")]
@@ -156,18 +158,33 @@ async def test_a_backup_of_several_parts_appears_whole_or_not_at_all(s3, tmp_pat
     assert {key: item.value for key, item in held.items()} == values
 
 
+async def test_an_encrypted_backup_is_resumed_and_verified_without_its_key(s3, tmp_path):
+    url, writer = s3.url("encrypted"), Writer()
+    settings = {"backup_recipients": [PUBLIC], "backup_interval_seconds": 0.1, "backup_verify_seconds": 0.1}
+    for _ in range(2):
+        async with real_node(tmp_path, backup_to=url, **settings) as node:
+            await shipped(node)
+            await writer.write(node, 2, os.urandom(MIB // 4).hex().encode())
+            await shipped(node)
+            await verified(node)
+            assert not node.status().backup.gaps
+
+    assert len(Catalog(url, identities=PRIVATE).backups) == 1
+    assert commands_at(url, identities=PRIVATE) == writer.commands
+
+
 def test_pruning_deletes_the_expired_objects_and_no_others(s3):
     store = open_store(parse_location("url", s3.url("prune")))
-    names = [f"a/snapshots/{index:020d}-{index}.rbk" for index in (10, 20, 30)]
+    names = [f"a/snapshots/{index:020d}-{index}.rbk" for index in (10, 20, 30, 40, 50)]
     names += [f"a/log/{last:020d}-{last - 4}-{last}.rbk" for last in (15, 20, 25, 30)]
     for name in [*names, names[0].replace("a/", "ab/", 1)]:
         upload = store.upload(name)
         upload.write(b"x")
         upload.commit()
 
-    layout.prune(store, "a", oldest_ms=29)
+    layout.prune(store, "a", layout.retention_base(store, "a", oldest_ms=29))
 
-    assert [part.last_index for part in layout.list_snapshots(store, "a")] == [20, 30]
+    assert [part.last_index for part in layout.list_snapshots(store, "a")] == [20, 30, 40, 50]
     assert [part.last_index for part in layout.list_log(store, "a")] == [25, 30]
     assert [part.last_index for part in layout.list_log(store, "a", after=25)] == [30]
     assert layout.list_snapshots(store, "ab")

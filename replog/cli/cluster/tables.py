@@ -46,7 +46,10 @@ def print_status(console: Console, report: ClusterReport) -> None:
     if report.backup is not None and report.backup["index"]:
         backup = report.backup
         age = duration(backup["age_seconds"] or 0.0)
-        console.print(f"backup: index {backup['index']:,} in {backup['destination']}, {age} ago", soft_wrap=True)
+        more = ", encrypted" if backup.get("recipients") else ""
+        if (verified := backup.get("verified_age_seconds")) is not None:
+            more += f", verified {duration(verified)} ago"
+        console.print(f"backup: index {backup['index']:,} in {backup['destination']}, {age} ago{more}", soft_wrap=True)
     _print_notes(console, report)
 
 

@@ -8,25 +8,30 @@ from __future__ import annotations
 
 import asyncio
 import time
+import zlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from io import BytesIO
 from typing import BinaryIO, Final, TypeVar, cast
 
 from replog.backup.create import Block, Export
 from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5
-from replog.config import MIB
-from replog.errors import HistoryCompacted, SnapshotDamaged
+from replog.config import KIB, MIB
+from replog.errors import HistoryCompacted, SnapshotDamaged, Unavailable
+from replog.node.backup.first_snapshot import first_snapshot
 from replog.node.backup.wall_clock import WallClock
 from replog.node.group import Group
 from replog.node.status import machine_name
 from replog.replica.replica import Replica
-from replog.types import Index, SnapshotMeta, Time
+from replog.statemachine import BuiltInStateMachine, StateMachine
+from replog.types import EntryKind, Index, SnapshotMeta, Term, Time
 
 _T = TypeVar("_T")
 _SNAPSHOT_BLOCK_BYTES: Final = MIB
 _LOG_BLOCK_BYTES: Final = 2 * MIB
 """Read in one turn. It must exceed what a turn typically appends, or a reader never catches up."""
+_IDLE_BYTES_MAX: Final = 64 * KIB
 _LOADED_ENTRIES_PER_SECOND: Final = 100
 _ENTRY_BYTES_GUESS: Final = 200
 """Weighs the log against the snapshot, for the progress."""
@@ -35,9 +40,14 @@ _ENTRY_BYTES_GUESS: Final = 200
 class Exporter:
     """The source of every backup file that this node contributes to."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Group, machine: StateMachine | None, wall_clock: WallClock | None = None) -> None:
         self._group = group
-        self._wall_clock = WallClock()
+        self._blank_type = machine._blank_type() if isinstance(machine, BuiltInStateMachine) else None
+        self._wall_clock = wall_clock or WallClock()
+
+    def after_stop(self) -> Exporter:
+        """The exporter to use once the owner has stopped, until the storage is closed."""
+        return _StoppedExporter(self._group, None, self._wall_clock)
 
     @property
     def _replica(self) -> Replica:
@@ -47,6 +57,7 @@ class Exporter:
         """Call it periodically. On a leader it is exact within a turn, and else within a tick."""
         replica = self._replica
         core = replica.core
+        self._wall_clock.check_step(monotonic_seconds=time.monotonic(), unix_seconds=time.time())
         if core.is_leader:  # more entries may get the current time, even much later
             self._wall_clock.record(core.term, replica.cluster_time - 1, time.time() - 0.001)
         else:
@@ -63,8 +74,9 @@ class Exporter:
         gate.admit()
         await self._group.read_barrier()
         await gate.enter()
+        first = await self._in_turn(self._open_first) if self._blank_type and with_log and not fresh else None
         try:
-            meta, checksum, body = await self._open_snapshot(fresh=fresh)
+            meta, checksum, body = first or await self._open_snapshot(fresh=fresh)
         except SnapshotDamaged:  # it is corrupt, or was just pruned
             meta, checksum, body = await self._open_snapshot(fresh=True)
         with body:
@@ -88,6 +100,24 @@ class Exporter:
 
         return Export(await self._in_turn(lambda: self._manifest(base, index)), stream())
 
+    async def next_timer(self) -> tuple[Index, Time | None]:
+        """The applied index, and when the state at that index changes without a command."""
+        return await self._in_turn(lambda: (self._replica.applied_index, self._replica.application.wakes_at()))
+
+    async def is_idle_since(self, base: Index, timer: Time | None) -> bool:
+        """Whether the entries since a `next_timer` only record the time, and can wait."""
+
+        def check() -> bool:
+            replica, last = self._replica, self._replica.applied_index
+            if timer is None or timer <= replica.application.sessions.time or replica.snapshots.index > base:
+                return False
+            if not 0 < last - base < self._group.config.trailing_entries // 2:
+                return False
+            frames = replica.storage.read_frames(base + 1, last, _IDLE_BYTES_MAX)
+            return frames.last_index == last and set(frames.kinds) == {EntryKind.SYSTEM} and not any(frames.payloads)
+
+        return await self._in_turn(check)
+
     async def appended_at(self, index: Index) -> float:
         """The Unix time of an applied entry. Raises `HistoryCompacted`."""
         return (await self._in_turn(lambda: self._manifest(index, index))).last_unix_ms / 1000
@@ -95,22 +125,44 @@ class Exporter:
     async def has_written(self, manifest: Manifest) -> bool:
         """Whether a file that existed before this call is from this cluster's log."""
         await self._group.read_barrier()
+        return await self._in_turn(lambda: self._has_applied(manifest))
 
-        def check() -> bool:
-            index = manifest.last_index
-            if index > self._replica.applied_index or not self._source().is_same_cluster(manifest.source):
-                return False
-            return self._replica.core.term_at(index) is None or self._entry(index)[0].matches(manifest.last_mark)
+    def is_same_cluster(self, manifest: Manifest) -> bool:
+        """Whether a file has this cluster's ids. Unlike `has_written`, it needs no quorum."""
+        return self._source().is_same_cluster(manifest.source)
 
-        return await self._in_turn(check)
+    def _has_applied(self, manifest: Manifest) -> bool:
+        index = manifest.last_index
+        if index > self._replica.applied_index or not self.is_same_cluster(manifest):
+            return False
+        mark = manifest.last_mark
+        return mark.matches(
+            self._mark(mark.term) if self._replica.core.term_at(index) is None else self._entry(index)[0]
+        )
 
-    async def _open_snapshot(self, *, fresh: bool) -> tuple[SnapshotMeta, int, BinaryIO]:
-        storage = self._replica.storage
+    def _mark(self, term: Term, digest: str = "") -> EntryMark:
+        return EntryMark(term, digest, self._replica.nonce_of(term))
+
+    def _usable_snapshot(self) -> SnapshotMeta | None:
         meta = self._replica.snapshot_meta
         # A backup must not reach back before a restore or a recovery: those entries would get wrong
         # times, and could not be told from the backup of the former cluster.
         history = self._replica.core.membership.history
-        if fresh or meta is None or meta.is_checkpoint or meta.membership.history != history:
+        return None if meta is None or meta.is_checkpoint or meta.membership.history != history else meta
+
+    def _open_first(self) -> tuple[SnapshotMeta, int, BinaryIO] | None:
+        """For a node without a snapshot. A new one would leave out every earlier point."""
+        if self._blank_type is None or self._usable_snapshot() is not None:
+            return None
+        if (found := first_snapshot(self._replica, self._blank_type())) is None:
+            return None
+        meta, body = found
+        return meta, zlib.crc32(body), BytesIO(body)
+
+    async def _open_snapshot(self, *, fresh: bool) -> tuple[SnapshotMeta, int, BinaryIO]:
+        storage = self._replica.storage
+        meta = None if fresh else self._usable_snapshot()
+        if meta is None:
             (meta,) = await self._group.request(
                 list, None, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
             )
@@ -129,7 +181,7 @@ class Exporter:
         total = manifest.snapshot.size_bytes + _ENTRY_BYTES_GUESS * (manifest.last_index - manifest.base_index)
 
         def block(data: bytes, done: int, cpu_seconds: float = 0.0) -> Block:
-            self._group.running().gate.check()
+            self._check_readable()
             applied = self._replica.applied_index - applied_before
             is_loaded = applied > _LOADED_ENTRIES_PER_SECOND * (self._group.clock() - began)
             return Block(data, done / total, is_loaded, cpu_seconds)
@@ -141,6 +193,9 @@ class Exporter:
         while index < manifest.last_index:
             data, index, cpu_seconds = await self._read_log(index, manifest.last_index)
             yield block(data, position + _ENTRY_BYTES_GUESS * (index - manifest.base_index), cpu_seconds)
+
+    def _check_readable(self) -> None:
+        self._group.running().gate.check()
 
     async def _read_log(self, base: Index, last: Index) -> tuple[bytes, Index, float]:
         """A block of frames after `base`, its last index, and the CPU time of the read."""
@@ -185,9 +240,9 @@ class Exporter:
             raise HistoryCompacted(index, storage.first_index - 1)
         nearest = max(index, storage.first_index)
         if nearest > replica.applied_index:
-            return EntryMark(term), replica.application.sessions.time
+            return self._mark(term), replica.application.sessions.time
         frames = storage.read_frames(nearest, nearest, 1)
-        return EntryMark.of(frames, index) if nearest == index else EntryMark(term), frames.origins[0].time
+        return self._mark(term, EntryMark.of(frames, index).digest if nearest == index else ""), frames.origins[0].time
 
     def _source(self) -> Source:
         replica, cluster = self._replica, self._group.cluster
@@ -208,3 +263,30 @@ class Exporter:
             checksum_type=cluster.checksum_type,
             entry_bytes_max=cluster.entry_bytes_max,
         )
+
+
+class _StoppedExporter(Exporter):
+    """Reads the storage directly. Applied entries are committed, so it needs no quorum."""
+
+    @asynccontextmanager
+    async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[Export]:
+        self._check_readable()
+        if fresh or self._usable_snapshot() is None:
+            raise Unavailable("the backup needs a snapshot, and the node has none")
+        meta, checksum, body = await self._open_snapshot(fresh=False)
+        with body:
+            last = max(meta.index, self._replica.applied_index) if with_log else meta.index
+            manifest = self._manifest(meta.index, last, meta, checksum)
+            yield Export(manifest, self._blocks(manifest, body))
+
+    async def has_written(self, manifest: Manifest) -> bool:
+        """The cluster may have continued without this node, so a file can be ahead of it."""
+        is_ahead = manifest.last_index > self._replica.applied_index
+        return self.is_same_cluster(manifest) if is_ahead else self._has_applied(manifest)
+
+    def _check_readable(self) -> None:
+        if (refusal := self._replica.refusal()) is not None:
+            raise refusal
+
+    async def _in_turn(self, call: Callable[[], _T]) -> _T:
+        return call()

@@ -3,6 +3,9 @@
 The store is the only record of progress. A new leader finds its cluster's folder there, and resumes
 after the last file (`replog.backup.layout`). Nothing is buffered or pinned for the store: entries
 are reread from the log, and if they were compacted meanwhile, the backup continues from a snapshot.
+
+A write is applied by the leader that acknowledges it. So if every node that has led uploads its
+applied entries after it has stopped serving, a clean stop in any order leaves no write out.
 """
 
 from __future__ import annotations
@@ -20,8 +23,10 @@ import msgspec
 from replog.backup import layout
 from replog.backup.create import Export, write_archive
 from replog.backup.interface import Store
+from replog.backup.keys import Recipients, parse_recipients
 from replog.backup.layout import Part
 from replog.backup.location import parse_location
+from replog.backup.receipt import Receipt
 from replog.backup.status import BackupStatus
 from replog.backup.store import open_store
 from replog.backup.worker import Worker
@@ -36,9 +41,11 @@ from replog.errors import (
     SnapshotDamaged,
 )
 from replog.node.backup.exporter import Exporter
+from replog.node.backup.losses import Losses
+from replog.node.backup.verifier import Verifier
 from replog.node.group import Group
 from replog.text.loggers import named_logger
-from replog.types import Index
+from replog.types import Index, NodeId, Time
 
 logger = named_logger("replog.backup")
 
@@ -48,10 +55,14 @@ LOG_FILES_PER_SNAPSHOT_MAX: Final = 4096
 """Bounds what a new leader lists, and what a restore downloads."""
 SNAPSHOT_SECONDS_MAX: Final = 86_400.0
 MAINTENANCE_SECONDS_MAX: Final = 60.0
+IDLE_INTERVALS_MAX: Final = 20
+"""How long entries that only record the time may wait for their upload."""
 _INTERVALS_PER_CHECK: Final = 10
 """How often a node that does not lead checks that it can reach the store."""
 _POLL_SECONDS: Final = 0.1
 _FLUSH_SECONDS: Final = 2.0
+_FINAL_UPLOAD_SECONDS: Final = 8.0
+"""With the flush, it must end before a supervisor kills the process."""
 
 
 class Shipper:
@@ -67,8 +78,14 @@ class Shipper:
             raise ConfigError("backup_to", str(location), f"a store that can be used ({error})") from None
         self._group = group
         self._exporter = exporter
-        status = BackupStatus(destination=str(location), interval_seconds=config.backup_interval_seconds)
-        self._totals = _Totals(status, group.clock())
+        self._recipients = parse_recipients("backup_recipients", config.backup_recipients)
+        status = BackupStatus(
+            destination=str(location),
+            interval_seconds=config.backup_interval_seconds,
+            recipients=self._recipients.fingerprint,
+        )
+        self._totals = _Totals(config.node_id, status, group.clock())
+        self._losses = Losses(self._store, config.backup_retention_seconds, self._totals.add_gap)
         self._task: asyncio.Task[None] | None = None
         self._tenure: _Tenure | None = None
         self._check_error = ""
@@ -79,32 +96,67 @@ class Shipper:
         self._task = asyncio.get_running_loop().create_task(self._run(), name="replog-backup")
 
     async def stop(self) -> None:
-        """Upload the last entries if that is quick, since there may be no next leader."""
+        """Catch up if that is quick, while the node can still take a snapshot."""
         if self._task is None:
             return
-        if self._tenure is not None:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_FLUSH_SECONDS):
-                    await self._tenure.flush()
+        replica = self._group.started().replica
+        index = replica.applied_index
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_FLUSH_SECONDS):
+                while self._group.is_running and replica.core.is_leader:
+                    if self._tenure is not None and not self._tenure.hurry(index):
+                        break
+                    await asyncio.sleep(_POLL_SECONDS / 10)
         self._task.cancel()
         await asyncio.wait([self._task])
+
+    async def upload_rest(self) -> None:
+        """Upload the applied entries that the store lacks. Call it after the owner has stopped."""
+        if self._task is None or self._group.failure is not None:
+            return
+        replica = self._group.started().replica
+        has_led = self._group.observations.has_led
+        if not replica.applied_index or (not has_led and replica.core.leader is not None):
+            return  # it has acknowledged nothing, and the leader uploads what it has applied
+        with Worker() as worker:
+            tenure = self._new_tenure(self._exporter.after_stop(), worker)
+            try:
+                async with asyncio.timeout(_FINAL_UPLOAD_SECONDS):
+                    await tenure.finish(may_start=has_led)
+            except (ReplogError, OSError) as error:
+                logger.warning(
+                    "%s: the backup may lack writes up to index %d: %s; the next leader uploads them",
+                    self._group.config.node_id,
+                    replica.applied_index,
+                    str(error) or f"the upload did not finish within {_FINAL_UPLOAD_SECONDS:g} s",
+                )
 
     def status(self) -> BackupStatus:
         tenure, status = self._tenure, self._totals.status
         if tenure is None:
             return replace(status, error=self._check_error)
         age_seconds = self._group.clock() - tenure.complete_at
-        return replace(status, age_seconds=age_seconds, index=tenure.index, error="; ".join(tenure.errors.values()))
+        return replace(
+            status,
+            age_seconds=age_seconds,
+            index=tenure.index,
+            error="; ".join(tenure.errors.values()),
+            verified_age_seconds=tenure.verifier.age_seconds,
+            unverified=tenure.verifier.is_failing,
+        )
 
     async def _run(self) -> None:
         while self._group.is_running:
             with Worker() as worker:
                 await self._while(self._check_store(worker), is_leader=False)
             with Worker() as worker:
-                self._tenure = tenure = _Tenure(self._group, self._exporter, self._store, worker, self._totals)
+                self._tenure = tenure = self._new_tenure(self._exporter, worker)
                 tenure.complete_at = min(tenure.complete_at, self._unreachable_since)
                 await self._while(tenure.ship(), tenure.maintain(), is_leader=True)
                 self._check_error, self._unreachable_since = "", tenure.complete_at
+
+    def _new_tenure(self, exporter: Exporter, worker: Worker) -> _Tenure:
+        return _Tenure(self._group, exporter, self._store, worker, self._totals, self._losses, self._recipients)
 
     async def _while(self, *work: Coroutine[None, None, None], is_leader: bool) -> None:
         """Run `work` for as long as the node has this role."""
@@ -120,39 +172,71 @@ class Shipper:
             await asyncio.wait(tasks)
 
     async def _check_store(self, worker: Worker) -> None:
-        """Notice an outage, or this node's wrong credentials, before the node is elected."""
+        """Notice an outage, a loss or this node's wrong credentials before the node is elected."""
         while True:
             self._unreachable_since = min(self._unreachable_since, self._group.clock())
             try:
-                await worker.run(self._store.children)
+                _, folders = await worker.run(self._store.children)
+                await self._losses.check_snapshots(worker)
+                if not self._losses.folder:
+                    await self._find_folder(worker, folders)
             except BackupStoreFailed as error:
                 self._check_error = f"check failed: {error}"
             else:
                 self._check_error, self._unreachable_since = "", math.inf
             await asyncio.sleep(_INTERVALS_PER_CHECK * self._group.config.backup_interval_seconds)
 
+    async def _find_folder(self, worker: Worker, folders: list[str]) -> None:
+        for folder in _candidates(folders, self._group.cluster.cluster_id):
+            if snapshots := await worker.run(layout.list_snapshots, self._store, folder):
+                with suppress(BackupCorrupt, FormatUnknown):
+                    if self._exporter.is_same_cluster((await worker.run(snapshots[-1].inspect, self._store)).manifest):
+                        await self._losses.watch(worker, folder, snapshots[0].last_index)
+                        return
+
+
+def _candidates(folders: list[str], cluster_id: str) -> list[str]:
+    """The folders that may be this cluster's, newest first."""
+    return sorted((each for each in folders if each.startswith(cluster_id + "-")), reverse=True)
+
 
 class _Totals:
     """The part of the status that outlives a tenure."""
 
-    def __init__(self, status: BackupStatus, started_at: float) -> None:
+    def __init__(self, node: NodeId, status: BackupStatus, started_at: float) -> None:
+        self._node = node
         self.status = status
         self.started_at = started_at
 
     def add(self, name: str, count: int = 1) -> None:
         self.status = replace(self.status, **{name: getattr(self.status, name) + count})
 
+    def add_gap(self, gap: str) -> None:
+        logger.warning("%s: %s", self._node, gap)
+        self.status = replace(self.status, gap=gap, gaps=self.status.gaps + 1)
+
 
 class _Tenure:
     """The uploads during one period as the leader."""
 
-    def __init__(self, group: Group, exporter: Exporter, store: Store, worker: Worker, totals: _Totals) -> None:
+    def __init__(
+        self,
+        group: Group,
+        exporter: Exporter,
+        store: Store,
+        worker: Worker,
+        totals: _Totals,
+        losses: Losses,
+        recipients: Recipients,
+    ) -> None:
         self.index: Index = 0
         """The store has a snapshot, and every entry from there to this index."""
         self.complete_at = group.clock()
         self.errors: dict[str, str] = {}
         """The current error of each activity."""
         self._group, self._exporter, self._store, self._worker, self._totals = group, exporter, store, worker, totals
+        self._losses, self._recipients = losses, recipients
+        self.verifier = Verifier(store, group.config.backup_verify_seconds, group.clock)
         self._config = group.config
         self._folder = ""
         self._snapshot = ""
@@ -162,12 +246,21 @@ class _Tenure:
         self._needs_fresh = False
         """The node's latest snapshot turned out to be corrupt."""
         self._is_due = asyncio.Event()
+        self._idle_intervals = 0
+        self._next_timer: tuple[Index, Time | None] = 0, None
+        """As of the last upload."""
+        self._needs_snapshot = False
+        """The newest point needs a file that is corrupt, or was not written for these keys."""
+        self._is_maintenance_due = asyncio.Event()
+        self._defect = ""
+        """The corruption that was reported last."""
+        self._corrupt_base: Part | None = None
+        """Retention waits for the snapshot after this one."""
 
     async def ship(self) -> None:
         while True:
             began = self._group.clock()
-            self._is_due.clear()
-            if not await self._attempt("upload", self._catch_up):
+            if not await self._attempt("upload", self._ship_once):
                 self._snapshot, began = "", self._group.clock()
             with suppress(TimeoutError):
                 async with asyncio.timeout(began + self._config.backup_interval_seconds - self._group.clock()):
@@ -176,17 +269,36 @@ class _Tenure:
     async def maintain(self) -> None:
         """Separate from `ship`, so that a long snapshot upload does not delay the log."""
         while True:
-            await asyncio.sleep(min(MAINTENANCE_SECONDS_MAX, self._config.backup_retention_seconds / 4))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(
+                    min(
+                        MAINTENANCE_SECONDS_MAX,
+                        self._config.backup_retention_seconds / 4,
+                        self._config.backup_verify_seconds,
+                    )
+                ):
+                    await self._is_maintenance_due.wait()
+            self._is_maintenance_due.clear()
             if self._snapshot:
                 await self._attempt("snapshot", self._renew_snapshot)
-                await self._attempt("cleanup", self._prune)
+                if self._snapshot and self.verifier.is_due:
+                    self.verifier.record(is_intact=await self._attempt("verification", self._verify))
+                if not self.verifier.is_failing:  # the old files may be the only intact ones
+                    await self._attempt("cleanup", self._prune)
+                await self._attempt("check", self._check_history)
 
-    async def flush(self) -> None:
-        """Wait until all that is applied now is uploaded, unless the store is failing."""
-        index = self._group.started().replica.applied_index
-        while self.index < index and "upload" not in self.errors and self._group.is_running:
-            self._is_due.set()
-            await asyncio.sleep(_POLL_SECONDS / 10)
+    def hurry(self, index: Index) -> bool:
+        """Upload now. Returns False if the store has `index`, or is failing."""
+        if self.index >= index or "upload" in self.errors:
+            return False
+        self._is_due.set()
+        return True
+
+    async def finish(self, *, may_start: bool) -> None:
+        """Catch up once. Without `may_start`, only continue a folder that exists."""
+        if may_start or await self._resume():
+            await self._find_end()
+            await self._catch_up()
 
     async def _attempt(self, activity: str, work: Callable[[], Awaitable[None]]) -> bool:
         node = self._config.node_id
@@ -205,10 +317,28 @@ class _Tenure:
 
     # -- the log ----------------------------------------------------------------------------------
 
-    async def _catch_up(self) -> None:
+    async def _ship_once(self) -> None:
+        """A pending timer adds an empty entry each second, which alone is not worth a file."""
+        may_wait = not self._is_due.is_set() and self._idle_intervals < IDLE_INTERVALS_MAX
+        self._is_due.clear()
+        await self._find_end()
+        now, (index, timer) = self._group.clock(), self._next_timer
+        if index == self.index == self._group.started().replica.applied_index or (
+            may_wait and index <= self.index and await self._exporter.is_idle_since(index, timer)
+        ):
+            self._idle_intervals += 1
+            self.complete_at = max(self.complete_at, now)
+        else:
+            self._idle_intervals, self._next_timer = 0, await self._exporter.next_timer()
+            await self._catch_up()
+
+    async def _find_end(self) -> None:
         # The check detects an outage on an idle cluster, and a store that was emptied or unmounted.
-        if not self._snapshot or await self._worker.run(self._store.size, self._snapshot) is None:
-            await self._resume()
+        is_in_place = self._snapshot and await self._worker.run(self._store.size, self._snapshot) is not None
+        if not is_in_place and not await self._resume():
+            await self._start_folder()
+
+    async def _catch_up(self) -> None:
         now, target = self._group.clock(), self._group.started().replica.applied_index
         while self.index < target:
             try:
@@ -225,28 +355,53 @@ class _Tenure:
     def _clock_at(self, unix_seconds: float) -> float:
         return self._group.clock() - max(0.0, time.time() - unix_seconds)
 
-    async def _resume(self) -> None:
-        """Find this cluster's folder and its last index, or start a new folder."""
-        cluster_id = self._group.cluster.cluster_id
+    async def _resume(self) -> bool:
+        """Find this cluster's folder and its last index. Returns False if it has none."""
         _, folders = await self._worker.run(self._store.children)
-        for folder in sorted((each for each in folders if each.startswith(cluster_id + "-")), reverse=True):
+        for folder in _candidates(folders, self._group.cluster.cluster_id):
             parts = await self._worker.run(self._newest_chain, folder)
             try:
-                reader = await self._worker.run(parts[-1].open, self._store) if parts else None
-            except (BackupCorrupt, FormatUnknown) as error:
+                ends, defect = await self._worker.run(self._inspect_ends, parts)
+            except FormatUnknown as error:
                 logger.warning("%s: not continuing this backup: %s", self._config.node_id, error)
                 continue
-            if reader is not None and await self._exporter.has_written(reader.manifest):
+            is_ours = bool(ends) and await self._exporter.has_written(ends[-1].manifest)
+            is_ours &= not defect or parts[-1].last_index <= self._group.started().replica.applied_index
+            if defect and (is_ours or folder == self._losses.folder):
+                self._report_corrupt(defect)
+            if is_ours:
+                await self._losses.watch(self._worker, folder, parts[0].last_index)
                 self._folder, self._snapshot, self.index = folder, parts[0].name, parts[-1].last_index
                 self._new_folder = ""
+                if defect or any(each.recipients != self._recipients.fingerprint for each in ends):
+                    self._request_snapshot()
                 await self._measure_age(parts[-1])
-                return
+                return True
+            if defect:
+                logger.warning("%s: not continuing this backup: %s", self._config.node_id, defect)
+        return False
+
+    def _inspect_ends(self, parts: list[Part]) -> tuple[list[Receipt], str]:
+        """The first and the last readable file of a chain, and any defect on the way to them."""
+        ends, defect = [], ""
+        for inwards in (parts, parts[::-1]):
+            for part in inwards:
+                try:
+                    ends.append(part.inspect(self._store))
+                    break
+                except BackupCorrupt as error:
+                    defect = str(error)
+        return ends, defect
+
+    async def _start_folder(self) -> None:
+        await self._losses.check_snapshots(self._worker)  # the upload may fail, or take long
         if not self.index:  # no leader has uploaded anything since this node started
             self.complete_at = min(self.complete_at, self._totals.started_at)
-        self._new_folder = self._new_folder or layout.new_name(cluster_id)
+        self._new_folder = self._new_folder or layout.new_name(self._group.cluster.cluster_id)
         self._folder, self._snapshot, self.index = self._new_folder, "", 0
         await self._start_from_snapshot(follows_gap=False)
         self._new_folder = ""
+        await self._losses.watch(self._worker, self._folder, self.index)
         logger.info("%s: continuous backup started in %s", self._config.node_id, self._store.describe(self._folder))
 
     async def _measure_age(self, newest: Part) -> None:
@@ -267,13 +422,10 @@ class _Tenure:
     async def _skip_gap(self) -> None:
         first = self.index + 1
         await self._start_from_snapshot(follows_gap=True)
-        gap = (
+        self._totals.add_gap(
             f"entries {first} to {self.index} were compacted before they could be uploaded; the backup continues "
             "from a snapshot, and has no restore points in between"
         )
-        logger.warning("%s: %s", self._config.node_id, gap)
-        self._totals.add("gaps")
-        self._totals.status = replace(self._totals.status, gap=gap)
 
     async def _start_from_snapshot(self, *, follows_gap: bool) -> None:
         async with self._exporter.export(fresh=self._needs_fresh, with_log=False) as export:
@@ -281,10 +433,12 @@ class _Tenure:
             unpaced = (block._replace(is_loaded=False) async for block in export.blocks)  # writes are at risk
             self._snapshot, self.index = await self._upload(Export(manifest, unpaced)), manifest.last_index
 
-    async def _upload(self, export: Export, folder: str | None = None) -> str:
-        name = layout.part_name(self._folder if folder is None else folder, export.manifest)
+    async def _upload(self, export: Export, name: str = "") -> str:
+        name = name or layout.part_name(self._folder, export.manifest)
         try:
-            self._totals.add("uploaded_bytes", await write_archive(self._store, name, export))
+            self._totals.add(
+                "uploaded_bytes", await write_archive(self._store, name, export, recipients=self._recipients)
+            )
         except SnapshotDamaged:
             self._needs_fresh = True
             raise
@@ -293,18 +447,24 @@ class _Tenure:
 
     # -- snapshots and retention ------------------------------------------------------------------
 
+    def _request_snapshot(self) -> None:
+        if not self._needs_snapshot:
+            self._needs_snapshot = True
+            self._is_maintenance_due.set()
+
     async def _renew_snapshot(self) -> None:
-        """Upload a snapshot if the log after the last one is long, or retention needs one."""
+        """Upload a snapshot on request, for retention, or if the log after the last one is long."""
         folder, index = self._folder, self.index
         parts = await self._worker.run(self._newest_chain, folder)
         if not parts or parts[-1].last_index < index:
             self._snapshot = ""  # a file was deleted; upload its entries again
             return
         snapshot, *log = parts
-        if not log:
+        if not log and not self._needs_snapshot:
             return
         seconds_max = min(SNAPSHOT_SECONDS_MAX, self._config.backup_retention_seconds / 2)
-        is_overdue = len(log) >= LOG_FILES_PER_SNAPSHOT_MAX or time.time() - snapshot.unix_ms / 1000 >= seconds_max
+        age_seconds = abs(time.time() - snapshot.unix_ms / 1000)  # a wrong clock may have dated it ahead
+        is_overdue = self._needs_snapshot or len(log) >= LOG_FILES_PER_SNAPSHOT_MAX or age_seconds >= seconds_max
         has_newer = self._group.started().replica.snapshots.index > snapshot.last_index
         if not is_overdue and not (has_newer and sum(part.size_bytes for part in log) >= snapshot.size_bytes):
             return
@@ -314,11 +474,64 @@ class _Tenure:
                 if "upload" in self.errors:
                     return
                 await asyncio.sleep(_POLL_SECONDS)
-            name = await self._upload(export, folder) if self._folder == folder else ""
+            # At the same index it must sort after the last one, and not overwrite it: the fault may
+            # be in the link to the store, and that file intact.
+            is_repeat = export.manifest.last_index == snapshot.last_index
+            name = layout.snapshot_name(folder, snapshot.last_index, snapshot.unix_ms + 1) if is_repeat else ""
+            name = await self._upload(export, name) if self._folder == folder else ""
+        self._needs_snapshot &= not is_overdue
         if self._folder == folder and self._snapshot:
             self._snapshot = max(self._snapshot, name)
 
-    async def _prune(self) -> None:
-        oldest_ms = 1000 * (time.time() - self._config.backup_retention_seconds)
+    async def _verify(self) -> None:
+        """Read what a restore of the newest point needs. A new snapshot supersedes a defect."""
+        with suppress(BackupCorrupt):  # a former leader may have replaced a file during the read
+            await self._read_newest()
+            return
+        try:
+            await self._read_newest()
+        except BackupCorrupt as error:
+            self._report_corrupt(str(error))
+            self._needs_snapshot = True
+            await self._renew_snapshot()
+            await self._read_newest()
+
+    async def _read_newest(self) -> None:
+        folder, index = self._folder, self.index
+        parts = await self._worker.run(self._newest_chain, folder)
+        if not parts or parts[-1].last_index < index:  # `_renew_snapshot` has them uploaded again
+            raise BackupStoreFailed(f"{self._store.describe(folder)}: files up to index {index} are missing")
+        if await self.verifier.read(parts) != {self._recipients.fingerprint}:
+            logger.warning(
+                "%s: the newest backup has files that do not match backup_recipients; uploading a snapshot",
+                self._config.node_id,
+            )
+            self._request_snapshot()
+        self._defect = ""
+
+    def _report_corrupt(self, defect: str) -> None:
+        if defect != self._defect:
+            self._defect = defect
+            self._totals.add_gap(f"{defect}; restore points from that file to the next snapshot may be lost")
+
+    async def _check_history(self) -> None:
         with Worker() as worker:  # it may take long
-            await worker.run(layout.prune, self._store, self._folder, oldest_ms)
+            await self._losses.check_log(worker, await self._losses.check_snapshots(worker))
+
+    async def _prune(self) -> None:
+        folder, retention_ms = self._folder, 1000 * self._config.backup_retention_seconds
+        oldest = 1000 * time.time() - retention_ms, self._group.started().replica.cluster_time - retention_ms
+        with Worker() as worker:  # it may take long
+            base = await worker.run(layout.retention_base, self._store, folder, *oldest)
+            if base is not None and await self._is_intact(base):
+                await worker.run(layout.prune, self._store, folder, base)
+
+    async def _is_intact(self, base: Part) -> bool:
+        """Whether a snapshot can stand in for its predecessors. It may never have been read."""
+        if base != self._corrupt_base and self._config.backup_verify_seconds < math.inf:
+            try:
+                await self.verifier.read([base])
+            except BackupCorrupt as error:
+                self._corrupt_base = base
+                self._report_corrupt(str(error))
+        return base != self._corrupt_base

@@ -20,6 +20,17 @@ def backup_metrics(status: BackupStatus) -> Iterator[Metric]:
         yield GaugeMetricFamily(
             "replog_backup_index", "On the leader: last index in the continuous backup", value=status.index
         )
+        yield GaugeMetricFamily(
+            "replog_backup_unverified",
+            "On the leader: 1 while the verification of the newest backup fails or is overdue",
+            value=int(status.unverified),
+        )
+    if status.verified_age_seconds is not None:
+        yield GaugeMetricFamily(
+            "replog_backup_verified_age_seconds",
+            "On the leader: time since it last read the newest backup and found it intact",
+            value=status.verified_age_seconds,
+        )
     yield GaugeMetricFamily(
         "replog_backup_failing",
         "1 while this node's backup uploads, cleanups or checks fail",
@@ -27,7 +38,7 @@ def backup_metrics(status: BackupStatus) -> Iterator[Metric]:
     )
     yield CounterMetricFamily("replog_backup_failures", "Failed backup uploads and cleanups", value=status.failures)
     yield CounterMetricFamily(
-        "replog_backup_gaps", "Times that entries were compacted before they were backed up", value=status.gaps
+        "replog_backup_gaps", "Losses of restore points, to an outage or from the store", value=status.gaps
     )
     yield CounterMetricFamily(
         "replog_backup_uploaded_bytes", "Compressed bytes uploaded by continuous backup", value=status.uploaded_bytes

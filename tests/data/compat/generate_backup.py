@@ -1,10 +1,12 @@
 """Writes the fixture of a backup format. That of a released format is frozen: do not replace it.
 
 python tests/data/compat/generate_backup.py tests/data/compat/backup-1
+python tests/data/compat/generate_backup.py tests/data/compat/backup-1-age PUBLIC_KEY
 
 single.rbk       from `create_backup`
 continuous/      from `backup_to`, of the same key-value cluster
 expected.json    the index, the time and the keys after each write
+key.txt          from `age-keygen`, for the encrypted fixture; it protects nothing else
 """
 
 import asyncio
@@ -19,9 +21,16 @@ from replog.kv.commands import Put, encode_command
 from replog.kv.store import KeyValueStore
 
 
-async def generate(target: Path, directory: str):
+async def generate(target: Path, directory: str, recipients: list[str]):
     cluster = ClusterConfig(cluster_id="fixture", initial_members={"n1": "127.0.0.1:0"})
-    config = NodeConfig(node_id="n1", data_dir=directory, backup_to=target / "continuous", backup_interval_seconds=0.01)
+    config = NodeConfig(
+        node_id="n1",
+        data_dir=directory,
+        backup_to=target / "continuous",
+        backup_interval_seconds=0.01,
+        backup_recipients=recipients,
+        cluster_version_max=5,
+    )
     keys, points = {}, []
     async with Node(cluster, config, KeyValueStore()) as node:
         await node.propose(encode_command(Put(b"key", b"first")))
@@ -38,4 +47,4 @@ async def generate(target: Path, directory: str):
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        asyncio.run(generate(Path(sys.argv[1]), scratch))
+        asyncio.run(generate(Path(sys.argv[1]), scratch, sys.argv[2:]))

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+from pathlib import Path
 
 from replog import ClusterConfig, Node, NodeConfig
 from replog.backup import Catalog
@@ -16,11 +17,13 @@ from tests.unit.replica.harness import Register
 COMPACTING = {"segment_bytes_max": 4 * KIB, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
 """A snapshot discards the log before it."""
 NEVER = {"backup_interval_seconds": 3600}
+KEY_FILE = Path(__file__).parents[2] / "data" / "compat" / "backup-1-age" / "key.txt"
+PUBLIC, PRIVATE = KEY_FILE.read_text().split()[-2:]
 
 
-def commands_at(location, **point):
+def commands_at(location, identities=(), **point):
     """The commands that a `Register` has at a point of a backup."""
-    found = Catalog(location).select(**point)
+    found = Catalog(location, identities=identities).select(**point)
     machine = Register()
     with found.open_snapshot() as stream:
         body = io.BytesIO(stream.read())
@@ -71,6 +74,11 @@ def notes_of(cluster):
 async def a_moment():
     """Longer than the error of the mapping from cluster time to wall-clock time."""
     await asyncio.sleep(0.05)
+
+
+def pass_time(node, seconds):
+    """Advance the cluster time of a leader."""
+    node._group.started().replica._clock._now_ms += round(1000 * seconds)
 
 
 def real_node(directory, **settings):

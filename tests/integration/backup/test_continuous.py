@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import threading
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
 
 import pytest
@@ -12,7 +13,7 @@ from replog.backup import Catalog, layout
 from replog.backup.create import write_archive
 from replog.backup.folder import FolderStore
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import BackupNotFound, BackupStoreFailed, ConfigError
+from replog.errors import BackupNotFound, BackupStoreFailed, ConfigError, ReplogError
 from replog.node.backup import shipper
 from replog.node.node import Node
 from tests.integration.backup.support import (
@@ -23,6 +24,7 @@ from tests.integration.backup.support import (
     commands_at,
     corrupt_snapshot,
     notes_of,
+    pass_time,
     real_node,
     shipped,
 )
@@ -36,6 +38,7 @@ OFTEN = {"backup_interval_seconds": 0.02}
 def patient_shutdown(monkeypatch):
     """The last upload syncs real files, which can take seconds on a busy machine."""
     monkeypatch.setattr(shipper, "_FLUSH_SECONDS", 20)
+    monkeypatch.setattr(shipper, "_FINAL_UPLOAD_SECONDS", 20)
 
 
 @pytest.fixture
@@ -112,6 +115,70 @@ async def test_a_stopping_node_uploads_its_last_entries_and_resumes_after_a_rest
             await cluster.start("n1")
 
     assert len(Catalog(tmp_path).backups) == 1
+
+
+@pytest.mark.parametrize("order", ["together", "leader first", "followers first"])
+async def test_a_clean_stop_under_load_leaves_no_acknowledged_write_out(order, tmp_path):
+    acknowledged = []
+
+    async def write(node, name):
+        with suppress(ReplogError):
+            while True:
+                await node.propose(command := b"%d-%d" % (name, len(acknowledged)))
+                acknowledged.append(command)
+
+    async with nodes(3, backup_to=tmp_path, **NEVER) as cluster:
+        leader = await cluster.leader()
+        await shipped(leader)
+        followers = cluster.followers()
+        writers = [asyncio.create_task(write(node, name)) for name, node in enumerate([leader, *followers])]
+        await until(lambda: len(acknowledged) > 20)
+        if order == "leader first":
+            for node in (leader, *followers):
+                await node.stop()
+        elif order == "followers first":
+            for node in followers:
+                await node.stop()
+            await until(lambda: not leader.is_leader and leader.status().backup.age_seconds is None)
+    await asyncio.gather(*writers)
+
+    assert set(acknowledged) <= set(commands_at(tmp_path))
+    assert len(Catalog(tmp_path).backups) == 1
+    assert not Catalog(tmp_path).verify().defects
+
+
+async def test_a_node_that_stops_right_after_its_first_write_leaves_a_backup(tmp_path):
+    async with real_node(tmp_path / "n1", backup_to=tmp_path / "store", **NEVER) as node:
+        commands = await Writer().write(node)
+
+    assert commands_at(tmp_path / "store") == commands
+
+
+async def test_the_last_node_uploads_a_snapshot_without_a_quorum_if_its_log_is_compacted(tmp_path):
+    async with nodes(3, backup_to=tmp_path, **NEVER, **COMPACTING) as cluster:
+        leader, writer = await cluster.leader(), Writer()
+        await shipped(leader)
+        for _ in range(4):
+            await writer.write(leader, 50, b"x" * 100)
+        await leader.take_snapshot()
+        await writer.write(leader, 3)
+        for node in cluster.followers():
+            await node.stop()
+        await until(lambda: not leader.is_leader)
+
+    assert commands_at(tmp_path) == writer.commands
+    assert not Catalog(tmp_path).verify().defects
+
+
+async def test_a_stop_during_an_outage_warns_that_the_backup_is_incomplete(tmp_path, outage, caplog):
+    async with nodes(1, backup_to=tmp_path, **NEVER) as cluster:
+        node = await cluster.leader()
+        await shipped(node)
+        outage.set()
+        await Writer().write(node)
+        index = node.applied_index
+
+    assert f"the backup may lack writes up to index {index}: the store is down" in caplog.text
 
 
 async def test_an_outage_shows_and_is_caught_up_without_a_gap(tmp_path, outage):
@@ -212,6 +279,7 @@ async def test_a_store_that_hangs_delays_neither_writes_nor_the_shutdown(tmp_pat
     release = threading.Event()
     monkeypatch.setattr(FolderStore, "children", lambda _: (release.wait(60), ({}, []))[1])
     monkeypatch.setattr(shipper, "_FLUSH_SECONDS", 0.05)
+    monkeypatch.setattr(shipper, "_FINAL_UPLOAD_SECONDS", 0.05)
     try:
         async with asyncio.timeout(30), nodes(1, backup_to=tmp_path, **OFTEN) as cluster:
             node = await cluster.leader()
@@ -239,8 +307,56 @@ async def test_what_is_deleted_from_the_store_is_uploaded_again(loss, tmp_path, 
             sorted(store.glob("*/log/*"))[-2].unlink()
             await until(lambda: not Catalog(store).verify().defects)
         await shipped(node)
+        assert metric(node, "replog_backup_gaps_total") == (loss == "everything")
 
     assert commands_at(store) == writer.commands
+
+
+@pytest.mark.parametrize("loss", ["the folder", "the snapshots", "the oldest snapshot", "an old log file"])
+async def test_a_loss_of_restore_points_is_reported_once(loss, tmp_path, monkeypatch):
+    store = tmp_path / "store"
+    monkeypatch.setattr(shipper, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
+    async with nodes(1, backup_to=store, **NEVER) as cluster:
+        node, writer = await cluster.leader(), Writer()
+        await shipped(node)
+        tenure = node._shipper._tenure
+
+        async def maintain():
+            await writer.write(node)
+            await shipped(node)
+            await tenure._renew_snapshot()
+            await tenure._check_history()
+
+        for _ in range(3):
+            await maintain()
+        assert notes_of(cluster) == ()
+        (folder,) = store.iterdir()
+        if loss in ("the folder", "the snapshots"):
+            shutil.rmtree(folder if loss == "the folder" else folder / "snapshots")
+        else:
+            min(folder.glob("snapshots/*" if loss == "the oldest snapshot" else "log/*")).unlink()
+        for _ in range(3):
+            await maintain()
+        for _ in range(12):
+            await tenure._check_history()
+
+        assert metric(node, "replog_backup_gaps_total") == 1
+        (note,) = notes_of(cluster)
+        assert "restore points were lost" in note
+        assert folder.name in note
+
+
+async def test_a_backup_that_vanishes_with_its_leader_is_reported_by_the_others(tmp_path):
+    store = tmp_path / "store"
+    async with nodes(3, backup_to=store, **OFTEN) as cluster:
+        leader = await cluster.leader()
+        await shipped(leader)
+        others = cluster.followers()
+        await until(lambda: all(node._shipper._losses.folder for node in others))
+        await leader.stop()
+        shutil.move(store, tmp_path / "unmounted")
+
+        await until(lambda: all(node.status().backup.gaps == 1 for node in others))
 
 
 async def test_retention_deletes_only_what_no_point_in_its_period_needs(tmp_path, monkeypatch):
@@ -251,10 +367,13 @@ async def test_retention_deletes_only_what_no_point_in_its_period_needs(tmp_path
         node, writer, points = await cluster.leader(), Writer(), []
         await shipped(node)
         for days[0] in range(1, 6):
+            pass_time(node, 86_400)
             await a_moment()
             points.append((await writer.write(node, 3), node.applied_index))
             await until(lambda: any(tmp_path.glob(f"*/snapshots/{node.applied_index:020d}-*")))
         await until(lambda: len([*tmp_path.glob("*/snapshots/*")]) == 4 and len([*tmp_path.glob("*/log/*")]) == 3)
+        await node._shipper._tenure._check_history()
+        assert not node.status().backup.gaps
 
     assert Catalog(tmp_path).backups[0].ranges[0][:2] == (points[1][1], points[-1][1])
     for commands, index in points[1:]:

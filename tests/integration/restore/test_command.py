@@ -228,6 +228,13 @@ async def test_a_location_follows_a_cluster_to_its_restored_successor(tmp_path):
 
     assert plan_restore(backups, to_index=index).source == first.source
     assert plan_restore(backups, to_time=first.time).source == first.source
+    latest = plan_restore(backups, backup=max(each.name for each in backups.iterdir() if each.is_dir()))
+    advice = re.search(r"with (--.*),", latest.describe())[1].split()
+    assert f"source: backup {latest.source} " in replog("backup", "restore", backups, "--dry-run", *advice).out
+    searched = replog("backup", "log", backups, "--grep", "undone")
+    assert (searched.out, Path(first.source).name in searched.err) == ("", True)
+    searched = replog("backup", "log", backups, "--grep", "undone", "--backup", Path(first.source).name)
+    assert ("put undone" in searched.out, searched.err) == (True, "")
     restore_all(backups, configs, "--force")
     async with running(configs) as (_, store):
         assert set(await keys_of(store)) == {b"kept", b"new"}

@@ -34,3 +34,20 @@ def test_the_anchors_are_bounded_and_never_make_an_entry_early():
     anchors = clock.since(0, 0)
     assert len(anchors) <= 256
     assert all(unix_ms_of(anchors, 1, number * 1_000) >= number * 2_000 for number in range(1_000))
+
+
+def times_after_errors(*errors):
+    """The times of one entry per second, each sampled with that error of the wall clock."""
+    clock = WallClock()
+    for second, error in enumerate(errors):
+        clock.check_step(100 + second + error, second)
+        clock.record(1, 1_000 * second, 100 + second + error)
+    return [unix_ms_of(clock.since(0, 0), 1, 1_000 * second) // 1_000 for second in range(len(errors))]
+
+
+def test_a_step_back_does_not_change_the_times_of_earlier_entries():
+    assert times_after_errors(0, 0, -50, 0) == [100, 101, 52, 103]
+
+
+def test_a_step_ahead_that_is_undone_leaves_no_trace():
+    assert times_after_errors(0, 50, 50, 0) == [100, 101, 102, 103]

@@ -89,6 +89,18 @@ def test_the_lag_is_what_the_leader_knows_of_each() -> None:
     assert report.notes == ()
 
 
+def test_a_diverged_node_is_named() -> None:
+    (note,) = report_of(answers(LEADER, status("n2", diverged_since=41), status("n3"))).notes
+
+    assert note.startswith("n2: its state has diverged at or before index 41")
+
+
+def test_a_dispute_is_reported_once_with_its_lowest_index() -> None:
+    (note,) = report_of(answers(LEADER, status("n2", disputed_since=57), status("n3", disputed_since=41))).notes
+
+    assert "differ since index 41, and none has a majority" in note
+
+
 def test_both_tables_fit_80_columns_with_large_numbers() -> None:
     found = answers(LEADER, status("n2", role="pre-candidate"), status("n3"))
 

@@ -41,7 +41,13 @@ def _in_central_europe():
         "2026/03/01 09:30:00,000",
         "Sun Mar  1 08:30:00 UTC 2026",
         "Sun Mar  1 09:30:00 AM CET 2026",
+        "Sun Mar  1 05:30:00 -03 2026",
+        "Sun Mar  1 02:15:00 PM +0545 2026",
         "Sun 2026-03-01 09:30:00 CET",
+        "Sun 2026-03-01 05:30:00 -03",
+        "2026-03-01 10:30 CEST",
+        "2026-03-01_09:30",
+        "2026-03-01T05-03:30",
         "Sun, 01 Mar 2026 09:30:00 +0100",
         "Sun, 01 Mar 2026 08:30:00 GMT",
         "@1772353800",
@@ -78,3 +84,31 @@ def test_anything_else_is_refused_with_examples(text):
 def test_a_time_that_daylight_saving_repeats_or_skips_needs_an_offset(text):
     with pytest.raises(ConfigError, match="UTC offset"):
         parse_time("--to-time", text)
+
+
+@pytest.mark.parametrize(
+    "clock", [" 14.30", "T14,30", " 14:30.15", "T1430.5", "_14-15", "T14-05", " 14-05-30", " 14:30-15", " 14.30 UTC"]
+)
+def test_a_time_of_day_with_two_readings_is_refused(clock):
+    with pytest.raises(ConfigError, match=r"--to-time"):
+        parse_time("--to-time", f"2026-03-01{clock}")
+
+
+@pytest.mark.parametrize(
+    "clock", [" 15.00", " 14.00 UTC", "T140000000Z", "_15:00:00_+0100", " 15:00, +01:00", " 14h Z", "T01:00:00-13:00"]
+)
+def test_an_unusual_time_of_day_with_one_reading_is_accepted(clock):
+    assert parse_time("--to-time", f"2026-03-01{clock}").isoformat() == "2026-03-01T14:00:00+00:00"
+
+
+@pytest.mark.parametrize(
+    ("text", "utc"),
+    [
+        ("2026-07-01 14:30 CET", "2026-07-01T13:30Z"),
+        ("2026-07-01 14:30 CEST", "2026-07-01T12:30Z"),
+        ("2026-10-25 02:30 CEST", "2026-10-25T00:30Z"),
+        ("2026-10-25 02:30 CET", "2026-10-25T01:30Z"),
+    ],
+)
+def test_a_local_abbreviation_means_its_own_offset_in_every_season(text, utc):
+    assert parse_time("--to-time", text) == datetime.fromisoformat(utc)

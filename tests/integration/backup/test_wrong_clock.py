@@ -1,0 +1,124 @@
+"""Restoring to a time, and retention, when the wall clock is wrong for a while."""
+
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from replog.backup import Catalog
+from replog.errors import BackupNotFound
+from replog.node.backup import shipper
+from replog.restore import plan_restore
+from replog.restore.commands import logged_commands
+from tests.integration.backup.support import NEVER, Writer, a_moment, commands_at, pass_time, shipped
+from tests.integration.cluster_of_nodes import nodes, until
+
+HOUR, DAY = 3600, 86_400
+
+
+class Clock:
+    """The wall clock: `passed` seconds have gone by, and it is wrong by `error`."""
+
+    def __init__(self):
+        self.passed = self.error = 0
+        self._real = time.time
+
+    def time(self):
+        return self._real() + self.passed + self.error
+
+    def now(self):
+        """The true time."""
+        return datetime.fromtimestamp(self._real() + self.passed, UTC)
+
+    def wait(self, node, seconds):
+        self.passed += seconds
+        pass_time(node, seconds)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = Clock()
+    monkeypatch.setattr(time, "time", clock.time)
+    return clock
+
+
+@pytest.mark.parametrize("kind", ["a file for each write", "a file for three writes", "create"])
+@pytest.mark.parametrize(
+    ("error", "wrong_writes"), [(DAY, [3]), (-DAY, [3]), (-DAY, [3, 4, 5]), (-DAY, [7, 8]), (-HOUR * 0.75, [4])]
+)
+async def test_a_time_selects_the_right_point_or_is_refused(error, wrong_writes, kind, tmp_path, clock):
+    settings = {} if kind == "create" else {"backup_to": tmp_path, **NEVER}
+    async with nodes(1, **settings) as cluster:
+        node, writer, points = await cluster.leader(), Writer(), []
+        await (shipped(node) if settings else node.take_snapshot())
+        for number in range(9):
+            clock.error = error if number in wrong_writes else 0
+            clock.wait(node, HOUR / 2)
+            commands = await writer.write(node)
+            await a_moment()
+            node._sample_wall_clock()
+            if kind == "a file for each write" or (settings and number % 3 == 2):
+                await shipped(node)
+            clock.wait(node, HOUR / 2)
+            node._sample_wall_clock()
+            points.append((clock.now(), commands))
+        if kind == "create":
+            await node.create_backup(tmp_path)
+
+    for moment, commands in points:
+        try:
+            found = commands_at(tmp_path, time=moment)
+        except BackupNotFound as refusal:
+            assert "wall clock" in str(refusal)  # noqa: PT017
+            assert error < 0 or len(commands) > 2, "a step ahead cannot affect earlier times"
+        else:
+            assert found == commands
+    assert commands_at(tmp_path) == writer.commands
+
+
+async def test_the_log_until_a_time_continues_after_a_write_that_is_dated_ahead(tmp_path, clock):
+    async with nodes(1, backup_to=tmp_path, **NEVER) as cluster:
+        node, writer = await cluster.leader(), Writer()
+        await shipped(node)
+        for clock.error in (0, DAY, 0):
+            clock.wait(node, 10)
+            await writer.write(node)
+            await shipped(node)
+        clock.wait(node, 10)
+
+    assert [each.text for each in logged_commands(tmp_path, until=clock.now())] == ["c0", "c2"]
+
+
+async def test_a_time_after_the_last_write_of_an_idle_cluster_restores_it_with_a_note(tmp_path, clock):
+    clock.passed = -HOUR
+    async with nodes(1, backup_to=tmp_path, **NEVER) as cluster:
+        node = await cluster.leader()
+        await Writer().write(node)
+        await shipped(node)
+
+    plan = plan_restore(tmp_path, to_time="10m ago")
+    assert plan.index == Catalog(tmp_path).select().index
+    assert "the backup has no entry after" in plan.describe()
+    assert "only if the cluster was idle" in plan.as_dict()["notes"][0]
+    assert plan.time == Catalog(tmp_path).backups[0].ranges[-1].last_time
+
+
+@pytest.mark.parametrize(("days_passed", "error", "kept"), [(0, 365 * DAY, 6), (365, 0, 3)], ids=["wrong", "right"])
+async def test_retention_needs_cluster_time_to_agree_and_keeps_three_snapshots(
+    days_passed, error, kept, tmp_path, clock, monkeypatch
+):
+    monkeypatch.setattr(shipper, "MAINTENANCE_SECONDS_MAX", 0.02)
+    async with nodes(1, backup_to=tmp_path, backup_interval_seconds=0.02) as cluster:
+        node, writer = await cluster.leader(), Writer()
+        await shipped(node)
+        for _ in range(5):
+            clock.wait(node, DAY)
+            await writer.write(node)
+            await until(lambda: any(tmp_path.glob(f"*/snapshots/{node.applied_index:020d}-*")))
+        clock.error = error
+        clock.wait(node, days_passed * DAY)
+        await node.read_barrier()
+        await node._shipper._tenure._prune()
+
+        assert len([*tmp_path.glob("*/snapshots/*.rbk")]) == kept
+    assert not Catalog(tmp_path).verify().defects
