@@ -313,8 +313,8 @@ def bench(
         typer.Option(
             "--scale",
             help="Measure how cost grows: cost, callers, payload, nodes, sessions, certificates, memory, startup,"
-            " failover, restart, watches, keys, stalls, backup, rollback, fast-paths or all; may be given several"
-            " times.",
+            " failover, restart, watches, keys, stalls, backup, rollback, audit, fast-paths or all; may be given"
+            " several times.",
         ),
     ] = None,
     entries: Annotated[

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from statistics import median
 from typing import Any, Final
 
+from cluster.bench.audit import audit
 from cluster.bench.backup import backup
 from cluster.bench.certificates import certificates
 from cluster.bench.compare import machine
@@ -287,5 +288,6 @@ MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "stalls": _stalls,
     "backup": lambda options, where: backup(where, keys=min(options.entries, KEYS_MAX)),
     "rollback": lambda _options, _where: rollback(),
+    "audit": lambda options, where: audit(where, seconds=options.seconds / 2, items_max=options.entries),
     "fast-paths": lambda options, where: fast_paths(where, seconds=options.seconds),
 }

@@ -1,0 +1,131 @@
+"""What the comparison of states costs, and how its interval grows with the state."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import statistics
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
+from functools import partial
+from itertools import pairwise, product
+from multiprocessing import get_context
+from typing import Any, Final
+
+import replog
+from cluster.bench.rollback import Bank, Prices
+from replog.cluster_version import NEWEST_VERSION
+from replog.kv.commands import encode_put
+from replog.kv.store import KeyValueStore
+from replog.objects.calls import encode
+from replog.objects.machine import ObjectMachine
+from replog.objects.versions import Announcement
+from replog.replica.audit.digester import interval_between
+from replog.server.local_files import free_ports
+from replog.sqlite import Database, SQLiteStateMachine
+from replog.sqlite.digest import BLOCK_ROWS, digest
+
+_SIZES: Final = (1_000, 30_000, 1_000_000)
+_ROUNDS: Final = 3
+_PAIRS: Final = 7
+_SCHEMA: Final = "CREATE TABLE prices (name TEXT, price INTEGER)"
+
+
+class _Table(SQLiteStateMachine):
+    schema = _SCHEMA
+
+    def execute(self, db: Database, entry: replog.Entry) -> bytes:
+        db.execute("INSERT INTO prices VALUES (?, 1)", [entry.payload])
+        return b""
+
+
+def _put_price(node: replog.Node, prices: Prices) -> Awaitable[object]:
+    return node.call(prices.put, "key")
+
+
+_WORKLOADS: Final[dict[str, tuple[Callable[[], Any], Callable[[replog.Node, Any], Awaitable[object]]]]] = {
+    "key-value store": (KeyValueStore, lambda node, _: node.propose(encode_put(b"key", b"value"))),
+    "object, 10 items": (partial(Prices, 10), _put_price),
+    "object, 30,000 items": (partial(Prices, 30_000), _put_price),
+    "SQLite": (_Table, lambda node, _: node.propose(b"key")),
+}
+
+
+async def audit(where: str, *, seconds: float, items_max: int) -> AsyncIterator[str]:
+    yield "| State | Items | Longest pause, ms | Total, ms | Whole state compared every |"
+    yield "|---|---:|---:|---:|---:|"
+    for name, measure in (
+        ("object: `dict` of numbers", partial(_digest_object, Prices)),
+        ("object: `dict` of dataclasses", partial(_digest_object, Bank)),
+        ("SQLite", _digest_table),
+    ):
+        for size in (each for each in _SIZES if each <= max(items_max, _SIZES[0])):
+            pause, total, share = min(measure(size) for _ in range(_ROUNDS))
+            interval = interval_between(total) / share
+            yield f"| {name} | {size:,} | {1000 * pause:,.1f} | {1000 * total:,.1f} | {interval:,.1f} s |"
+    yield ""
+    yield "| State machine | Callers | Throughput with audits, relative to without | Range |"
+    yield "|---|---:|---:|---:|"
+    loop = asyncio.get_running_loop()
+    with ProcessPoolExecutor(2, mp_context=get_context("spawn")) as pool:
+        for name, callers in product(_WORKLOADS, (1, 256)):
+            ratios, measure_rate = [], partial(_run_rate, name, where, callers, seconds)
+            for _ in range(_PAIRS):  # both at once, so that the machine's speed is the same for them
+                runs = zip(free_ports(2), (True, False), strict=True)
+                audited, plain = await asyncio.gather(
+                    *(loop.run_in_executor(pool, measure_rate, *each) for each in runs)
+                )
+                ratios.append(audited / plain)
+            yield f"| {name} | {callers} | {statistics.median(ratios):.2f} | {min(ratios):.2f}-{max(ratios):.2f} |"
+
+
+def _digest_object(make: Callable[[int], replog.Replicated], size: int) -> tuple[float, float, float]:
+    """The seconds of the longest step and of all, and the share of the state that they cover."""
+    machine = ObjectMachine(make(0))
+    machine.set_cluster_version(NEWEST_VERSION)
+    machine.announce(encode(Announcement(["n1"], {"n1": machine.commands}, {"n1": machine.code.schema})))
+    vars(machine.own_objects[0]).update(vars(make(size)))
+    times = [time.thread_time()]
+    times += (time.thread_time() for _ in machine._digest(0))  # noqa: SLF001 - as a node does
+    times.append(time.thread_time())
+    return max(after - before for before, after in pairwise(times)), times[-1] - times[0], 1
+
+
+def _digest_table(size: int) -> tuple[float, float, float]:
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute(_SCHEMA)
+        connection.executemany("INSERT INTO prices VALUES (?, ?)", ((f"key{each}", each) for each in range(size)))
+        found = digest(connection, 1, time.thread_time)
+    rows = BLOCK_ROWS * sum(name.startswith("table ") for name in found.parts)
+    return found.thread_seconds, found.thread_seconds, min(1, rows / size)
+
+
+def _run_rate(workload: str, where: str, callers: int, seconds: float, port: int, is_audited: bool) -> float:
+    return asyncio.run(_rate(workload, where, callers, seconds, port, is_audited=is_audited))
+
+
+async def _rate(workload: str, where: str, callers: int, seconds: float, port: int, *, is_audited: bool) -> float:
+    """Commands per second of CPU time, on a single node, where no network hides the cost."""
+    make, call = _WORKLOADS[workload]
+    settings: dict[str, Any] = {} if is_audited else {"state_digest_entries": 0}
+    count, machine = 0, make()
+    with tempfile.TemporaryDirectory(dir=where) as directory:
+        address = f"127.0.0.1:{port}"
+        cluster = replog.ClusterConfig(initial_members={"n1": address}, **settings)
+        config = replog.NodeConfig(node_id="n1", data_dir=directory, bind_address=address)
+        async with replog.Node(cluster, config, machine) as node:
+
+            async def caller(ends: float) -> None:
+                nonlocal count
+                while time.monotonic() < ends:
+                    await call(node, machine)
+                    count += 1
+
+            await call(node, machine)
+            await caller(time.monotonic() + seconds / 4)  # uses up the share that was saved
+            count, began = 0, time.process_time()
+            await asyncio.gather(*(caller(time.monotonic() + seconds) for _ in range(callers)))
+            return count / (time.process_time() - began)
