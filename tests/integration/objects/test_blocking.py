@@ -190,9 +190,10 @@ def test_one_thread_at_a_time_holds_a_lock_and_its_tokens_grow(node: blocking.No
             with pytest.raises(RuntimeError, match="already holds the lock"):
                 shared.acquire()
             assert shared.acquire(blocking=False) is None
-        assert shared.acquire()
+    assert shared.acquire()
+    with ThreadPoolExecutor(1) as threads:  # a new thread: one that has competed would get a warning
         threads.submit(shared.release).result()
-        assert not shared.is_acquired
+    assert not shared.is_acquired
     for error in (type(None), TimeoutError):  # a thread does not inherit the lock of one that has ended
         with ThreadPoolExecutor(1) as threads:
             assert type(threads.submit(shared.acquire, timeout=0).exception()) is error
