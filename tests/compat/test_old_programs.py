@@ -64,17 +64,26 @@ def run(tree, directory, *arguments):
     return done.stdout
 
 
-def test_the_examples(tree, tmp_path_factory, monkeypatch):
+@pytest.fixture(scope="module")
+def passed():
+    """The texts of the examples that have passed. Most are the same in several releases."""
+    return set()
+
+
+def test_the_examples(tree, passed, tmp_path_factory, monkeypatch):
     monkeypatch.setattr(test_example_servers, "ROOT", tree)
     monkeypatch.setattr(test_example_gunicorn, "ROOT", tree)
     examples = sorted(tree.glob("examples/*.py"))
     assert examples
     for example in examples:
+        if example.read_bytes() in passed:
+            continue
         directory = tmp_path_factory.mktemp(example.stem)
         if example.name in SERVERS:
             SERVERS[example.name](directory)
         else:
             assert PRINTS[example.name] in run(tree, directory, example), example.name
+        passed.add(example.read_bytes())
 
 
 async def test_the_readme_program(tree, tmp_path, monkeypatch):
