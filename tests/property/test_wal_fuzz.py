@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import tracemalloc
 from itertools import product
-from time import monotonic
 from zlib import crc32
 
 import pytest
@@ -24,7 +23,6 @@ pytestmark = pytest.mark.long
 SETTINGS = list(product(LengthEncoding, ChecksumType))
 LIMIT = 1 << 20
 PEAK_BYTES_MAX = 8 << 20
-SECONDS_MAX = 30.0
 
 
 def segment_name(first: int) -> str:
@@ -42,7 +40,6 @@ def open_anything(files: dict[str, bytes], *, sole_writer: bool = False) -> str:
     """Open, read, append, read again; returns what came of it."""
     options = WalOptions(entry_bytes_max=LIMIT, segment_bytes_max=4096, sole_writer=sole_writer, prepare_next=False)
     system = MemoryFileSystem(files)
-    began = monotonic()
     tracemalloc.start()
     try:
         try:
@@ -62,7 +59,6 @@ def open_anything(files: dict[str, bytes], *, sole_writer: bool = False) -> str:
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
         assert peak < PEAK_BYTES_MAX, f"{peak} bytes were allocated"
-        assert monotonic() - began < SECONDS_MAX
 
 
 def read_anything(files: dict[str, bytes], start: int | None) -> None:

@@ -2,10 +2,10 @@
 
 import gc
 import io
+import itertools
 import threading
 import tracemalloc
 from collections.abc import Sequence
-from time import thread_time
 
 import msgspec
 import pytest
@@ -288,11 +288,12 @@ def test_the_garbage_collector_has_nearly_nothing_to_look_at_in_a_large_store() 
 def test_the_thread_that_writes_a_snapshot_rests_as_long_as_it_works(monkeypatch: pytest.MonkeyPatch) -> None:
     snapshot, pauses = filled(50_000).snapshot(), list[float]()
     monkeypatch.setattr("replog.kv.snapshot.sleep", pauses.append)
+    monkeypatch.setattr("replog.kv.snapshot.thread_time", itertools.count(step=7).__next__)
 
-    began = thread_time()
     snapshot.write(io.BytesIO())
 
-    assert 0.5 < sum(pauses) / (thread_time() - began) < 3
+    assert len(pauses) > 1
+    assert set(pauses) == {7}
 
 
 @pytest.mark.slow

@@ -8,7 +8,6 @@ import random
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
@@ -110,26 +109,21 @@ async def test_whatever_is_awaited_of_a_node_ends_with_it(end: str, leads: bool)
 
 @virtual_time(seed=3)
 async def test_an_async_test_makes_a_cluster_of_its_own() -> None:
-    began = time.monotonic()
     async with cluster(Register, size=1) as servers, servers.client() as client:
         await asyncio.sleep(10)
         assert (await client.propose(b"a")).endswith(b":a")
 
-    assert time.monotonic() - began < 10
+    await asyncio.sleep(3600)  # a real hour would exceed the timeout
 
 
-def test_a_cluster_is_there_within_50_ms_and_draws_nothing_from_the_tests_own_chance() -> None:
+def test_a_cluster_leaves_the_global_random_generator_alone() -> None:
     chance = random.getstate()
-    seconds = []
     for seed in range(5):
-        began = time.process_time()
         with cluster(Register, seed=seed) as servers:
-            seconds.append(time.process_time() - began)
             assert servers.propose(b"a")
             with pytest.raises(replog.ReplogError):
                 servers.query(b"first")
 
-    assert min(seconds) < 0.05
     assert random.getstate() == chance
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -13,6 +12,7 @@ import pytest
 
 from replog.testing.shell import LeftBehind, VirtualLoop, network, run
 from replog.testing.shell.sockets import TCP_USER_TIMEOUT
+from tests.performance.calls import CallCounter
 
 Client = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[Any]]
 
@@ -318,7 +318,7 @@ def test_a_connection_that_nobody_closes_is_found() -> None:
 # -- speed ---------------------------------------------------------------------------------------
 
 
-def test_ten_thousand_small_messages_take_less_than_half_a_second() -> None:
+def test_a_small_message_costs_few_calls() -> None:
     class Answers(asyncio.Protocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             assert isinstance(transport, asyncio.Transport)
@@ -344,11 +344,10 @@ def test_ten_thousand_small_messages_take_less_than_half_a_second() -> None:
         loop = asyncio.get_running_loop()
         server = await loop.create_server(Answers, "127.0.0.1", 7000)
         transport, asks = await loop.create_connection(Asks, "127.0.0.1", 7000)
-        began = time.process_time()
-        transport.write(bytes(50))
-        await asks.done
-        took = time.process_time() - began
+        with CallCounter() as calls:
+            transport.write(bytes(50))
+            await asks.done
         server.close()
-        return took
+        return calls.counts().total() / 10_000
 
-    assert run(main()) < 0.5
+    assert 1 < run(main()) < 60

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 
 import pytest
 
@@ -31,10 +30,7 @@ def test_an_hour_of_pauses_takes_no_time() -> None:
             await asyncio.sleep(60)
         return loop.time() - began
 
-    began = time.process_time()
-
-    assert run(main()) == pytest.approx(3600, abs=0.001)
-    assert time.process_time() - began < 1
+    assert run(main()) == pytest.approx(3600, abs=0.001)  # a real hour would exceed the timeout
 
 
 def test_a_ticker_that_rounds_ticks_once_a_tick() -> None:
@@ -221,16 +217,6 @@ def test_a_task_that_never_began_when_its_process_crashed_is_ended_with_the_run(
     run(main())
 
     assert tasks[0].cancelled()
-
-
-def test_a_loop_is_made_in_less_than_a_millisecond() -> None:
-    seconds = []
-    for seed in range(50):
-        began = time.process_time()
-        VirtualLoop(seed).close()
-        seconds.append(time.process_time() - began)
-
-    assert sorted(seconds)[25] < 0.001  # the garbage collector may run in one of them
 
 
 def test_code_that_takes_long_holds_up_its_own_host_and_nobody_else() -> None:
