@@ -1,11 +1,11 @@
 """Backups in a real S3 server, under load and leader kills, compared with what was acknowledged."""
 
 import asyncio
-import os
 import subprocess
 import sys
 import time
 from datetime import UTC, datetime
+from random import Random
 
 import pytest
 
@@ -136,7 +136,7 @@ async def test_every_point_matches_the_acknowledged_history(s3, make_cluster, tm
 async def test_a_backup_of_several_parts_appears_whole_or_not_at_all(s3, tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address)
-    values = {b"k%d" % number: os.urandom(MIB) for number in range(20)}
+    values = {b"k%d" % number: Random(number).randbytes(MIB) for number in range(20)}
 
     def interrupt(_done, size_bytes):
         if size_bytes > 18 * MIB:
@@ -164,7 +164,7 @@ async def test_an_encrypted_backup_is_resumed_and_verified_without_its_key(s3, t
     for _ in range(2):
         async with real_node(tmp_path, backup_to=url, **settings) as node:
             await shipped(node)
-            await writer.write(node, 2, os.urandom(MIB // 4).hex().encode())
+            await writer.write(node, 2, Random(0).randbytes(MIB // 4).hex().encode())
             await shipped(node)
             await verified(node)
             assert not node.status().backup.gaps

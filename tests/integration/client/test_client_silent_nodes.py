@@ -5,11 +5,11 @@ client works as soon as the cluster does.
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from random import Random
 
 import pytest
 
@@ -226,7 +226,7 @@ async def test_two_nodes_that_each_name_the_other_are_not_asked_without_a_pause(
 
 
 async def rubbish(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    writer.write(os.urandom(1_000))
+    writer.write(Random(0).randbytes(1_000))
     writer.close()
 
 

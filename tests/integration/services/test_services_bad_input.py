@@ -5,9 +5,9 @@ goes on, memory stays bounded.
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from random import Random
 from typing import Any
 
 import grpc
@@ -26,7 +26,11 @@ from tests.integration.door import RawFrames
 from tests.integration.served_node import ENTRY_BYTES_MAX, ServedNode, served, until
 from tests.integration.services.transport_nodes import CLUSTER
 
-RUBBISH = [b"\xff" * 50, os.urandom(200), rpb.Envelope(messages=[rpb.Message(term=2**64 - 1)]).SerializeToString()[:-1]]
+RUBBISH = [
+    b"\xff" * 50,
+    Random(0).randbytes(200),
+    rpb.Envelope(messages=[rpb.Message(term=2**64 - 1)]).SerializeToString()[:-1],
+]
 
 
 @asynccontextmanager
@@ -259,7 +263,7 @@ async def test_random_bytes_on_every_method_leave_the_node_serving() -> None:
         for number in range(30):
             async with stream(node.address, methods.SESSION) as call:
                 await call.write(requests(HELLO))
-                await call.write(os.urandom(1 + number * 7))
+                await call.write(Random(number).randbytes(1 + number * 7))
                 await call.done_writing()
                 code, _ = await end_of(call)
                 assert code in ("INVALID_ARGUMENT", "OK")

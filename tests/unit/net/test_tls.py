@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import shutil
 import socket
 import ssl
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any, cast
 
 import grpc
@@ -176,7 +176,12 @@ def test_a_certificate_that_ends_soon_is_warned_of_once_a_day_until_it_is_replac
 
 @pytest.mark.parametrize(
     "data",
-    [b"\x16\x03\x01\x00\x05hello", b"\x16" + os.urandom(3_000), b"\x16\x03\x01\xff\xff" + bytes(70_000), b"\x16"],
+    [
+        b"\x16\x03\x01\x00\x05hello",
+        b"\x16" + Random(0).randbytes(3_000),
+        b"\x16\x03\x01\xff\xff" + bytes(70_000),
+        b"\x16",
+    ],
 )
 async def test_rubbish_in_the_handshake_ends_it(
     certificates: Certificates, data: bytes, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import os
 from datetime import UTC, datetime, timedelta
+from random import Random
 
 import pytest
 from cryptography import x509
@@ -90,7 +90,7 @@ def test_what_names_nobody_or_two_is_nobodys(uris: tuple[str, ...]) -> None:
 def test_damaged_bytes_are_nobodys_or_somebodys_or_no_certificate() -> None:
     whole = certificate("replog:client/anna/reader")
     for place in range(len(whole)):
-        for damaged in (whole[:place], whole[:place] + os.urandom(1) + whole[place + 1 :]):
+        for damaged in (whole[:place], whole[:place] + Random(place).randbytes(1) + whole[place + 1 :]):
             with contextlib.suppress(ValueError):
                 identity_of(damaged)
 

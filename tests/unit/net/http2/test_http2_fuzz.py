@@ -7,9 +7,7 @@ memory behind, and does not keep it from answering a ping or saying goodbye.
 from __future__ import annotations
 
 import asyncio
-import os
 import random
-import time
 from collections.abc import Awaitable, Callable
 
 import h2.config
@@ -20,12 +18,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests import sweeps
 from tests.own_clock import own_the_clock
 from tests.unit.net.http2 import frames_of_http2 as f
 from tests.unit.net.wire import RawClient, Site
 
 SEEDS = 60
-SWEEP_SECONDS = float(os.environ.get("REPLOG_SWEEP_SECONDS", "60"))
 ANSWERED = ("Echo", "Talk")
 
 
@@ -222,14 +220,11 @@ async def test_random_clients(kind: Callable[[int], Awaitable[None]], caplog: py
 
 
 @pytest.mark.long
-@pytest.mark.timeout(SWEEP_SECONDS + 60)
+@pytest.mark.timeout(sweeps.SECONDS + 60)
 @pytest.mark.parametrize("kind", [honest, lying])
 @pytest.mark.usefixtures("own_clock")
 async def test_many_random_clients(kind: Callable[[int], Awaitable[None]], caplog: pytest.LogCaptureFixture) -> None:
-    until, first = time.monotonic() + SWEEP_SECONDS, random.SystemRandom().randrange(2**40)
-    seed = first
-    while time.monotonic() < until:
-        seed += 1
+    for seed in sweeps.fresh_seeds():
         await hold(kind, seed, caplog)
 
 
