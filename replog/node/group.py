@@ -39,8 +39,8 @@ from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.read_batches import Queries
+from replog.node.driver.ticker import Ticker
 from replog.node.event_log import Observations, RepairLog, log_events
-from replog.node.host import Host
 from replog.node.loop_affinity import LoopAffinity
 from replog.node.reproposals import Reproposer
 from replog.node.scrubber import Scrubber
@@ -59,6 +59,7 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage, Write
 from replog.system.memory import MemoryMeter
 from replog.text.escaping import quote
+from replog.transport.interface import PeerSender
 from replog.types import Index, Numbers
 from replog.validation.arguments import SECONDS_MAX, check_seconds
 
@@ -165,18 +166,19 @@ class Group:
             f" --yes` and start {node} again"
         )
 
-    def connect(self, replica: Replica, host: Host, observers: Sequence[Observer]) -> Owner:
+    def connect(
+        self, replica: Replica, transport: PeerSender, ticker: Ticker, observe: Observer, observers: Sequence[Observer]
+    ) -> Owner:
         """Create the owner. Errors in the application's `observers` are only logged."""
         self.inbox = inbox = Inbox(
             proposals_max=self.config.inbox_proposals_max, turn_bytes_max=self.config.turn_bytes_max
         )
         self.persister = persister = Persister(replica.storage, self.config.sync_mode, self.clock)
-        persister.on_duration = host.collector.observe_persist
-        own = (self.observations.observe, log_events(self.config.node_id), host.observe)
+        own = (self.observations.observe, log_events(self.config.node_id), observe)
         self.owner = Owner(
             replica,
-            host.transport,
-            host.ticker,
+            transport,
+            ticker,
             persister,
             inbox,
             (*own, *(guarded(each, self._failures) for each in observers)),

@@ -235,6 +235,7 @@ class Host:
     async def start(self, owner: Owner) -> None:
         """Bind the listeners, then start serving. Raises `PortTaken`."""
         self._owner = owner
+        owner.persister.on_duration = self.collector.observe_persist
         self.bound_address = at = await self._listener.bind(self._node.config.bind_address)
         if self._peer_listener is not None:
             at = await self._peer_listener.bind(self._node.config.peer_bind_address)

@@ -207,7 +207,7 @@ class Node(ObjectAccess):
         self._host = host = Host(self, replica, repair_log, self.registry, self._group.clock, services, joins.methods)
         joins.audit = host._audit
         self._joiner.open(replica.storage, lambda: host.identity.address)
-        owner = self._group.connect(replica, host, self._observers)
+        owner = self._group.connect(replica, host.transport, host.ticker, host.observe, self._observers)
         if (waiters := self._query_waiters) is not None:
             waiters.joined, waiters.left = owner.commit_waiters.join, owner.commit_waiters.leave
             owner.after_restore = waiters.poll

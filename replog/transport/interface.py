@@ -73,7 +73,7 @@ class Handshake(Protocol):
         ...
 
 
-class Transport(Protocol):
+class PeerSender(Protocol):
     """One-way messages between nodes. They may be lost, delayed or repeated.
 
     They keep their order for each peer and connection.
@@ -92,6 +92,10 @@ class Transport(Protocol):
         Connections to others are closed.
         """
         ...
+
+
+class Transport(PeerSender, Protocol):
+    """Sends and receives, from `start` to `stop`."""
 
     async def start(self, receive: Receive, peer_lost: PeerLost) -> None: ...
 

@@ -22,7 +22,7 @@ from replog.replica.replica import Replica
 from replog.storage.interface import Write
 from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
-from replog.transport.interface import Transport
+from replog.transport.interface import PeerSender
 from replog.types import NodeId
 
 logger = named_logger("replog")
@@ -38,7 +38,7 @@ class DiskMonitor:
     def __init__(
         self,
         replica: Replica,
-        transport: Transport,
+        transport: PeerSender,
         persister: Persister,
         inbox: Inbox,
         on_failed: Callable[[Fail], None],

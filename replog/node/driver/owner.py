@@ -51,7 +51,7 @@ from replog.replica.replica import Replica
 from replog.replica.sessions.interrupted import Interrupted
 from replog.storage.interface import Write
 from replog.text.loggers import named_logger
-from replog.transport.interface import Transport
+from replog.transport.interface import PeerSender
 from replog.types import NodeId
 
 logger = named_logger("replog")
@@ -73,7 +73,7 @@ class Owner:
     def __init__(
         self,
         replica: Replica,
-        transport: Transport,
+        transport: PeerSender,
         ticker: Ticker,
         persister: Persister,
         inbox: Inbox,

@@ -18,7 +18,6 @@ from contextvars import Context
 from dataclasses import replace
 from functools import partial
 from random import Random
-from types import SimpleNamespace
 from typing import Any, Protocol, cast
 
 from replog.cluster_version import VERSION_2
@@ -242,13 +241,7 @@ class SimulatedNode:
         vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
 
         ticker = Ticker(cluster.tick_ms, self._seconds)
-        host: Any = SimpleNamespace(
-            transport=self,
-            ticker=ticker,
-            observe=partial(world.observe, self),
-            collector=SimpleNamespace(observe_persist=None),
-        )
-        self._owner = owner = group.connect(replica, host, ())
+        self._owner = owner = group.connect(replica, self, ticker, partial(world.observe, self), ())
         # There is no client port to forward commands to, so the simulated clients retry instead.
         owner.propose_again = lambda waiters, _, error: fail(waiters, error)
         ticker.start(owner.on_tick)
