@@ -26,11 +26,10 @@ from dataclasses import replace
 from typing import Final
 
 from replog.cluster_version import VERSION_4
-from replog.compat import migration
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import HardStateDamaged, StorageError
 from replog.filesystem import FileSystem, join
-from replog.storage import applied_mark, extent
+from replog.storage import applied_mark, extent, migration
 from replog.storage import hard_state as hard_state_file
 from replog.storage.corruption import salvage
 from replog.storage.corruption.salvage import Plan

@@ -38,7 +38,6 @@ from replog.codec import (
     encode_membership,
     encode_recovery,
 )
-from replog.compat import format_1, migration
 from replog.config import ClusterConfig, NodeConfig, check_address, check_name
 from replog.errors import (
     CommittedEntriesLost,
@@ -49,14 +48,15 @@ from replog.errors import (
     WalMissing,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
-from replog.storage import applied_mark, extent, moved_addresses
+from replog.storage import applied_mark, extent, format_1, migration, moved_addresses
+from replog.storage.consistency import check_ends
 from replog.storage.corruption import salvage
 from replog.storage.corruption.startup import witnesses
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import Write
-from replog.storage.opening import RECOVERY_ENTRIES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, check_ends, lock_directory
+from replog.storage.opening import RECOVERY_ENTRIES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, lock_directory
 from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import newest_usable
 from replog.storage.suspects import SuspectsFile

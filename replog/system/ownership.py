@@ -61,6 +61,13 @@ def inherit(descriptor: int, path: str) -> None:
         os.fchmod(descriptor, mode)
 
 
+def inherit_owner(descriptor: int, path: str, mode: int) -> None:
+    """As `inherit`, but the file gets `mode`."""
+    if platform.HAS_OWNERS:
+        inherit(descriptor, path)
+        os.fchmod(descriptor, mode)
+
+
 def _owner_of(directory: str) -> tuple[int, int] | None:
     """None: root, or nobody."""
     with suppress(OSError):

@@ -10,12 +10,12 @@ import struct
 import pytest
 
 from replog import wal
-from replog.compat import format_1
 from replog.compat.counter import CommandCounter
 from replog.errors import HistoryCompacted, SnapshotDamaged
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Changes, encode_put
 from replog.kv.store import KeyValueStore
+from replog.storage import format_1
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import VirtualCluster
 from replog.types import CommandError

@@ -13,7 +13,6 @@ import pytest
 
 from cluster.faulty_files import Fault, FaultyFileSystem
 from replog import ClusterConfig, NodeConfig, wal
-from replog.compat import format_1
 from replog.errors import (
     CommittedEntriesLost,
     DiskFull,
@@ -22,6 +21,7 @@ from replog.errors import (
     StorageError,
     WalDamaged,
 )
+from replog.storage import format_1
 from replog.storage.data_directory import DiskStorage
 from replog.testing.disks.enumerator import CrashFault, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
@@ -157,7 +157,7 @@ def test_every_crash_of_a_resumed_migration_is_resumed():
 )
 @pytest.mark.long
 def test_the_crashes_find_a_missing_step(function, old, new):
-    edit = Edit("replog.compat.migration", function, old, new)
+    edit = Edit("replog.storage.migration", function, old, new)
 
     with planted(Mutant(name=function, breaks="a step is missing", edits=(edit,), kills=())), pytest.raises(CrashFault):
         crash_everywhere(SMALL)

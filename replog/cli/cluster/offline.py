@@ -18,11 +18,11 @@ from replog import wal
 from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.output import JSON_OPTION, Form, Json, console, emit, emit_one, format_size, say
-from replog.compat import migration
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, MalformedMessage, SnapshotDamaged, StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM, join
 from replog.storage import hard_state as hard_state_file
+from replog.storage import migration
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, claim_copy, lock_directory

@@ -18,10 +18,9 @@ from typing import Final
 
 from replog.cli.output import Json
 from replog.cli.wal.entries import segment_firsts
-from replog.compat import migration
 from replog.errors import WalTrailingBytes
 from replog.filesystem import FileSystem, join
-from replog.storage import hard_state
+from replog.storage import hard_state, migration
 from replog.storage.opening import SNAPSHOT_DIRECTORY
 from replog.storage.snapshots.store import newest_usable
 from replog.wal.format.header import HEADER_BYTES, Header

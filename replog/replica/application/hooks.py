@@ -9,7 +9,6 @@ from typing import Any, BinaryIO, Final, cast
 from zlib import crc32
 
 from replog.cluster_version import VERSION_2, VERSION_6
-from replog.compat import format_1
 from replog.errors import (
     ApplicationOutdated,
     LocalFailure,
@@ -34,6 +33,7 @@ from replog.statemachine import (
     VersionedStateMachine,
     apply_each,
 )
+from replog.storage import format_1
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 from replog.types import Declined, Index, SnapshotWriter, Term, Time

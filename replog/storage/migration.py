@@ -16,7 +16,6 @@ so while it exists, every file under a regular name is an original.
 
 from __future__ import annotations
 
-import os
 import struct
 import zlib
 from collections.abc import Iterable, Iterator
@@ -26,7 +25,6 @@ from itertools import chain
 from typing import Final
 
 from replog import wal
-from replog.compat import format_1
 from replog.errors import (
     CommittedEntriesLost,
     DiskFull,
@@ -37,22 +35,16 @@ from replog.errors import (
     WalMissing,
 )
 from replog.filesystem import FILE_MODE, File, FileSystem, OsFile, file_number, join, write_all
+from replog.storage import format_1
 from replog.storage import hard_state as hard_state_file
+from replog.storage.consistency import check_ends, check_identity, check_terms, extend_terms
 from replog.storage.entry_frames import EntryFrameCodec, memberships_in
 from replog.storage.hard_state import StoredHardState
-from replog.storage.opening import (
-    SNAPSHOT_DIRECTORY,
-    WAL_DIRECTORY,
-    check_ends,
-    check_identity,
-    check_terms,
-    extend_terms,
-)
 from replog.storage.snapshots.files import BUFFER_BYTES, storage_error, verify
 from replog.storage.snapshots.format import encode_header, parse_part_name, parse_snapshot_name, snapshot_name
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.truncation_bound import possible_end
-from replog.system import platform
-from replog.system.ownership import inherit
+from replog.system.ownership import inherit_owner
 from replog.text.loggers import named_logger
 from replog.types import Index, SnapshotMeta, Term
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
@@ -305,10 +297,9 @@ def _create(fs: FileSystem, path: str) -> File:
     """A private file with the owner of the one that it replaces, also if root migrates."""
     _remove_if_present(fs, path)
     file = fs.create(path)
-    if isinstance(file, OsFile) and platform.HAS_OWNERS:
+    if isinstance(file, OsFile):
         with suppress(OSError):  # a filesystem without owners or modes
-            inherit(file.descriptor, path.removesuffix(_STAGED))
-            os.fchmod(file.descriptor, FILE_MODE)
+            inherit_owner(file.descriptor, path.removesuffix(_STAGED), FILE_MODE)
     return file
 
 
