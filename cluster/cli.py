@@ -15,12 +15,12 @@ from typing import Annotated, Literal, TypeVar
 
 import typer
 
+from cluster import old_commands
 from cluster.chaos import node_process
 from replog.cli import values
 from replog.cli.main import is_usage_error, say_usage_error
 from replog.cli.output import say
 from replog.cli.serve import serve
-from replog.compat import cluster_commands
 from replog.errors import CallerError, ConfigError, OperatorError, ReplogError
 from replog.server.config_file import load
 from replog.server.process import EXIT_FAILED, EXIT_REFUSED, loop_factory, print_error, run
@@ -104,7 +104,7 @@ def node(
     """Run one node. With --plant or --switched-disk it is a node for fault injection."""
     if plant or switched_disk:
         raise SystemExit(run(load(config, os.environ), node_process.maker(plant, switched_disk=switched_disk)))
-    cluster_commands.notify("`python -m cluster node`", "`replog serve`")
+    old_commands.notify("`python -m cluster node`", "`replog serve`")
     serve(config=config, certificates=certificates, insecure=insecure, insecure_anywhere=insecure_anywhere)
 
 
@@ -383,4 +383,4 @@ def bench(
         _run(measure(directory or temporary))
 
 
-cluster_commands.register(app)
+old_commands.register(app)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from google.protobuf.message import DecodeError, Message
 
-from replog.compat.status import completed
+from replog.client.old_status import completed
 from replog.config import MIB, check_address
 from replog.errors import (
     MalformedMessage,

@@ -11,8 +11,8 @@ from dataclasses import asdict, dataclass, field
 from datetime import timedelta
 from typing import Any, Final
 
+from replog.client.old_status import completed
 from replog.compat import attributes
-from replog.compat.status import completed
 from replog.config import MIB
 from replog.objects.versions import are_alike
 from replog.security.description import WARNING_DAYS, remaining

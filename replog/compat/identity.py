@@ -12,7 +12,6 @@ from typing import ClassVar, NamedTuple
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
 from replog.compat import attributes
-from replog.compat.version_4_peers import KEYS_MAX, KNOWN_MAX
 from replog.config import ClusterConfig, first_difference
 from replog.errors import PeerRefused
 from replog.replica.admission.table import A_MEMBER, NOT_RESTORED, ORIGIN, Refusal
@@ -28,6 +27,7 @@ from replog.transport.handshake import (
     settings_conflict,
 )
 from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
+from replog.transport.version_4_peers import KEYS_MAX, KNOWN_MAX
 from replog.types import INDEX_MAX, TERM_MAX, EntryId, Index, NodeId, Term
 
 

@@ -1,42 +1,19 @@
-"""The storage API of earlier releases: their implementations of `Storage`, and removed helpers."""
+"""Helpers that the storage API of earlier releases had."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from replog.compat.deprecation import add_method, warn
+from replog.compat.deprecation import add_method
 from replog.errors import StorageError
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Write
 from replog.types import Member, Membership
 
 if TYPE_CHECKING:
     from replog.storage.quorum_recovery import LostQuorumPlan
 
 _Class = TypeVar("_Class", bound=type[Any])
-_LATER_MEMBERS: Final[dict[str, object]] = {"repairs": (), "trailing_index": lambda _size_bytes: 0}
-"""What `Storage` has gained since the first release, with defaults that keep the old behaviour."""
-
-
-class _WithDefaults:
-    def __init__(self, storage: Storage, missing: list[str]) -> None:
-        self._storage = storage
-        vars(self).update({name: _LATER_MEMBERS[name] for name in missing})
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._storage, name)
-
-
-def completed(storage: Storage) -> Storage:
-    """An application's `storage`, with defaults for the members that it was written without."""
-    cls = type(storage)
-    missing = [
-        name for name in _LATER_MEMBERS if not hasattr(storage, name) or getattr(cls, name, None) is vars(Storage)[name]
-    ]
-    if not missing:
-        return storage
-    warn(f"{cls.__name__} without {' and '.join(missing)}", "implement all of replog.storage.interface.Storage")
-    return cast("Storage", _WithDefaults(storage, missing))
 
 
 def recovered_membership(plan: LostQuorumPlan, incarnation: int) -> Membership:

@@ -21,12 +21,12 @@ from typing import BinaryIO, Final, TypeVar
 import msgspec
 from msgspec import Struct
 
-from replog.compat import format_1_kv
 from replog.errors import FormatUnknown, SnapshotDamaged
 from replog.kv.adoption import Adoption
 from replog.kv.auth import Auth
 from replog.kv.commands import Item
 from replog.kv.leases import Lease, Leases
+from replog.kv.legacy import format_1_kv
 from replog.kv.versions import FrozenVersions, History, KeySpace, Version
 from replog.kv.versions.version import items_of, marks_of
 from replog.types import Index, Time

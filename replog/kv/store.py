@@ -25,7 +25,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_6
-from replog.compat import attributes, format_1_kv, format_1_wire, version_2_kv
+from replog.compat import attributes
 from replog.errors import Unavailable
 from replog.kv import screening
 from replog.kv.adoption import Adoption, adopt
@@ -64,6 +64,7 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
+from replog.kv.legacy import format_1_kv, format_1_wire, version_2_kv
 from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, leases_of, read_state
 from replog.kv.steps import finished

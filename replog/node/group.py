@@ -19,8 +19,6 @@ from threading import get_ident
 from typing import Any, Final, TypeVar
 
 from replog.client.client import ReplogClient
-from replog.compat import storage as old_storage
-from replog.compat.unversioned_log import check_unversioned_log
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     LocalFailure,
@@ -53,7 +51,9 @@ from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.sessions.interrupted import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX
 from replog.replica.start import restore_state
+from replog.replica.unversioned_log import check_unversioned_log
 from replog.statemachine import BuiltInStateMachine, StateMachine
+from replog.storage import old_interface
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage, Write
@@ -286,7 +286,7 @@ class Group:
             for storage in opened:
                 storage.close()  # it would keep the directory locked
             raise
-        return old_storage.completed(opened[0])
+        return old_interface.completed(opened[0])
 
     async def _in_thread(self, work: Callable[..., object], *arguments: Any) -> None:
         """Run `work` in a thread.

@@ -9,7 +9,6 @@ from typing import Final
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
-from replog.compat import format_1_peers, http_address
 from replog.config import ClusterConfig, NodeConfig, first_difference
 from replog.errors import ConfigError, NodeStopped
 from replog.net.certificates import Certificates
@@ -17,6 +16,7 @@ from replog.net.grpc import Answer, GrpcMethods, UnaryCall
 from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
 from replog.net.slots import ConnectionSlots, slots_allowed
+from replog.node import http_address
 from replog.node.driver.owner import Owner
 from replog.node.driver.ticker import Ticker
 from replog.node.event_log import RepairLog
@@ -43,7 +43,7 @@ from replog.security.callers import STRANGER
 from replog.statemachine import VersionedStateMachine
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.text.loggers import named_logger, say_left_out
-from replog.transport import PeerTransport, WireLimits
+from replog.transport import PeerTransport, WireLimits, format_1_peers
 from replog.transport.handshake import ReplicaHandshake
 from replog.types import NodeId
 

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Final
 
 from replog import history
 from replog.cluster_version import VERSION_4, VERSION_6
-from replog.compat import version_4_peers
 from replog.compat.imports import old_names
 from replog.config import ClusterConfig, check_address, first_difference
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
@@ -28,6 +27,7 @@ from replog.replica.claims import Claim
 from replog.replica.replica import Replica
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION, describe_versions, is_understood
+from replog.transport import version_4_peers
 from replog.transport.fields import check_claim, check_peer_name
 from replog.transport.limits import WireLimits
 from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, ProgressBounds, anywhere

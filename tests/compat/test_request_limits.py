@@ -4,11 +4,11 @@ import pytest
 
 from replog import CommandError, CommandFailed
 from replog.cluster_version import NEWEST_VERSION
-from replog.compat.unversioned_log import AmbiguousLog
 from replog.kv import transactions
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Put, Range, Transaction, encode_command, encode_put
 from replog.kv.store import KeyValueStore
+from replog.replica.unversioned_log import AmbiguousLog
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import VirtualCluster
 

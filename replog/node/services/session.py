@@ -287,7 +287,7 @@ class Session:
         self._replies.reply(request_id, partial(replies.fill_welcome, welcome), 0)
 
     def _is_of_format_1(self, request: pb.Request) -> bool:
-        """Whether the state machine would misread it; see `replog.compat.format_1_wire`."""
+        """Whether the state machine would misread it; see `replog.kv.legacy.format_1_wire`."""
         machine = self._node.state_machine
         if not isinstance(machine, BuiltInStateMachine) or request.propose.session:  # that client had none
             return False

@@ -2,7 +2,7 @@
 
 That client says hello with protocol version 1. So may a program that uses today's encoding over
 plain gRPC, so its requests are told apart by their bytes: whatever such a session sends that is
-well formed in the old encoding (`replog.compat.format_1_kv`) and would mean something else today is
+well formed in the old encoding (`format_1_kv`) and would mean something else today is
 refused. A get has the same bytes and the same answer in both. Other state machines are not
 concerned, as their commands are opaque.
 """

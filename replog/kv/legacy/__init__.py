@@ -1,0 +1,1 @@
+"""The frozen encodings and rules of earlier formats of the key-value store."""
