@@ -43,7 +43,7 @@ The public API is what `__all__` lists here and in these packages. All other mod
 from typing import TYPE_CHECKING
 
 from replog._exports import lazy
-from replog.compat import imports as _old_imports
+from replog.deprecated import imports as _old_imports
 from replog.errors import (
     Busy,
     CommandFailed,

@@ -14,7 +14,7 @@ from pathlib import PurePath
 from typing import Any, Final
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
-from replog.compat import settings as old_settings
+from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
 from replog.types import NodeId
 
@@ -235,7 +235,19 @@ def first_difference(field_name: str, found: str, expected: str) -> tuple[str, s
     return field_name, found, expected
 
 
-@old_settings.of_node_config
+def _check_deprecated(name: str, found: object) -> None:
+    match name:
+        case "direct_port":
+            check_whole(name, found, -1, 65535)
+        case "http_address" if found != "":
+            check_address(name, found)
+        case "log_tail_entries":
+            check_whole(name, found, 0, 2**53)
+        case "snapshot_from_follower":
+            check_flag(name, found)
+
+
+@old_settings.of_node_config(_check_deprecated)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     """Settings of one node. They may differ between the nodes of a cluster."""
@@ -430,7 +442,7 @@ class NodeConfig:
     safe.
     """
     _deprecated: tuple[tuple[str, object], ...] = field(default=(), repr=False, compare=False)
-    """The deprecated settings that were given (`replog.compat.settings`), with their values."""
+    """The deprecated settings that were given (`replog.deprecated.settings`), with their values."""
 
     def __post_init__(self) -> None:
         check_name("node_id", self.node_id)

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol, TypeVar
 
-from replog.compat import apply_batch as old_apply_batch
+from replog.deprecated import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
 from replog.system.directories import move_contents, remove_numbered
 from replog.system.interrupts import pass_on_ctrl_c

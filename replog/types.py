@@ -13,7 +13,7 @@ from enum import Enum, IntEnum
 from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from replog.cluster_version import VERSION_2, VERSION_4
-from replog.compat import attributes
+from replog.deprecated import attributes
 from replog.errors import LocalFailure
 from replog.history import Timeline
 from replog.text.escaping import readable

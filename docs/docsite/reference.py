@@ -28,7 +28,7 @@ from prometheus_client.metrics_core import Metric
 
 import replog
 from replog.cli.main import make_app
-from replog.compat import settings as deprecated_settings
+from replog.deprecated import settings as deprecated_settings
 from replog.kv import EtcdApi, KeyValueStore
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts

@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary
 from replog.blocking.calls import wait_in_slices
 from replog.blocking.loop_thread import LoopThread
 from replog.blocking.wrappers import Proxy, Wrapper, blocking
-from replog.compat import attributes
+from replog.deprecated import attributes
 from replog.errors import LeaseLost, ReplogError
 from replog.objects import changes
 from replog.objects.recipes import barriers, lease, lock, queue

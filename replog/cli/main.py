@@ -23,7 +23,7 @@ import typer
 
 from replog.cli.exit_codes import EXIT_DAMAGE, EXIT_INTERRUPTED, EXIT_USAGE, NegativeAnswer
 from replog.cli.output import say
-from replog.compat.imports import old_names
+from replog.deprecated.imports import old_names
 from replog.errors import CallerError, DirectoryExposed, DirectoryLocked, ReplogError, WalExists, WalMissing
 from replog.validation.arguments import WrongArgument
 

@@ -30,8 +30,8 @@ from replog.client.requests import (
     in_parts,
 )
 from replog.client.sessions import NumberedBatch, Sessions
-from replog.compat import attributes
 from replog.config import check_address, check_choice
+from replog.deprecated import attributes
 from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
 from replog.net.certificates import Certificates
 from replog.objects.access import ObjectAccess, query_of

@@ -12,8 +12,8 @@ from datetime import timedelta
 from typing import Any, Final
 
 from replog.client.old_status import completed
-from replog.compat import attributes
 from replog.config import MIB
+from replog.deprecated import attributes
 from replog.objects.versions import are_alike
 from replog.security.description import WARNING_DAYS, remaining
 

@@ -1,1 +1,1 @@
-"""Support for the formats and names of earlier releases."""
+"""Features of earlier releases that have no successor. The library itself needs none of them."""

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
-from replog.compat import attributes
 from replog.config import ClusterConfig, first_difference
+from replog.deprecated import attributes
 from replog.errors import PeerRefused
 from replog.replica.admission.table import A_MEMBER, NOT_RESTORED, ORIGIN, Refusal
 from replog.rpc import raft_pb2 as pb

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from replog.compat.deprecation import add_method
+from replog.deprecated.aliases import add_method
 from replog.errors import StorageError
 from replog.storage.interface import Write
 from replog.types import Member, Membership

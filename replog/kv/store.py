@@ -25,7 +25,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_6
-from replog.compat import attributes
+from replog.deprecated import attributes
 from replog.errors import Unavailable
 from replog.kv import screening
 from replog.kv.adoption import Adoption, adopt

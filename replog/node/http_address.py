@@ -10,8 +10,8 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
-from replog.compat import settings
 from replog.config import NodeConfig
+from replog.deprecated import settings
 from replog.net.certificates import Certificates
 from replog.net.http1 import Response
 from replog.net.listener import Listener

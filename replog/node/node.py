@@ -23,8 +23,8 @@ from replog.backup.catalog import Backup
 from replog.backup.create import Export, create_backup
 from replog.client.requests import Consistency
 from replog.cluster_version import VERSION_4
-from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
+from replog.deprecated import attributes
 from replog.errors import (
     ConfigError,
     DirectoryLocked,

@@ -11,7 +11,7 @@ from typing import Final
 
 from replog.backup.status import BackupStatus
 from replog.cluster_version import VERSION_2
-from replog.compat import attributes
+from replog.deprecated import attributes
 from replog.node.driver.owner import Owner
 from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica

@@ -9,8 +9,8 @@ from functools import cached_property, partial
 from math import inf
 from typing import Any, Final, Literal, NoReturn, ParamSpec, TypeVar, get_args
 
-from replog.compat import attributes
 from replog.config import check_choice
+from replog.deprecated import attributes
 from replog.errors import (
     CommandFailed,
     QueryFailed,

@@ -31,7 +31,7 @@ from typing import Any, Final, Union
 import msgspec
 
 from replog.cluster_version import VERSION_5
-from replog.compat.deprecation import warn, warn_about
+from replog.deprecated.aliases import warn, warn_about
 from replog.errors import WrongClass
 from replog.objects import records, scalars, tags
 from replog.objects.annotations import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import assert_never
 
-from replog.compat import attributes
+from replog.deprecated import attributes
 from replog.errors import Busy, MalformedMessage, NotLeader
 from replog.raft.config import CoreConfig
 from replog.raft.invariants import check as check_state

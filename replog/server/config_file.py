@@ -45,8 +45,8 @@ from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 from urllib.parse import urlsplit
 
-from replog.compat import settings as old_settings
 from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_whole
+from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.etcd.options import EtcdOptions

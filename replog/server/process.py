@@ -30,8 +30,8 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 
 from replog.backup.keys import parse_recipients
 from replog.backup.location import parse_location
-from replog.compat import settings as old_settings
 from replog.config import NodeConfig
+from replog.deprecated import settings as old_settings
 from replog.errors import CallerError, OperatorError
 from replog.filesystem import join
 from replog.kv.disk.store import DiskKeyValueStore

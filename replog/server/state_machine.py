@@ -21,7 +21,7 @@ from collections.abc import Mapping, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, get_origin
 
-from replog.compat import settings as old_settings
+from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError, WrongClass
 from replog.statemachine import StateMachine
 from replog.validation.arguments import WrongArgument

@@ -5,7 +5,7 @@
 
 from typing import TYPE_CHECKING
 
-from replog.compat.imports import old_names
+from replog.deprecated.imports import old_names
 
 if not TYPE_CHECKING:
     __getattr__ = old_names(__name__)

@@ -43,8 +43,8 @@ from typing import BinaryIO
 
 from replog import wal
 from replog.codec import decode_membership
-from replog.compat import attributes
 from replog.config import ClusterConfig, NodeConfig
+from replog.deprecated import attributes
 from replog.errors import (
     DirectoryExposed,
     DiskFull,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final, cast
 
-from replog.compat.deprecation import warn
+from replog.deprecated.aliases import warn
 from replog.storage.interface import Storage
 
 _LATER_MEMBERS: Final[dict[str, object]] = {"repairs": (), "trailing_index": lambda _size_bytes: 0}

@@ -6,7 +6,7 @@ public API.
 
 from typing import TYPE_CHECKING
 
-from replog.compat.imports import old_names
+from replog.deprecated.imports import old_names
 from replog.transport.interface import DecodeFrames, Handshake, PeerLost, Receive, Transport
 from replog.transport.limits import WireLimits
 from replog.transport.transport import PeerTransport

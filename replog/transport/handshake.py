@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final
 
 from replog import history
 from replog.cluster_version import VERSION_4, VERSION_6
-from replog.compat.imports import old_names
 from replog.config import ClusterConfig, check_address, first_difference
+from replog.deprecated.imports import old_names
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.replica.admission.table import ORIGIN, Refusal
 from replog.replica.claims import Claim

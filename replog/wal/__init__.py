@@ -17,7 +17,7 @@
 
 from typing import TYPE_CHECKING
 
-from replog.compat.imports import old_names
+from replog.deprecated.imports import old_names
 from replog.errors import (
     DiskFull,
     WalClosed,

@@ -32,7 +32,7 @@ from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from replog.compat import attributes
+from replog.deprecated import attributes
 from replog.errors import (
     DiskFull,
     ReplogError,

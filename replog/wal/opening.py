@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from replog.compat import attributes
+from replog.deprecated import attributes
 from replog.errors import WalExists, WalExposed, WalLocked, WalMissing
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, join
 from replog.wal.format import codec_of

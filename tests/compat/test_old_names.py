@@ -15,9 +15,9 @@ import replog
 import replog.blocking
 from replog import wal
 from replog.client.cluster_report import report_of
-from replog.compat.imports import MODULES, NAMES, REMOVED
-from replog.compat.metrics import OLD_METRICS
 from replog.compat.storage import PersistFault
+from replog.deprecated.imports import MODULES, NAMES, REMOVED
+from replog.deprecated.metrics import OLD_METRICS
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv import KeyValueStore, Range, Transaction
 from replog.storage.data_directory import DiskStorage

@@ -9,7 +9,7 @@ import urllib.request
 import pytest
 
 from replog import ClusterConfig, ConfigError, Node, NodeConfig
-from replog.compat.settings import notices
+from replog.deprecated.settings import notices
 from replog.errors import PortTaken
 from replog.server.config_file import load, unknown_variables
 from replog.server.local_files import free_ports

@@ -3,7 +3,7 @@
 import pytest
 
 import replog
-from replog.compat import imports
+from replog.deprecated import imports
 from tests import ROOT
 from tests.compat.python_api import breakages, load
 from tests.compat.releases import RELEASES, extract

@@ -1,7 +1,7 @@
 """No command, flag, setting, variable, metric or route disappears."""
 
 from replog.cli import kv
-from replog.compat import settings
+from replog.deprecated import settings
 from replog.kv.etcd import pages
 from replog.node import host
 from replog.node.metrics import collector

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from replog.compat.metrics import OLD_METRICS
+from replog.deprecated.metrics import OLD_METRICS
 from replog.node.status import NodeStatus
 from replog.types import Role
 

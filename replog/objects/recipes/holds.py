@@ -28,7 +28,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from replog.compat.deprecation import warn
+from replog.deprecated.aliases import warn
 from replog.objects.recipes.blocks import is_running
 from replog.objects.recipes.lease import Holder
 

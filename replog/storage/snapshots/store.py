@@ -18,7 +18,7 @@ from dataclasses import replace
 from threading import Lock
 from typing import BinaryIO, Final, cast
 
-from replog.compat import attributes
+from replog.deprecated import attributes
 from replog.errors import SnapshotDamaged, StorageFailed
 from replog.filesystem import File, FileSystem, join, write_all
 from replog.storage.snapshots.files import (

@@ -13,7 +13,7 @@ import replog
 from replog import blocking
 from replog.blocking.access import Caller
 from replog.blocking.recipes import Working
-from replog.compat.deprecation import is_deprecated
+from replog.deprecated.aliases import is_deprecated
 from replog.objects import access, changes
 from replog.objects.recipes import barriers, election, lease, lock, queue
 

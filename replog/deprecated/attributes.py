@@ -11,7 +11,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
-from replog.compat.deprecation import (
+from replog.deprecated.aliases import (
     accept_keywords,
     add_internal,
     add_method,

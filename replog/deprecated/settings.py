@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
-from replog.compat.deprecation import add_property, current_names, declare_keywords, warn
-
-if TYPE_CHECKING:
-    from replog.config import NodeConfig
+from replog.deprecated.aliases import add_property, current_names, declare_keywords, warn
 
 _Class = TypeVar("_Class", bound=type[Any])
+_Check = Callable[[str, object], None]
+
+
+class _Config(Protocol):
+    @property
+    def _deprecated(self) -> tuple[tuple[str, object], ...]: ...
 
 
 class _Setting(NamedTuple):
@@ -34,26 +37,30 @@ APPS: Final = {"counter": "replog.compat.counter:CommandCounter"}
 _APP_ADVICE: Final = 'name a state machine as app = "module:Class"'
 
 
-def of_node_config(cls: _Class) -> _Class:
+def of_node_config(check: _Check) -> Callable[[_Class], _Class]:
     """Class decorator: accept the deprecated settings as arguments and attributes."""
-    cls.__init__ = _accepting_settings(cls.__init__)
-    for name, setting in _SETTINGS.items():
-        add_property(cls, name, setting.advice, functools.partial(value, name))
-    add_property(cls, "advertised", "use advertise_address or bind_address", _advertised)
-    cls.__dir__ = current_names  # type: ignore[assignment]
-    return cls
+
+    def decorate(cls: _Class) -> _Class:
+        cls.__init__ = _accepting_settings(cls.__init__, check)
+        for name, setting in _SETTINGS.items():
+            add_property(cls, name, setting.advice, functools.partial(value, name))
+        add_property(cls, "advertised", "use advertise_address or bind_address", _advertised)
+        cls.__dir__ = current_names  # type: ignore[assignment]
+        return cls
+
+    return decorate
 
 
-def _advertised(config: NodeConfig) -> str:
+def _advertised(config: Any) -> object:
     return config.advertise_address or config.bind_address
 
 
-def _accepting_settings(init: Callable[..., None]) -> Callable[..., None]:
+def _accepting_settings(init: Callable[..., None], check: _Check) -> Callable[..., None]:
     @functools.wraps(init)
-    def accepting(self: NodeConfig, /, *args: Any, **kwargs: Any) -> None:
+    def accepting(self: _Config, /, *args: Any, **kwargs: Any) -> None:
         given = {name: kwargs.pop(name) for name in _SETTINGS if name in kwargs}
         for name, found in given.items():
-            _check(name, found)
+            check(name, found)
             warn(f"NodeConfig({name}=)", _SETTINGS[name].advice)
             if _SETTINGS[name].renamed_to:
                 # The old name wins, since `dataclasses.replace` always passes the new one too.
@@ -65,21 +72,7 @@ def _accepting_settings(init: Callable[..., None]) -> Callable[..., None]:
     return accepting
 
 
-def _check(name: str, found: object) -> None:
-    from replog.config import check_address, check_flag, check_whole  # that module imports this one
-
-    match name:
-        case "direct_port":
-            check_whole(name, found, -1, 65535)
-        case "http_address" if found != "":
-            check_address(name, found)
-        case "log_tail_entries":
-            check_whole(name, found, 0, 2**53)
-        case "snapshot_from_follower":
-            check_flag(name, found)
-
-
-def value(name: str, config: NodeConfig) -> Any:
+def value(name: str, config: _Config) -> Any:
     """The value of a deprecated setting, without a warning."""
     setting = _SETTINGS[name]
     if setting.renamed_to:
@@ -101,7 +94,7 @@ def current_app(app: str) -> str:
     return APPS.get(app, app)
 
 
-def notices(config: NodeConfig, app: str) -> list[str]:
+def notices(config: _Config, app: str) -> list[str]:
     """The warnings for an operator, from whom Python hides a `DeprecationWarning`."""
     found = [
         f"the setting {name} (REPLOG_{name.upper()}) is deprecated: {_SETTINGS[name].advice}"

@@ -9,7 +9,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, Final
 
-from replog.compat.deprecation import warn
+from replog.deprecated.aliases import warn
 
 MODULES: Final = {
     "replog.arguments": "replog.validation.arguments",

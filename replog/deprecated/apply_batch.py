@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
-from replog.compat.deprecation import warn
+from replog.deprecated.aliases import warn
 
 _Class = TypeVar("_Class", bound=type[Any])
 _ADVICE: Final = "use apply_batch(first_index, term, time, payloads)"

@@ -1,0 +1,1 @@
+"""Aliases for the names of earlier releases. Every layer may import them."""
