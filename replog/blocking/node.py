@@ -17,10 +17,11 @@ from replog.errors import NodeStopped
 from replog.node import on_sigterm
 from replog.node.driver.owner import Observer
 from replog.node.node import Node as AsyncNode
+from replog.node.services.interfaces import MoreServices
 from replog.objects.machine import Objects
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage
-from replog.types import Index
+from replog.types import Index, Term
 
 
 class NodeInThread(ThreadOwner):
@@ -38,6 +39,7 @@ class NodeInThread(ThreadOwner):
         open_storage: Callable[[ClusterConfig, NodeConfig], Storage] | None = None,
         draw_timeout: Callable[[], int] | None = None,
         observers: Sequence[Observer] = (),
+        services: Callable[[AsyncNode], MoreServices] | None = None,
     ) -> None:
         """Takes the arguments of `replog.Node`. Nothing is opened before `start`."""
         self._inner = AsyncNode(
@@ -48,6 +50,7 @@ class NodeInThread(ThreadOwner):
             open_storage=open_storage,
             draw_timeout=draw_timeout,
             observers=observers,
+            services=services,
         )
         self.cluster = cluster
         self.config = config
@@ -61,6 +64,11 @@ class NodeInThread(ThreadOwner):
     def is_leader(self) -> bool:
         """Whether this node has the leader role. A deposed leader may not know it yet."""
         return self._inner.is_leader
+
+    @property
+    def term(self) -> Term:
+        """The current Raft term. It never decreases."""
+        return self._inner.term
 
     @property
     def applied_index(self) -> Index:
@@ -120,6 +128,7 @@ class Node(NodeInThread, BlockingAccess):
     scrub = blocking(AsyncNode.scrub)
     status = blocking(AsyncNode.status)
     not_ready_reason = blocking(AsyncNode.not_ready_reason)
+    cluster_time = blocking(AsyncNode.cluster_time)
     leader_hint = blocking(AsyncNode.leader_hint)
     other_addresses = blocking(AsyncNode.other_addresses)
 

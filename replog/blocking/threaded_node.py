@@ -30,8 +30,8 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     its other clients. `ThreadedNode` avoids both, at slightly higher latency per call.
 
     Methods, arguments and errors are those of `replog.Node`, except that these must be awaited:
-    `status`, `leader_hint`, `other_addresses`, `staleness_seconds` and `not_ready_reason`. Any
-    event loop in the process may use the node.
+    `status`, `leader_hint`, `other_addresses`, `cluster_time`, `staleness_seconds` and
+    `not_ready_reason`. Any event loop in the process may use the node.
 
     Locks are renewed on your loop, so give them a `ttl` of three times the longest stall. Commands,
     queries and observers run in the node's thread.
@@ -54,6 +54,7 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     scrub = threaded(Node.scrub)
     status = threaded(Node.status)
     not_ready_reason = threaded(Node.not_ready_reason)
+    cluster_time = threaded(Node.cluster_time)
     leader_hint = threaded(Node.leader_hint)
     other_addresses = threaded(Node.other_addresses)
     query_with_index = threaded(Node.query_with_index)

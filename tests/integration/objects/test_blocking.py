@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import signal
 import threading
@@ -10,8 +11,9 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
+from http.client import HTTPConnection
 from typing import TypeVar
 
 import pytest
@@ -20,6 +22,7 @@ from msgspec import msgpack
 import replog
 from replog import blocking
 from replog.errors import LeaseLost
+from replog.kv import EtcdApi, KeyValueStore
 from replog.objects import Counter, Queue
 from replog.storage.interface import Storage
 from replog.testing import encode_call
@@ -162,6 +165,20 @@ def test_ctrl_c_ends_the_wait_for_a_lock_and_gives_up_its_place(node: blocking.N
 
         until(lambda: lock.contenders() == ["ann"])
         assert node.call(Counter().inc) > 0
+
+
+def test_a_node_in_a_thread_serves_the_etcd_api(tmp_path) -> None:
+    nodes = NodeCluster(1)
+    config = replace(nodes.config("n1"), data_dir=str(tmp_path))
+    with blocking.Node(nodes.cluster, config, KeyValueStore(), services=EtcdApi) as node:
+        until(lambda: not node.not_ready_reason())
+        with closing(HTTPConnection(node.bound_address)) as connection:
+            connection.request("POST", "/v3/kv/put", json.dumps({"key": "YQ==", "value": "Yg=="}))
+            header = json.load(connection.getresponse())["header"]
+
+        assert (header["revision"], int(header["raft_term"])) == ("2", node.term)
+        began = node.cluster_time()
+        until(lambda: node.cluster_time() > began)
 
 
 def test_one_thread_at_a_time_holds_a_lock_and_its_tokens_grow(node: blocking.Node) -> None:

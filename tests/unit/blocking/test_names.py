@@ -17,16 +17,7 @@ from replog.deprecated.aliases import is_deprecated
 from replog.objects import access, changes
 from replog.objects.recipes import barriers, election, lease, lock, queue
 
-OF_THE_NODE_ITSELF = {
-    "__init__.clock",  # for an event loop with a time of its own, as `services` for the server
-    "state_machine",
-    "registry",
-    "propose_again",
-    "cluster_time",
-    "follow",
-    "connect_in",
-    "term",
-}
+OF_THE_NODE_ITSELF = {"propose_again", "follow", "connect_in"}
 """What only replog's own services and its event loop can use."""
 PAIRS = [
     (replog.Node, blocking.Node),
@@ -56,7 +47,9 @@ def parameters(function: Callable[..., Any]) -> list[str]:
     signature = inspect.signature(function)
     result = re.sub(r"^(?:Coroutine\[Any, Any, (.*)\]|Async(Iterator.*))$", r"\1\2", str(signature.return_annotation))
     given = [
-        str(each).replace("Awaitable[_R]", "_R") for each in signature.parameters.values() if each.name != "idempotent"
+        str(each).replace("Awaitable[_R]", "_R").replace("AsyncNode", "Node")
+        for each in signature.parameters.values()
+        if each.name != "idempotent"
     ]
     return [*given, re.sub(r"\b(queue|lease|changes|asyncio)\.", "", result)]
 
@@ -81,7 +74,7 @@ def test_what_threads_use_has_the_names_and_signatures_of_asyncio(own: type, oth
 @pytest.mark.parametrize(("own", "other"), PAIRS[:3], ids=lambda cls: f"{cls.__module__}.{cls.__name__}")
 def test_they_are_made_with_the_same_arguments(own: type, other: type) -> None:
     of_asyncio = parameters(own.__init__)  # type: ignore[misc]
-    expected = [text for text in of_asyncio if not text.startswith(("clock", "services"))]
+    expected = [text for text in of_asyncio if not text.startswith("clock")]
 
     assert parameters(other.__init__) == expected  # type: ignore[misc]
 
