@@ -1,4 +1,4 @@
-"""Exit codes. Importable without the `cli` extra."""
+"""Exit codes."""
 
 from __future__ import annotations
 
