@@ -29,6 +29,7 @@ nav:
       - Examples: examples.md
   - Operations:
       - Deployment: deployment.md
+      - Kubernetes: kubernetes.md
       - Operating a cluster: operations.md
       - Joining by address: joining.md
       - Monitoring: monitoring.md

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/deployment.md on a local Kubernetes, under load.
+"""Runs the commands of docs/kubernetes.md on a local Kubernetes, under load.
 
 `test_kubernetes.py` starts it in namespaces of its own, with a directory and an image archive.
 """
@@ -19,14 +19,14 @@ from tests.containers.images import run
 from tests.deployment.local_kubernetes import LocalKubernetes, get, kubectl, until
 
 IMAGE = "localhost/replog"
-GUIDE = (ROOT / "docs/deployment.md").read_text()
+GUIDE = (ROOT / "docs/kubernetes.md").read_text()
 BEGAN = time.monotonic()
 
 
 def follow(heading):
     """Run the first shell block under `heading`."""
     print(f"{time.monotonic() - BEGAN:4.0f} s: {heading}", flush=True)
-    block = re.search(rf"^### {heading}\n.*?```sh\n(.*?)```", GUIDE, re.MULTILINE | re.DOTALL)[1]
+    block = re.search(rf"^## {heading}\n.*?```sh\n(.*?)```", GUIDE, re.MULTILINE | re.DOTALL)[1]
     commands = [line for line in block.splitlines() if not line.startswith("docker ")]
     run("sh", "-euc", "\n".join(commands).replace("registry.example.com/replog", IMAGE), seconds=900, directory=ROOT)
 
