@@ -367,7 +367,7 @@ class DiskStateMachine(StateMachine):
         """
         return False
 
-    def space_needed(self) -> int:
+    def checkpoint_space_needed(self) -> int:
         """The free bytes needed for the next checkpoint, temporary files and one full snapshot.
 
         The node refuses writes before less is free, so the number must fall when data is deleted.
@@ -384,7 +384,7 @@ class DiskStateMachine(StateMachine):
         """
         move_contents(directory, f"{directory}.discarded")
 
-    def _remove_discarded(self, directory: str) -> None:
+    def _replog_remove_discarded(self, directory: str) -> None:
         remove_numbered(f"{directory}.discarded")
 
 
@@ -393,12 +393,12 @@ class BuiltInStateMachine(StateMachine):
 
     _step_clock: Callable[[], float] = float
     """The node's clock, for timing steps. Without a node it stands still."""
-    _has_fixed_rules = False
+    _replog_has_fixed_rules = False
     """What a command does depends only on the cluster version, and not on application code."""
-    _compares_results = True
-    """False: only whether a command failed is compared, since `_digest` covers its effect."""
+    _replog_compares_results = True
+    """False: only whether a command failed is compared, since the digest covers its effect."""
 
-    def _digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - for subclasses
+    def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - for subclasses
         """Digest the state in short steps, the first of which captures it.
 
         `sweep` selects the parts if there is no time for all.
@@ -406,15 +406,15 @@ class BuiltInStateMachine(StateMachine):
         yield from ()
         return Digest({})
 
-    def _blank_type(self) -> type[StateMachine] | None:
+    def _replog_blank_type(self) -> type[StateMachine] | None:
         """A class whose new instances have this state, if known. Called before the node starts."""
         return None
 
-    def _has_skipped(self) -> bool:
+    def _replog_has_skipped(self) -> bool:
         """Whether commands were skipped on purpose since the last call, as `UnknownCall`."""
         return False
 
-    def _would_lose_state(self) -> bool:
+    def _replog_would_lose_state(self) -> bool:
         """Whether a snapshot would lack state that the previous version of the code needs."""
         return False
 
@@ -452,7 +452,7 @@ class BuiltInStateMachine(StateMachine):
     def _run_background_step(self) -> None:
         """Do a short step of local work that changes no result. Called on every tick."""
 
-    def _memory_needed(self) -> int | None:
+    def _replog_memory_needed(self) -> int | None:
         """The most that a snapshot or a deletion allocates. None: enough for an encoded state."""
         return None
 

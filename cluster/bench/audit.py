@@ -89,7 +89,7 @@ def _digest_object(make: Callable[[int], replog.Replicated], size: int) -> tuple
     machine.announce(encode(Announcement(["n1"], {"n1": machine.commands}, {"n1": machine.code.schema})))
     vars(machine.own_objects[0]).update(vars(make(size)))
     times = [time.thread_time()]
-    times += (time.thread_time() for _ in machine._digest(0))  # noqa: SLF001 - as a node does
+    times += (time.thread_time() for _ in machine._replog_digest(0))  # noqa: SLF001 - as a node does
     times.append(time.thread_time())
     return max(after - before for before, after in pairwise(times)), times[-1] - times[0], 1
 

@@ -108,7 +108,7 @@ ALARMS_MAX: Final = 1000
 class KeyValueStore(BuiltInStateMachine):
     """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 
-    _has_fixed_rules = True
+    _replog_has_fixed_rules = True
     _gets_max = sys.maxsize
     """The most gets in one batch of queries."""
 
@@ -134,8 +134,8 @@ class KeyValueStore(BuiltInStateMachine):
         """Held while `restore` swaps the state, which happens outside the node's thread."""
         self._transactions = Transactions(self.versions, self.leases)
         self._damage = Damage()
-        self._digested = 0
-        """The revision at the last `_digest`."""
+        self.__digested = 0
+        """The revision at the last `_replog_digest`."""
         self._copied_bytes = 0
         """For the current batch; see `Transactions.copied_bytes`."""
         self._appended = 0
@@ -283,7 +283,7 @@ class KeyValueStore(BuiltInStateMachine):
             case Put() | Delete() | Transaction() | Range():
                 if self.cluster_version < VERSION_3 and type(command) is Transaction:
                     version_2_kv.check_limits(command)
-                if type(command) is Transaction and (answer := self._apply_bulk(command)) is not None:
+                if type(command) is Transaction and (answer := self.__apply_bulk(command)) is not None:
                     return answer
                 check_rules(command)
                 result, self.revision = yield from self._transactions.run(command, self.revision, encodes=True)
@@ -317,7 +317,7 @@ class KeyValueStore(BuiltInStateMachine):
                 self.auth.apply(command)
         return encode_answer(Answer(self.revision, result))
 
-    def _apply_bulk(self, transaction: Transaction) -> bytes | None:
+    def __apply_bulk(self, transaction: Transaction) -> bytes | None:
         """Apply a bulk load in memory. It needs no plan, which would take most of the time."""
         versions = self.versions
         if not isinstance(versions, Versions) or versions.removals or not (values := plain_puts(transaction)):
@@ -416,7 +416,7 @@ class KeyValueStore(BuiltInStateMachine):
         """See `StateMachine.frees_space`."""
         return screening.frees_space(command)
 
-    def _memory_needed(self) -> int:
+    def _replog_memory_needed(self) -> int:
         """Snapshots are streamed, but a deletion adds a version per key until it is compacted."""
         versions = self.versions
         return _TOMBSTONE_BYTES * versions.keys_without_tombstone if isinstance(versions, Versions) else 0
@@ -448,10 +448,10 @@ class KeyValueStore(BuiltInStateMachine):
         total = self.versions.sum + self.leases.sum + self._damage.found + self.auth.revision * MARK_MASK
         return (total % _DIGEST_MODULUS).to_bytes(8, "little")
 
-    def _digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - the scrub has a cursor
+    def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - the scrub has a cursor
         """Add what `state_digest` lacks, and verify some memory against it for the next time."""
         yield from ()
-        count, self._digested = _SCRUBBED_IDLE if self._digested == self.revision else _SCRUBBED, self.revision
+        count, self.__digested = _SCRUBBED_IDLE if self.__digested == self.revision else _SCRUBBED, self.revision
         self._damage.found = self._damage.found or self.versions.scrub(count)
         numbers = {
             "the revision": self.revision,
@@ -644,7 +644,7 @@ class KeyValueStore(BuiltInStateMachine):
         frozen = self.versions.freeze()
         return StoreSnapshot(self._head(len(frozen)), frozen, self._damage)
 
-    def _blank_type(self) -> type[KeyValueStore] | None:
+    def _replog_blank_type(self) -> type[KeyValueStore] | None:
         is_built_in = vars(type(self)).get("_counts_as", type(self)) is KeyValueStore
         return KeyValueStore if is_built_in and (self.revision, self.applied_index) == (1, 0) else None
 

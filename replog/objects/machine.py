@@ -83,7 +83,7 @@ def no_object(name: str, known: Collection[str]) -> UnknownCall:
 class ObjectMachine(VersionedStateMachine):
     """Applies calls to its objects."""
 
-    _compares_results = False
+    _replog_compares_results = False
 
     def __init__(self, objects: Objects, *, announced: bool = False) -> None:
         """`objects` is one object, a list, or a mapping by name. Names default to the class name.
@@ -117,8 +117,8 @@ class ObjectMachine(VersionedStateMachine):
         """The runners of the admitted commands."""
         self._checked: dict[str, int] = {}
         """How many calls of each command have been checked. Part of the replicated state."""
-        self._digests = Digests(self.code)
-        self._skipped = False
+        self.__digests = Digests(self.code)
+        self.__skipped = False
         self._steps_bytes = 0
         self._time: Time = 0
         if announced:
@@ -265,7 +265,7 @@ class ObjectMachine(VersionedStateMachine):
             return CommandError(UnknownCall.__name__, f"the arguments are none of {name}")
         call = self.code.read_command(self.versions, tag, given, exact=exact)
         if call is None:
-            self._skipped = True
+            self.__skipped = True
             return Declined(UnknownCall.__name__, f"the object {object_of(tag)} was removed")
         return call
 
@@ -348,8 +348,8 @@ class ObjectMachine(VersionedStateMachine):
     ) -> None:
         self.code.preview(self.versions, announcements, commands)
 
-    def _has_skipped(self) -> bool:
-        skipped, self._skipped = self._skipped, False
+    def _replog_has_skipped(self) -> bool:
+        skipped, self.__skipped = self.__skipped, False
         return skipped
 
     def _admit(self) -> None:
@@ -477,10 +477,10 @@ class ObjectMachine(VersionedStateMachine):
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
         return Writer(self.code, self.versions, self._checked)
 
-    def _digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
-        return self._digests.steps(self.versions)
+    def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
+        return self.__digests.steps(self.versions)
 
-    def _would_lose_state(self) -> bool:
+    def _replog_would_lose_state(self) -> bool:
         return not self.versions.schemas or any(discarded(self.code, self.versions))
 
     def check_snapshot(self, source: BinaryIO) -> None:

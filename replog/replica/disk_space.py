@@ -3,7 +3,7 @@
 Only compaction frees space, and it first needs room for a snapshot. That is at most as large as
 the previous snapshot plus the log since. So a node keeps that much free, a few segments, and its
 reserve (`replog.storage.space`). A state machine with its own files says how much they need
-(`DiskStateMachine.space_needed`). What is free beyond that is the node's *surplus*:
+(`DiskStateMachine.checkpoint_space_needed`). What is free beyond that is the node's *surplus*:
 
 ==================================  ============================================================
 space                               the node
@@ -276,13 +276,13 @@ class SpaceGuard:
     def _copies_state(self) -> bool:
         """Whether a snapshot is assumed to be built in memory."""
         built_in = self._application.built_in
-        return self._is_in_memory and (built_in is None or built_in._memory_needed() is None)
+        return self._is_in_memory and (built_in is None or built_in._replog_memory_needed() is None)
 
     def _memory_needed(self) -> int:
         built_in, space = self._application.built_in, self.measured
         if not self.memory.limit_bytes or not self._is_in_memory or not self._snapshots.has_state:
             return 0
-        if built_in is not None and (needed_bytes := built_in._memory_needed()) is not None:
+        if built_in is not None and (needed_bytes := built_in._replog_memory_needed()) is not None:
             return needed_bytes
         if space is None or not self._takes_snapshots:
             return 0
@@ -305,7 +305,7 @@ class SpaceGuard:
 
     def _measure(self) -> None:
         if self._reserves_for_state and self._snapshots.has_state:
-            self._files_bytes = self._application.space_needed()
+            self._files_bytes = self._application.checkpoint_space_needed()
         space = self.measured = self._directory.measure() if self._directory is not None else None
         if space is None:
             self._surplus_bytes = self._room_bytes = math.inf

@@ -137,7 +137,7 @@ class Replica:
             config.cluster,
             self.core,
             found,
-            getattr(storage, "outcomes", None),
+            getattr(storage, "_replog_outcomes", None),
             self.application,
             self._applier,
             self.state_repair,

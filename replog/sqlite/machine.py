@@ -52,12 +52,12 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     _queries_on_loop = False
     _cluster_version = VERSION_2
     _file: DatabaseFile
-    _open_transaction: Transaction
+    __open_transaction: Transaction
     _thread: ThreadPoolExecutor | None = None
     _batch: _Batch | None = None
-    _measuring: Future[None] | None = None
+    __measuring: Future[None] | None = None
     _failure: LocalFailure | None = None
-    _submitted_bytes = _measured_bytes = 0
+    __submitted_bytes = __measured_bytes = 0
     """The size of all commands so far, and of those that the file's last measurement includes."""
 
     @abstractmethod
@@ -95,7 +95,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         """Run `work` on the state that the node has applied, without the batch in flight."""
         if self._batch is None:
             return self._submit(work)
-        self._submit(self._open_transaction.undo)
+        self._submit(self.__open_transaction.undo)
         future = self._submit(work)
         self._begin(self._batch.entries)
         return future
@@ -130,7 +130,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     ) -> _Results:
         batch = self._batch
         if batch is not None and (batch.entries[0].index != first_index or len(batch.entries) > len(payloads)):
-            self._submit(self._open_transaction.undo)
+            self._submit(self.__open_transaction.undo)
             batch = None
         if batch is None:
             numbered = enumerate(payloads, first_index)
@@ -142,9 +142,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return batch.results.result()
 
     def _begin(self, entries: list[Entry]) -> _Batch:
-        self._submitted_bytes += sum([len(entry.payload) for entry in entries])
+        self.__submitted_bytes += sum([len(entry.payload) for entry in entries])
         self._batch = _Batch(
-            entries, self._submit(partial(self._open_transaction.apply, entries, self._cluster_version))
+            entries, self._submit(partial(self.__open_transaction.apply, entries, self._cluster_version))
         )
         return self._batch
 
@@ -168,9 +168,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return futures
 
     def _read(self, request: bytes) -> bytes:
-        return self._open_transaction.read(partial(self._read_in_time, request))
+        return self.__open_transaction.read(partial(self.__read_in_time, request))
 
-    def _read_in_time(self, request: bytes) -> bytes:
+    def __read_in_time(self, request: bytes) -> bytes:
         self._deadline = clock.monotonic() + self.query_seconds_max
         self._file._database._query_bytes_max = self.query_bytes_max
         try:
@@ -184,20 +184,20 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
         finally:
-            with self._interrupting:
+            with self.__interrupting:
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:
                 self._file.end_interrupt(_timeout(self.query_seconds_max))
 
     def _run_background_step(self) -> None:
         """End an overdue query whose steps are so slow that SQLite rarely polls the deadline."""
-        with self._interrupting:
+        with self.__interrupting:
             if clock.monotonic() > self._deadline:
                 self._file.interrupt()
 
-    def _digest(self, sweep: int) -> Generator[None, None, Digest]:
+    def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
         work = partial(self._file.digest, sweep, self._step_clock)
-        future = self._submit_at_applied(partial(self._open_transaction.read, work))
+        future = self._submit_at_applied(partial(self.__open_transaction.read, work))
         while self._may_use_threads and not wait([future], _WAIT_SECONDS).done:
             yield
         return Digest({}) if isinstance(future.exception(), sqlite3.Error | MemoryError) else future.result()
@@ -221,35 +221,35 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self._thread = ThreadPoolExecutor(1, "replog-sqlite")
         self._batch = self._failure = None
         self._deadline, self._is_committed = math.inf, False
-        self._interrupting = Lock()
+        self.__interrupting = Lock()
         self._file = DatabaseFile(directory, self.schema, self._is_cancelled)
-        self._open_transaction = Transaction(self._file, self._execute)
+        self.__open_transaction = Transaction(self._file, self._execute)
         return self._submit(self._file.open).result()
 
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Commit the transaction that holds the commands since the last checkpoint."""
         self._is_committed = True
-        return self._submit_at_applied(lambda: self._open_transaction.commit(checkpoint.encode())).result
+        return self._submit_at_applied(lambda: self.__open_transaction.commit(checkpoint.encode())).result
 
     def needs_checkpoint(self) -> bool:
         """Whether the commands since the last checkpoint, or their changes, exceed 32 MiB."""
         if self._failure is not None:
             raise self._failure
-        return self._open_transaction.needs_checkpoint
+        return self.__open_transaction.needs_checkpoint
 
-    def space_needed(self) -> int:
+    def checkpoint_space_needed(self) -> int:
         """Space for the new pages, and for two copies of those in use."""
-        if self._last is not self._measuring:  # the thread has had other work since
-            self._measuring = self._submit(partial(self._measure_pages, self._submitted_bytes))
+        if self._last is not self.__measuring:  # the thread has had other work since
+            self.__measuring = self._submit(partial(self.__measure_pages, self.__submitted_bytes))
             if not self._may_use_threads:
-                wait([self._measuring])
+                wait([self.__measuring])
         # The measurement lags behind. Later commands count for the file and its two copies.
-        unmeasured_bytes = self._submitted_bytes - self._measured_bytes
+        unmeasured_bytes = self.__submitted_bytes - self.__measured_bytes
         return self._file.pages.needed_bytes(self._file.path) + 3 * unmeasured_bytes
 
-    def _measure_pages(self, submitted_bytes: int) -> None:
+    def __measure_pages(self, submitted_bytes: int) -> None:
         self._file.measure()
-        self._measured_bytes = submitted_bytes
+        self.__measured_bytes = submitted_bytes
 
     def snapshot(self) -> SnapshotWriter:
         """A verified copy of the database file."""
@@ -260,7 +260,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         wait([self._last])
         self._batch = self._failure = None
         self._is_committed = False
-        self._open_transaction = Transaction(self._file, self._execute)
+        self.__open_transaction = Transaction(self._file, self._execute)
         self._submit(partial(self._file.replace, source)).result()
 
     def close(self) -> None:

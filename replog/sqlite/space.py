@@ -29,7 +29,7 @@ class Pages(NamedTuple):
         return cls(total * size, free * size)
 
     def needed_bytes(self, path: Path) -> int:
-        """See `DiskStateMachine.space_needed`. Temporary files already hold a part of it."""
+        """See `checkpoint_space_needed`. Temporary files already hold a part of it."""
         taken_bytes = sum(map(_size, [Path(f"{path}-wal"), *path.parent.glob("*.tmp")]))
         used_bytes = self.total_bytes - self.free_bytes
         # The leader's last writes overshoot its threshold, and a snapshot must still fit then.

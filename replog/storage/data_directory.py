@@ -169,7 +169,7 @@ class DiskStorage:
         node = node or NodeConfig(node_id=stored.node_id, data_dir=directory)
         self.space = DirectorySpace(fs, directory, node, self._snapshots, lambda: self._log)
         self.state_directory = StateDirectory(fs, directory)
-        self.outcomes = OutcomesFile(fs, directory)
+        self._replog_outcomes = OutcomesFile(fs, directory)
         self.suspects = SuspectsFile(fs, directory)
         self.join_record = JoinRecordFile(fs, directory)
         self._restored = (
@@ -509,7 +509,7 @@ class DiskStorage:
             raise storage_error(error, f"{self.directory}: closing") from error
         finally:
             try:
-                self.outcomes.close()
+                self._replog_outcomes.close()
                 self._snapshots.close()
                 self._log.close()
             except OSError as error:

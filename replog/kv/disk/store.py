@@ -104,7 +104,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
             raise versions.database.failure
         return versions.buffered_bytes >= engine.BUFFER_BYTES or versions.has_garbage
 
-    def space_needed(self) -> int:
+    def checkpoint_space_needed(self) -> int:
         """The buffers, and a copy of all data for a snapshot or a rewrite."""
         versions, _ = self._opened()
         return versions.database.copy_bytes() + 2 * versions.unstored_bytes
@@ -125,15 +125,15 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         The old one is removed first only if the disk cannot hold both.
         """
         try:
-            self._restore(source)
+            self.__restore(source)
         except DiskFull:
             versions, generations = self._opened()
             versions.let_go()
             generations.remove_all()
             source.seek(0)
-            self._restore(source)
+            self.__restore(source)
 
-    def _restore(self, source: BinaryIO) -> None:
+    def __restore(self, source: BinaryIO) -> None:
         _, generations = self._opened()
         path = generations.add()
         versions = DiskVersions(Database(path, self._cache_bytes, create=True), self._step_clock)

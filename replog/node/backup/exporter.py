@@ -42,7 +42,7 @@ class Exporter:
 
     def __init__(self, group: Group, machine: StateMachine | None, wall_clock: WallClock | None = None) -> None:
         self._group = group
-        self._blank_type = machine._blank_type() if isinstance(machine, BuiltInStateMachine) else None
+        self._blank_type = machine._replog_blank_type() if isinstance(machine, BuiltInStateMachine) else None
         self._wall_clock = wall_clock or WallClock()
 
     def after_stop(self) -> Exporter:

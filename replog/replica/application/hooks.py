@@ -86,9 +86,9 @@ class Application:
         """The cluster version in effect at the applied index."""
         self.disk_machine = state_machine if isinstance(state_machine, DiskStateMachine) else None
         self.built_in = built_in = state_machine if isinstance(state_machine, BuiltInStateMachine) else None
-        self.may_change = built_in is None or not built_in._has_fixed_rules
+        self.may_change = built_in is None or not built_in._replog_has_fixed_rules
         """Whether the application's code decides what a command does."""
-        self.compares_results = built_in is None or built_in._compares_results
+        self.compares_results = built_in is None or built_in._replog_compares_results
         self.start_problem = ""
         """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
         self.is_state_missing = False
@@ -328,7 +328,7 @@ class Application:
     def remove_discarded(self, directory: str) -> None:
         """`directory` holds a usable state, so only the latest discarded files are kept."""
         assert self.disk_machine is not None
-        self.disk_machine._remove_discarded(directory)
+        self.disk_machine._replog_remove_discarded(directory)
 
     def needs_checkpoint(self) -> bool:
         """False if the hook fails. Raises `LocalFailure`."""
@@ -375,17 +375,17 @@ class Application:
         """See `BuiltInStateMachine._shed`."""
         return isinstance(self.state_machine, BuiltInStateMachine) and self.state_machine._shed()
 
-    def space_needed(self) -> int:
+    def checkpoint_space_needed(self) -> int:
         """0 if the hook fails."""
         if self.disk_machine is None:
             return 0
         try:
-            found = self._call("space_needed", None, self.disk_machine.space_needed)
+            found = self._call("checkpoint_space_needed", None, self.disk_machine.checkpoint_space_needed)
         except StateMachineFailed:
             return 0
         if isinstance(found, int | float) and 0 <= found < 2**63:
             return int(found)
-        self.failures.add("space_needed", None, wrong_type("it", found, "a number of bytes"))
+        self.failures.add("checkpoint_space_needed", None, wrong_type("it", found, "a number of bytes"))
         return 0
 
     def frees_space(self, command: bytes) -> bool:
@@ -396,13 +396,13 @@ class Application:
             return False
 
     def digest(self, index: Index, sweep: int) -> Generator[None, None, Digest]:
-        """See `BuiltInStateMachine._digest`. A `state_digest` that fails is left out."""
+        """See `BuiltInStateMachine._replog_digest`. A `state_digest` that fails is left out."""
         own: object = b""
         with suppress(StateMachineFailed):
             own = self._call("state_digest", index, self.state_machine.state_digest)
         if not isinstance(own, bytes):
             self.failures.add("state_digest", index, wrong_type("it", own))
-        found = (yield from self.built_in._digest(sweep)) if self.built_in is not None else Digest({})
+        found = (yield from self.built_in._replog_digest(sweep)) if self.built_in is not None else Digest({})
         if own and isinstance(own, bytes):
             return found._replace(parts={"the state digest": crc32(own), **found.parts})
         return found

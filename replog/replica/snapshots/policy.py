@@ -296,7 +296,9 @@ class Snapshots:
             bool(config.snapshot_replay_seconds and (config.snapshot_entries or config.snapshot_bytes))
             and self._applier.last_command > (newest.index if newest is not None else 0)
             and (application.may_change or application.replay_seconds >= config.snapshot_replay_seconds / 4)
-            and not (application.is_durable or (application.built_in and application.built_in._would_lose_state()))
+            and not (
+                application.is_durable or (application.built_in and application.built_in._replog_would_lose_state())
+            )
         )
         if not is_wanted:
             return None

@@ -46,7 +46,7 @@ def hosting(hint):
 def digest(hint, value):
     machine = hosting(hint)
     machine.own_objects[0].value = value
-    parts = finish(machine._digest(0)).parts
+    parts = finish(machine._replog_digest(0)).parts
     return parts.get("Holder.value") or parts["Holder.value (defaultdict)"]
 
 
@@ -99,8 +99,8 @@ def test_different_states_have_different_digests(hint, one, other):
 def test_a_large_state_is_captured_at_once_and_digested_in_steps():
     machine = hosting(dict[int, int])
     state = machine.own_objects[0].value = dict.fromkeys(MANY, 1)
-    expected = finish(machine._digest(0)).parts
-    steps = machine._digest(0)
+    expected = finish(machine._replog_digest(0)).parts
+    steps = machine._replog_digest(0)
     next(steps)
     state.clear()
     for _ in range(50):
@@ -111,7 +111,7 @@ def test_a_large_state_is_captured_at_once_and_digested_in_steps():
 def test_a_state_that_cannot_be_encoded_is_left_out():
     machine = hosting(int)
     machine.own_objects[0].value = object()
-    assert "Holder.value" not in finish(machine._digest(0)).parts
+    assert "Holder.value" not in finish(machine._replog_digest(0)).parts
 
 
 def test_values_that_change_places_change_the_digest():

@@ -168,7 +168,7 @@ def test_a_command_succeeds_after_one_bad_read(machine):
     [
         lambda machine: run(machine, "INSERT INTO t VALUES (1)"),
         lambda machine: rows(machine, "SELECT * FROM t WHERE x = 1"),
-        lambda machine: finish(machine._digest(0)),
+        lambda machine: finish(machine._replog_digest(0)),
         snapshot_of,
     ],
 )
@@ -283,7 +283,7 @@ def test_no_misuse_of_an_index_stops_the_node(machine, tmp_path, module, seed):
         with suppress(sqlite3.Error):
             rows(machine, search)
         run(machine, f"INSERT INTO t VALUES ({number})")
-        finish(machine._digest(number))
+        finish(machine._replog_digest(number))
         BASES[random.choice(["new", "new", *BASES])](machine)
     assert rows(machine, "SELECT count(*) FROM t") == "[(12,)]"
 

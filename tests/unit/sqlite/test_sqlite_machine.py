@@ -448,10 +448,10 @@ def test_the_space_needed_includes_commands_that_are_not_measured_yet(machine):
     machine.gate = threading.Event()
     batch = [b"INSERT INTO stamped VALUES ('%s', 0)" % (b"x" * 100_000)]
     machine._apply_some(1, 1, 0, batch, lambda: True)
-    in_flight = machine.space_needed()
+    in_flight = machine.checkpoint_space_needed()
     machine.gate.set()
     machine.apply_batch(1, 1, 0, batch)
     rows(machine)
 
     assert in_flight >= 300_000
-    assert 300_000 <= machine.space_needed() < 450_000
+    assert 300_000 <= machine.checkpoint_space_needed() < 450_000

@@ -1,0 +1,64 @@
+"""A new member of a class that applications extend cannot collide with one of theirs.
+
+Name it `__x`, or `_replog_x` if other classes use it.
+"""
+
+import ast
+import inspect
+
+import pytest
+
+from replog.kv.disk.store import DiskKeyValueStore
+from replog.objects.machine import ObjectMachine
+from replog.objects.replicated import Replicated
+from replog.sqlite import SQLiteStateMachine
+from replog.storage.data_directory import DiskStorage
+from replog.storage.interface import Storage
+from tests import ROOT
+from tests.compat.releases import RELEASES, extract
+from tests.simulation.audit.support import Counters, as_sqlite
+from tests.simulation.disks.support import virtual
+
+DOCUMENTED = {"checkpoint_space_needed", "query_bytes_max"}
+"""New names for applications to override, specific enough not to be in use."""
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    return extract([*RELEASES][-1], tmp_path_factory.mktemp("released"))
+
+
+def members(cls, tree):
+    for base in (each for each in inspect.getmro(cls) if each.__module__.startswith("replog.")):
+        module = ast.parse((tree / f"{base.__module__.replace('.', '/')}.py").read_text(encoding="utf-8"))
+        (body,) = (each.body for each in module.body if getattr(each, "name", "") == base.__name__)
+        for statement in body:
+            if is_method := hasattr(statement, "name"):
+                yield statement.name
+            for node in ast.walk(statement):
+                match node:
+                    case ast.Attribute(ast.Name("self" | "cls"), name, ast.Store()):
+                        yield name
+                    case ast.Name(name, ast.Store()) if not is_method:
+                        yield name
+
+
+@pytest.mark.parametrize(
+    "cls", [SQLiteStateMachine, DiskKeyValueStore, ObjectMachine, Replicated, Storage, DiskStorage]
+)
+def test_new_members_have_reserved_names(cls, released):
+    added = {*members(cls, ROOT)} - {*members(cls, released)} - DOCUMENTED
+
+    assert {name for name in added if not name.startswith(("__", "_replog_"))} == set()
+
+
+@virtual
+async def test_a_database_with_a_digest_method_of_its_own_serves():
+    def with_helper(rule):
+        machine = as_sqlite(rule)
+        machine.__class__ = type("Hashing", (type(machine),), {"_digest": lambda _self, text: text.encode()})
+        return machine
+
+    async with Counters(with_helper) as cluster:
+        await cluster.add(3)
+        assert await cluster.totals() == {3}
