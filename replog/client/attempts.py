@@ -82,6 +82,8 @@ class Attempts:
             call.hinted = isinstance(error, SessionExpired)
             if decide(error) is Retry.ELSEWHERE:
                 self._tracker.turn_from(call.sent_to)
+        if decide(error) is Retry.ELSEWHERE:
+            self._connections.leave(call.sent_to)
         if call.attempt is not None:
             if not call.attempt.done():
                 call.attempt.set_exception(error)

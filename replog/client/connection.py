@@ -84,6 +84,8 @@ class Connection:
         self.broken = False
         self.fell_silent = False
         """It broke because of a keepalive timeout."""
+        self.has_shared_name = False
+        """The host name stands for several machines, so a new connection may reach another node."""
         self.welcome = pb.Welcome()
         self._leader_told = False
         self._on_broken = on_broken
@@ -126,11 +128,21 @@ class Connection:
         said = self.welcome.election_timeout_ms / 1000 or _SILENCE_SECONDS_UNKNOWN
         self._frames.silence_seconds_max = min(max(said, SILENCE_SECONDS_MIN), SILENCE_SECONDS_MAX)
 
+    def _on_shared_name(self) -> None:
+        self.has_shared_name = True
+
     async def _greet(self) -> None:
         self._greeted = asyncio.get_running_loop().create_future()
         headers = [(FORWARDING_HEADER, "1")] if self._forwards_for is not None else []
         try:
-            await dial(self.address, CLIENT_PROTOCOL, self._frames, self._certificates, headers=headers)
+            await dial(
+                self.address,
+                CLIENT_PROTOCOL,
+                self._frames,
+                self._certificates,
+                headers=headers,
+                on_shared_name=self._on_shared_name,
+            )
         except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
         except ConnectFailed as error:

@@ -76,6 +76,16 @@ class Connections:
             connection = await self._to(self._tracker.current)
         return connection
 
+    def leave(self, address: str) -> None:
+        """The node at `address` cannot serve. Reconnect next time, if that may reach another."""
+        connection = self._open.get(address)
+        if connection is not None and connection.has_shared_name:
+            asyncio.get_running_loop().call_soon(self._close_if_idle, connection)  # it still holds the failed call
+
+    def _close_if_idle(self, connection: Connection) -> None:
+        if self._open.get(connection.address) is connection and connection.is_idle:
+            self._close_later(self._open.pop(connection.address))
+
     async def close(self) -> None:
         """Close all connections, failing the calls in flight."""
         opening = [task for _, task in self._opening.values()]

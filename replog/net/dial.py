@@ -7,7 +7,7 @@ import random
 import socket
 import ssl
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -62,15 +62,17 @@ async def dial(
     *,
     node: NodeId | None = None,
     headers: Sequence[tuple[str, str]] = (),
+    on_shared_name: Callable[[], None] | None = None,
 ) -> tuple[Credential, Trust] | None:
     """Connect `frames` to the node at `address` (`host:port`), upgrading to `protocol_name`.
 
     If `node` is given, the certificate must name it. Returns the verified certificate and the CAs
-    that were trusted for it, or None without TLS.
+    that were trusted for it, or None without TLS. `on_shared_name` is called if the host name
+    stands for several machines.
 
     Raises `ConnectFailed`. The caller sets the timeout; cancellation leaves nothing open.
     """
-    transport, credential = await _connected_to(address, certificates, node)
+    transport, credential = await _connected_to(address, certificates, node, on_shared_name)
     try:
         await _upgraded(transport, _Asking(address, protocol_name, frames, headers))
     except ConnectFailed as error:
@@ -93,9 +95,12 @@ async def connect(address: str, certificates: Certificates | None = None) -> asy
 
 
 async def _connected_to(
-    address: str, certificates: Certificates | None, node: NodeId | None
+    address: str,
+    certificates: Certificates | None,
+    node: NodeId | None,
+    on_shared_name: Callable[[], None] | None = None,
 ) -> tuple[asyncio.Transport, tuple[Credential, Trust] | None]:
-    transport = await _connected(address)
+    transport = await _connected(address, on_shared_name)
     if certificates is None:
         return transport, None
     try:
@@ -122,11 +127,13 @@ async def why_distrusted(address: str, certificates: Certificates | None) -> str
     return ""
 
 
-async def _connected(address: str) -> asyncio.Transport:
+async def _connected(address: str, on_shared_name: Callable[[], None] | None = None) -> asyncio.Transport:
     """Try the addresses of a name one after another, each with a short timeout."""
     loop = asyncio.get_running_loop()
     failure = "the host name has no address"
     places = await _places(address)
+    if on_shared_name is not None and _are_several_machines(places):
+        on_shared_name()
     random.shuffle(places)  # so that one dead address is not always tried first
     seconds = ADDRESS_SECONDS_MAX if len(places) > 1 else CONNECT_SECONDS_MAX
     for name, number in places:
@@ -144,7 +151,25 @@ async def _connected(address: str) -> asyncio.Transport:
 
 async def resolve(address: str) -> list[str]:
     """The numeric `host:port` addresses of `address`, sorted. Raises `ConnectFailed`."""
-    return sorted(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in await _places(address))
+    return _numeric(await _places(address))
+
+
+async def machines_of(address: str) -> list[str]:
+    """The numeric addresses of a name that stands for several machines; otherwise `address`."""
+    with suppress(ConnectFailed, TimeoutError):  # the attempt to connect reports it
+        async with asyncio.timeout(_LOOK_SECONDS_MAX):
+            if _are_several_machines(places := await _places(address)):
+                return _numeric(places)
+    return [address]
+
+
+def _are_several_machines(places: Sequence[tuple[str, int]]) -> bool:
+    """One machine may have both an IPv4 and an IPv6 address."""
+    return len(places) > len({":" in host for host, _ in places})
+
+
+def _numeric(places: Sequence[tuple[str, int]]) -> list[str]:
+    return sorted(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in places)
 
 
 async def _places(address: str) -> list[tuple[str, int]]:

@@ -13,6 +13,7 @@ from typing import Final, Self, TypeVar
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.cluster_report import Status, members
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, PeerRefused, ReplogError, Unavailable
+from replog.net.dial import machines_of
 from replog.security.discovery import Tls
 
 _T = TypeVar("_T")
@@ -53,6 +54,10 @@ class ClusterCalls:
     def _remaining(self) -> float:
         return self._deadline - asyncio.get_running_loop().time()
 
+    async def _addresses(self) -> list[str]:
+        """The endpoints, with each name of several machines replaced by their current addresses."""
+        return [address for each in await asyncio.gather(*map(machines_of, self._endpoints)) for address in each]
+
     # -- every node -------------------------------------------------------------------------------
 
     async def statuses(self) -> dict[str, Status | str]:
@@ -61,7 +66,7 @@ class ClusterCalls:
         Members discovered in the responses are queried too.
         """
         found: dict[str, Status | str] = {}
-        pending = list(self._endpoints)
+        pending = await self._addresses()
         while pending:
             answers = await asyncio.gather(*(self._status(address) for address in pending))
             found.update(zip(pending, answers, strict=True))
@@ -87,20 +92,23 @@ class ClusterCalls:
         If `repeatable`, the call is retried when its outcome is unknown. Raises the leader's error,
         or `Unavailable` if no leader responds before the deadline.
         """
-        untried = list(self._endpoints)
+        addresses = await self._addresses()
+        untried = list(addresses)
         refused: set[str] = set()
         why = "no node was contacted"
-        while self._remaining() > 0:
+        while (seconds := self._remaining()) > 0:
             address = untried.pop(0)
             try:
-                return await call(self._client(address, self._remaining()))
+                # Behind a load balancer, only a new connection can reach another node.
+                async with AdminClient(address, timeout=seconds, tls=self._tls) as admin:
+                    return await call(admin)
             except NotLeader as elsewhere:
                 why = f"{address} is {elsewhere}"
                 if elsewhere.address and elsewhere.address != address:
                     untried.insert(0, elsewhere.address)
             except PeerRefused as error:  # perhaps only this node has a bad certificate
                 refused.add(address)
-                if refused.issuperset(self._endpoints):
+                if refused.issuperset(addresses):
                     raise
                 why = str(error)
             except (Unreachable, NodeStopped) as error:  # another node may lead
@@ -110,7 +118,8 @@ class ClusterCalls:
                     raise
                 why = str(error)
             if not untried:
-                untried = list(self._endpoints)
+                addresses = await self._addresses()
+                untried = list(addresses)
                 await asyncio.sleep(max(0.0, min(_POLL_SECONDS, self._remaining())))
         raise Unavailable(f"timed out waiting for a leader: {why}")
 
