@@ -10,24 +10,39 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
-from itertools import chain
-from operator import length_hint
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from replog.cluster_version import VERSION_2, VERSION_6
 from replog.sqlite.budget import RESULT_BYTES_MAX, STATEMENT_STEPS, Budget
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
-from replog.sqlite.functions import DATE_FUNCTIONS, OF_CONNECTION, USE_ENTRY_TIME, VOLATILE, reads_clock
-from replog.sqlite.index_settings import IndexSettings
+from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ForeignKeys
+from replog.sqlite.functions import (
+    CLOCK_KEYWORDS,
+    DATE_FUNCTIONS,
+    OF_CONNECTION,
+    USE_ENTRY_TIME,
+    USE_SET_CLOCK,
+    VOLATILE,
+    RandomStream,
+    at_time,
+    reads_clock,
+)
+from replog.sqlite.index_settings import IndexSettings, index_tables
+from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
+from replog.sqlite.rows import Rows, fetch
+from replog.sqlite.statements import has_keyword, keywords, split, write_verb
+from replog.types import Entry
 
 RECORD_TABLE: Final = "_replog_checkpoint"
+SERVICE_TABLE: Final = "_replog_sql"
+"""Replicated, but closed to commands from cluster version 6 on."""
 Parameters = Sequence[Any] | Mapping[str, Any]
+_T = TypeVar("_T")
 
-_ROW_BYTES: Final = 80
-_VALUE_BYTES: Final = 16
-"""Roughly what a row and a value take in memory, beyond their contents."""
+_BLOB_BYTES_MAX: Final = 10**9
 _READS: Final = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 _WRITES: Final = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
 _RTREE_SUFFIXES: Final = ("_node", "_parent", "_rowid")
@@ -48,11 +63,13 @@ _CREATES: Final = {
     for temporary in ("", "TEMP_")
     for kind in ("TABLE", "INDEX", "TRIGGER", "VIEW")
 } | {sqlite3.SQLITE_CREATE_VTABLE}
-_NOT_KEYWORDS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
+_VIOLATION_COLUMNS: Final = ("table", "rowid", "parent", "fkid")
+_PRAGMA: Final = r"^[\s;]*PRAGMA\b"
+_DEFERRED: Final = r"\bINITIALLY\s+DEFERRED\b"
 _KEYWORDS: Final = (
     # These two would abort the transaction that holds all commands since the last checkpoint.
     (r"(?:^[\s;]*|\b(?:OR|CONFLICT)\s+|\bRAISE\s*\(\s*)ROLLBACK\b", f"ROLLBACK: use ABORT; {_TRANSACTIONS}"),
-    (r"\bINITIALLY\s+DEFERRED\b", "a deferred foreign key: use an immediate one"),
+    (_DEFERRED, "a deferred foreign key: use an immediate one"),
     (r"^[\s;]*VACUUM\b", "VACUUM: it cannot run in a transaction"),
     (r"^[\s;]*EXPLAIN\b", "EXPLAIN in a command: its output depends on the SQLite version"),
     (r"(?:^[\s;]*PRAGMA\s+(?:\w+\s*\.\s*)?|\bpragma_)(?:data_version|page_size)\b", "this node-local PRAGMA"),
@@ -63,54 +80,41 @@ class RefusedSQL(sqlite3.ProgrammingError):
     """The statement could make replicas diverge, or would write in a query. It had no effect."""
 
 
-class Rows(list[Any]):
-    """All rows of a statement's result, as tuples."""
+class _Statement(NamedTuple):
+    """What the keywords of a command's statement say."""
 
-    rowcount = -1
-    """The number of rows that an INSERT, UPDATE or DELETE has changed."""
-
-    def fetchone(self) -> Any:
-        """Remove and return the first row, or return `None` if there is none."""
-        return self.pop(0) if self else None
-
-    def fetchall(self) -> list[Any]:
-        """The rows as a plain list."""
-        return list(self)
+    change: str = ""
+    """The keyword before `TABLE` if it creates, alters or drops one."""
+    write: str = ""
+    """From cluster version 6 on: `INSERT`, `UPDATE` or `DELETE`."""
+    is_upsert: bool = False
+    is_uncounted: bool = False
+    """A write for which `sqlite3` has no `rowcount`."""
+    is_trigger: bool = False
 
 
-def _fetch(cursor: sqlite3.Cursor, bytes_max: float) -> Rows:
-    """All rows, unless they would exhaust the node's memory."""
-    rows, size, count = Rows(), 0, 2
-    while True:
-        rows += (some := cursor.fetchmany(count))
-        if len(some) < count:
-            return rows
-        sample = some[:: 1 if count < 256 else 7]  # measuring every small row would cost a fifth more
-        lengths = sum(map(length_hint, chain.from_iterable(sample)))
-        added = count * (lengths // len(sample) + _ROW_BYTES + _VALUE_BYTES * len(some[0]))
-        size += added
-        if size > bytes_max:
-            raise sqlite3.DataError(f"the result exceeds {bytes_max:,} bytes; read it in parts, with LIMIT")
-        count = min(2 * count, 256) if added < 1 << 20 else max(count // 2, 1)
+_QUERY: Final = _Statement()
 
 
 @lru_cache(maxsize=256)
-def _screen(sql: str, cluster_version: int) -> str:
-    """The keyword before `TABLE` if a command creates, alters or drops one. Raises `RefusedSQL`."""
-    words = _NOT_KEYWORDS.sub(" ", sql)
+def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
+    """Raises `RefusedSQL`."""
+    words, may_defer = keywords(sql), is_schema or cluster_version >= VERSION_6
     if cluster_version >= VERSION_6:
         words = words.replace("\ufeff", " ")  # as SQLite reads it
     for pattern, reason in _KEYWORDS:
-        if re.search(pattern, words, re.IGNORECASE):
+        if not (may_defer and pattern == _DEFERRED) and re.search(pattern, words, re.IGNORECASE):
             raise RefusedSQL(f"refused {reason}")
     found = re.match(r"[\s;]*(?:CREATE\s+)?(CREATE|VIRTUAL|ALTER|DROP)\s+TABLE\b", words, re.IGNORECASE)
-    if found and cluster_version >= VERSION_6 and re.search(rf"(?is)\bREFERENCES\b.*\b{RECORD_TABLE}\b", sql):
-        raise RefusedSQL(f"refused a reference to {RECORD_TABLE}: it would block checkpoints")
-    return found[1].upper() if found else ""
-
-
-def _has_keyword(sql: str, pattern: str) -> bool:
-    return re.search(pattern, _NOT_KEYWORDS.sub(" ", sql), re.IGNORECASE) is not None
+    change = found[1].upper() if found else ""
+    if cluster_version < VERSION_6:
+        return _Statement(change)
+    if change and (found := re.match(rf"(?is)(?>.*?\bREFERENCES\b).*\b({RECORD_TABLE}|{SERVICE_TABLE})\b", sql)):
+        raise RefusedSQL(f"refused a reference to {found[1]}: it would block checkpoints")
+    if write := write_verb(words):
+        is_uncounted = not re.match(r"(?i)[ \t\n]*(?:INSERT|REPLACE|UPDATE|DELETE)", sql)
+        return _Statement(write=write, is_upsert="CONFLICT" in words.upper(), is_uncounted=is_uncounted)
+    return _Statement(change, is_trigger=bool(re.match(r"(?i)[\s;]*CREATE\s+TRIGGER\b", words)))
 
 
 class Database:
@@ -125,7 +129,18 @@ class Database:
         """`command` or `query` while the application is called."""
         self._sql = ""
         """The application's current statement. SQLite may compile others on its behalf."""
+        self._statement = _QUERY
         self._refusal = ""
+        self._pragma: tuple[str, str] | None = None
+        """The setting of foreign keys that the last statement has requested."""
+        self._index_tables: set[str] = set()
+        """Up to date while a trigger is created."""
+        self._is_schema = False
+        self._now = ""
+        self._random: RandomStream | Entry | bytes | None = None
+        """A seed, until it is first used."""
+        self._probe = Probe(connection)
+        self._keys = ForeignKeys(self._probe)
         self._failure: Aborted | None = None
         """Kept, because the application may catch it."""
         self._budget = Budget()
@@ -149,18 +164,42 @@ class Database:
 
     def executemany(self, sql: str, parameters: Iterable[Parameters]) -> Rows:
         """Run an INSERT, UPDATE or DELETE once for each item of `parameters`."""
-        return self._run(sqlite3.Cursor.executemany, sql, parameters)
+        return self._run(self._execute_many, sql, parameters)
+
+    def _execute_many(self, cursor: sqlite3.Cursor, sql: str, parameters: Iterable[Parameters]) -> int:
+        """Return the number of changed rows."""
+        if not self._statement.is_uncounted:
+            return cursor.executemany(sql, parameters).rowcount
+        count = 0
+        for each in parameters:
+            cursor.executemany(sql, [each])
+            count += self._internally(lambda _: self._probe.changes())
+        return count
 
     def executescript(self, script: str) -> None:
         """Run several statements that are separated by semicolons."""
-        statement = ""
-        for piece in script.split(";"):
-            statement += piece + ";"
-            if sqlite3.complete_statement(statement):
-                self.execute(statement)
-                statement = ""
-        if statement:
+        for statement in split(script):
             self.execute(statement)
+
+    def set_clock(self, unix_seconds: float) -> None:
+        """Set `CURRENT_TIMESTAMP` and `'now'` to a time from the command, until it ends."""
+        self._require_version_6("set_clock")
+        now = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=unix_seconds)
+        self._now = now.isoformat(timespec="milliseconds").removesuffix("+00:00")
+
+    def set_seed(self, seed: bytes) -> None:
+        """Restart `random()` and `randomblob()` from `seed`, for the rest of this call.
+
+        A command's default seed follows from its entry, so it can be guessed.
+        """
+        self._require_version_6("set_seed")
+        self._random = bytes(memoryview(seed))
+
+    def _require_version_6(self, method: str) -> None:
+        if not self._mode:
+            raise RefusedSQL("the database was used outside of a command or query")
+        if self._mode == "command" and self._cluster_version < VERSION_6:
+            raise RefusedSQL(f"{method} needs cluster version 6; upgrade all nodes")
 
     def allow_steps(self, steps: int) -> None:
         """Raise this command's limit to `steps` instructions of SQLite's virtual machine.
@@ -183,18 +222,46 @@ class Database:
             raise RefusedSQL("the database was used outside of a command or query")
         if is_cancelled:
             raise sqlite3.OperationalError("interrupted")
-        self._sql, self._refusal = sql, ""
-        change = _screen(sql, self._cluster_version) if self._mode == "command" else ""
-        if change in ("ALTER", "VIRTUAL"):  # the triggers must be those that a restart would create
+        statement = _QUERY
+        if self._mode == "command":
+            statement = _screen(sql, self._cluster_version, is_schema=self._is_schema)
+        rows = self._run_statement(run, sql, parameters, statement)
+        if self._pragma is not None:
+            self._internally(partial(self._keys.apply_pragma, *self._pragma))
+        return rows
+
+    def _prepare(self, sql: str, statement: _Statement) -> None:
+        self._sql, self._statement, self._refusal = sql, statement, ""
+        if self._pragma is not None and has_keyword(sql, r"\w"):
+            self._pragma = None
+        if statement.write == "INSERT" and (statement.is_upsert or self._probe.may_lack_rowids):
+            self._internally(lambda _: self._probe.forget_rowid())  # it may change rows, and insert no rowid
+        elif statement.is_trigger:
+            self._index_tables = self._internally(index_tables)
+        elif statement.change:
+            self._probe.note_table(sql)
+        if statement.change in ("ALTER", "VIRTUAL"):  # the triggers must be those that a restart would create
             self._internally(unguard_rowids)
+
+    def _run_statement(self, run: Any, sql: str, parameters: object, statement: _Statement) -> Rows:
+        self._prepare(sql, statement)
         cursor = self._connection.cursor()
         try:
             # The authorizer does not see a cached statement again, so its text has the mode.
-            run(cursor, f"/* {self._mode if budget.rows is None else 'exact'} */ {sql}", parameters)
+            mode = self._mode if self._budget.rows is None else "exact"
+            count = run(cursor, f"/* {mode} {self._cluster_version} {self._keys.is_off} */ {sql}", parameters)
             is_limited = cursor.description and (self._mode == "query" or self._cluster_version >= VERSION_6)
             bytes_max = self._query_bytes_max if self._mode == "query" else RESULT_BYTES_MAX
-            rows = _fetch(cursor, bytes_max) if is_limited else Rows(cursor.fetchall())
-            rows.rowcount = cursor.rowcount
+            rows = fetch(cursor, bytes_max) if is_limited else Rows(cursor.fetchall())
+            if cursor.description:
+                rows.columns = tuple([column[0] for column in cursor.description])
+            rows.rowcount = count if isinstance(count, int) else cursor.rowcount
+            if rows.rowcount < 0 and statement.write:
+                rows.rowcount = self._internally(lambda _: self._probe.changes())
+            if statement.write == "INSERT" and rows.rowcount and cursor.lastrowid != NO_ROWID:
+                rows.lastrowid = cursor.lastrowid
+            if rows.columns == _VIOLATION_COLUMNS and has_keyword(sql, _PRAGMA):
+                rows.sort(key=lambda row: row[0])  # SQLite's order of tables changes at a restart
         except (sqlite3.Error, MemoryError) as error:
             self._check(error)
             if self._refusal or str(error) == TOO_LARGE:
@@ -202,11 +269,25 @@ class Database:
             raise
         finally:
             cursor.close()  # a statement left active by a failed fetch would block savepoints, commits and DROP
-            if change and self._failure is None:
+            if statement.change and self._failure is None:
+                self._internally(self._keys.find_actions)
                 self._internally(self._guard_rowids)
             if self._settings.written and self._mode == "command" and self._failure is None:
                 self._internally(self._settings.after_statement)
         return rows
+
+    def _check_command(self) -> None:
+        """Raise what a commit of the command would."""
+        if self._keys.is_off and self._pragma is not None:
+            raise RefusedSQL("refused PRAGMA foreign_keys = OFF as the last statement: it ends with its command")
+        if self._keys.is_deferred or self._probe.may_defer:
+            self._internally(self._keys.check)
+
+    def _reset(self) -> None:
+        """Forget what a command has set."""
+        self._now, self._random, self._pragma = "", None, None
+        if self._keys.is_deferred and self._failure is None:
+            self._internally(self._keys.reset)
 
     def _check(self, error: Exception) -> None:
         """Raise `Aborted` if the transaction cannot continue after `error`."""
@@ -222,11 +303,11 @@ class Database:
     def _guard_rowids(self, connection: sqlite3.Connection) -> None:
         guard_rowids(connection, all_sequences=self._cluster_version >= VERSION_6)
 
-    def _internally(self, work: Callable[[sqlite3.Connection], None]) -> None:
+    def _internally(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
         """Run statements that the authorizer would refuse the application."""
         mode, self._mode = self._mode, ""
         try:
-            work(self._connection)
+            return work(self._connection)
         except (sqlite3.Error, MemoryError) as error:
             self._check(error)
             raise
@@ -234,7 +315,12 @@ class Database:
             self._mode = mode
 
     def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
-        reason = self._objection(action, (first or "").lower(), (second or "").lower(), database) if self._mode else ""
+        name, detail = (first or "").lower(), (second or "").lower()
+        if action == sqlite3.SQLITE_PRAGMA and name == "user_version":
+            detail, database = "" if second is None else "set", database and database.lower()  # '' sets it too
+        if self._is_ignored(action, name, detail):
+            return sqlite3.SQLITE_IGNORE
+        reason = self._objection(action, name, detail, database) if self._mode else ""
         if not reason:
             if action in _WRITES:
                 self._settings.compiling_write(first or "")
@@ -242,27 +328,56 @@ class Database:
         self._refusal = self._refusal or reason
         return sqlite3.SQLITE_DENY
 
+    def _is_ignored(self, action: int, first: str, second: str) -> bool:
+        """Whether SQLite is to skip the action, or to read NULL."""
+        if self._mode != "command" or self._cluster_version < VERSION_6:
+            return not self._mode and action == sqlite3.SQLITE_INSERT and first == IGNORED_TABLE
+        if action == sqlite3.SQLITE_PRAGMA and first in KEY_PRAGMAS and second in BOOLEANS:
+            self._pragma = first, second
+            return True
+        is_drop = self._keys.is_off and self._statement.change == "DROP"
+        return is_drop and action == sqlite3.SQLITE_READ and not first.startswith("sqlite_")
+
+    def _allows_pragma(self, name: str, value: str) -> bool:
+        if name == "quick_check":  # ADD COLUMN uses it to check a new constraint
+            return has_keyword(self._sql, r"^[\s;]*ALTER\b")
+        if self._mode == "query" or self._cluster_version >= VERSION_6:
+            if name == "foreign_key_check":
+                return self._mode == "query" or has_keyword(self._sql, _PRAGMA)
+            if name in ("user_version", "foreign_keys"):
+                return not value or (name, self._mode) == ("user_version", "command")
+        return name in _SCHEMA_PRAGMAS or (name in _INTERNAL_PRAGMAS and not value)
+
     def _objection(self, action: int, first: str, second: str, database: str | None) -> str:
         if action in _ACTIONS:
             return _ACTIONS[action]
+        if database == PROBE or first.startswith(PROBE) or second.startswith(PROBE):
+            return f"the name {PROBE}: it is reserved"
         if action == sqlite3.SQLITE_PRAGMA:
-            is_allowed = first in _SCHEMA_PRAGMAS or (first in _INTERNAL_PRAGMAS and not second)
-            if first == "quick_check":  # ADD COLUMN uses it to check a new constraint
-                is_allowed = _has_keyword(self._sql, r"^[\s;]*ALTER\b")
+            is_allowed = self._allows_pragma(first, second) and (first, database) != ("user_version", "temp")
             return "" if is_allowed else f"PRAGMA {first}: it is local to a node"
         if self._mode == "query":
             # SQLite compiles an update of its schema when it first opens a virtual table.
             is_internal = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
             if action in _WRITES and first.endswith(_RTREE_SUFFIXES):  # and an R*Tree compiles its writes
-                is_internal = not _has_keyword(self._sql, r"\b(?:INTO|UPDATE|DELETE|DROP)\b")
+                is_internal = not has_keyword(self._sql, r"\b(?:INTO|UPDATE|DELETE|DROP)\b")
             return "" if action in _READS or is_internal else "a write in a query: use a command"
+        return self._objection_in_command(action, first, second, database)
+
+    def _objection_in_command(self, action: int, first: str, second: str, database: str | None) -> str:
+        if self._keys.is_off and self._statement.write and self._keys.may_be_action(action, first, second):
+            return f"a change of {first} that a foreign key's action may cause: set foreign_keys = ON first"
+        if action == sqlite3.SQLITE_CREATE_TRIGGER and self._statement.is_trigger and second in self._index_tables:
+            return f"a trigger on {second}, which is part of a full-text index: it can crash SQLite"
+        if self._cluster_version >= VERSION_6 and SERVICE_TABLE in (first, second):
+            return f"the name {SERVICE_TABLE}: it is reserved"
         # `CREATE TRIGGER temp.name` shows its database only in the insert into the schema.
         if database == "temp" and (action in _CREATES or action == sqlite3.SQLITE_INSERT):
             return "a temporary table, view or trigger: it would not survive a restart"
         # SQLite does these on behalf of ALTER TABLE and DROP TABLE.
         sets_rowid = first == "sqlite_sequence" and action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE)
         is_guard = action == sqlite3.SQLITE_DROP_TEMP_TRIGGER
-        if (sets_rowid or is_guard) and not _has_keyword(self._sql, r"^[\s;]*(?:ALTER|DROP)\s+TABLE\b"):
+        if (sets_rowid or is_guard) and not has_keyword(self._sql, r"^[\s;]*(?:ALTER|DROP)\s+TABLE\b"):
             return f"a change of {first}: it keeps the rowids in range"
         if first in _PHYSICAL_TABLES or (action != sqlite3.SQLITE_READ and second in _PHYSICAL_TABLES):
             return f"the table {first if first in _PHYSICAL_TABLES else second}: it differs between nodes"
@@ -271,13 +386,29 @@ class Database:
     def _volatile(self, name: str, *arguments: object) -> Any:
         if name in OF_CONNECTION:
             self._refuse(f"{name}(): it changes at a restart; use RETURNING or rowcount")
+        is_new = self._mode == "query" or self._cluster_version >= VERSION_6
+        if is_new and name in CLOCK_KEYWORDS and not arguments:
+            return self._date(CLOCK_KEYWORDS[name])
+        if is_new and self._random is not None and (name, len(arguments)) in (("random", 0), ("randomblob", 1)):
+            if not isinstance(self._random, RandomStream):
+                self._random = RandomStream(self._random)
+            return self._random.blob(self._blob_size(arguments)) if arguments else self._random.integer()
         if self._mode != "query":
             self._refuse(f"{name}, which is not deterministic: {VOLATILE[name]}")
         return self._built_in(name, arguments)
 
-    def _date(self, name: str, *arguments: object) -> Any:
+    def _blob_size(self, arguments: Sequence[object]) -> int:
+        size: int = self._plain.execute("SELECT max(1, ifnull(CAST(? AS INTEGER), 1))", arguments).fetchone()[0]
+        self._budget.steps += min(size, _BLOB_BYTES_MAX) // 16
+        if size > _BLOB_BYTES_MAX or self._budget.must_stop:
+            raise OverflowError  # SQLite reports "string or blob too big"
+        return size
+
+    def _date(self, name: str, *given: object) -> Any:
+        arguments = at_time(self._now, name, given) if self._now else given
         if self._mode != "query" and reads_clock(name, arguments):
-            self._refuse(f"{name}() of the local clock or time zone, which is not deterministic: {USE_ENTRY_TIME}")
+            remedy = USE_SET_CLOCK if self._cluster_version >= VERSION_6 else USE_ENTRY_TIME
+            self._refuse(f"{name}() of the local clock or time zone, which is not deterministic: {remedy}")
         return self._built_in(name, arguments)
 
     def _refuse(self, reason: str) -> None:

@@ -89,7 +89,10 @@ class DatabaseFile:
     def _create(self) -> None:
         with as_local_failure(self.path):
             self._run(f"CREATE TABLE {RECORD_TABLE} (record BLOB NOT NULL)")
+        self._database._is_schema = True
         self.call("command", lambda database: database.executescript(self._schema))
+        self._database._is_schema = False
+        self._database._check_command()
 
     def _connect(self) -> None:
         if not self.path.exists():
@@ -106,6 +109,7 @@ class DatabaseFile:
         for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{_CACHE_KIB}"):
             self._run(f"PRAGMA {setting}")
         self._truncate_wal()
+        self._database._probe.attach()
         self._database._guard_rowids(connection)
         self._run("BEGIN IMMEDIATE")
         self.pages = Pages.of(connection)
@@ -172,6 +176,7 @@ class DatabaseFile:
         self._control("SAVEPOINT command")
         try:
             result = self.call("command", work, budget)
+            self._database._check_command()
         except LocalFailure:
             raise
         except BaseException:
@@ -179,6 +184,8 @@ class DatabaseFile:
                 self._roll_back("command")
                 self._run("RELEASE command")
             raise
+        finally:
+            self._database._reset()
         # Full-text indexes write their buffers at a savepoint. An error in that is this command's.
         self._control("SAVEPOINT flush", "RELEASE command")
         return result

@@ -149,6 +149,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return self._batch
 
     def _execute(self, entry: Entry, db: Database) -> bytes:
+        db._random = entry
         return _as_bytes("execute", self.execute(db, entry))
 
     # -- queries --
@@ -184,6 +185,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
         finally:
+            self._file._database._now, self._file._database._random = "", None
             with self.__interrupting:
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:

@@ -1,0 +1,88 @@
+"""Deferred and disabled foreign keys, for one command. All keys hold between commands.
+
+SQLite checks deferred keys at a commit, and ignores `PRAGMA foreign_keys` in a transaction. A
+command is only a savepoint, so both are emulated. While keys are *off*, they are deferred,
+`DROP TABLE` finds no child rows, and other statements that could run an action such as
+`ON DELETE CASCADE` are refused.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from replog.sqlite.probe import Probe
+from replog.sqlite.rowids import quoted
+
+KEY_PRAGMAS: Final = ("foreign_keys", "defer_foreign_keys")
+BOOLEANS: Final = dict.fromkeys(("1", "on", "yes", "true"), True) | dict.fromkeys(("0", "off", "no", "false"), False)
+
+
+class ForeignKeys:
+    """The methods that take the connection run SQL."""
+
+    def __init__(self, probe: Probe) -> None:
+        self._probe = probe
+        self.is_deferred = False
+        """All keys are, until the command ends."""
+        self.is_off = False
+        self._actions: set[tuple[int, str, str]] = set()
+        """The writes of all actions, as the authorizer sees them."""
+
+    def apply_pragma(self, pragma: str, value: str, connection: sqlite3.Connection) -> None:
+        is_on, is_switch = BOOLEANS[value], pragma == "foreign_keys"
+        if is_on != is_switch and not self.is_deferred:
+            self.check(connection)  # versions of SQLite differ in how they count across this change
+            connection.execute("PRAGMA defer_foreign_keys = ON")
+            self.is_deferred = True
+        if is_switch:
+            self.is_off = not is_on
+            self.find_actions(connection)
+
+    def find_actions(self, connection: sqlite3.Connection) -> None:
+        """Called after each change of a table."""
+        if not self.is_off:
+            return
+        connection.execute("PRAGMA defer_foreign_keys = ON")  # cached statements are authorized again
+        self._actions.clear()
+        for table in _tables(connection):
+            keys = connection.execute(f"PRAGMA foreign_key_list({quoted(table)})").fetchall()
+            for _, _, _, column, _, on_update, on_delete, _ in keys:
+                if on_delete == "CASCADE":
+                    self._actions.add((sqlite3.SQLITE_DELETE, table.lower(), ""))
+                if on_delete.startswith("SET") or on_update.startswith(("SET", "CASCADE")):
+                    self._actions.add((sqlite3.SQLITE_UPDATE, table.lower(), column.lower()))
+
+    def may_be_action(self, action: int, table: str, column: str) -> bool:
+        return (action, table, column) in self._actions
+
+    def check(self, connection: sqlite3.Connection) -> None:
+        """Raise `IntegrityError` for a violated key, which would fail the next checkpoint."""
+        if self.is_deferred:
+            for table in _tables(connection):
+                cursor = connection.execute(f"PRAGMA foreign_key_check({quoted(table)})")
+                is_violated = cursor.fetchone() is not None
+                cursor.close()
+                if is_violated:
+                    raise _violation(f" in table {table}")
+            self.reset(connection)
+        if self._probe.may_defer and self._probe.has_violations():
+            raise _violation("")
+
+    def reset(self, connection: sqlite3.Connection) -> None:
+        connection.execute("PRAGMA defer_foreign_keys = OFF")  # it also clears SQLite's count of violations
+        self.is_deferred = self.is_off = False
+
+
+def _tables(connection: sqlite3.Connection) -> list[str]:
+    sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage ORDER BY name"
+    return [name for (name,) in connection.execute(sql)]
+
+
+def _violation(where: str) -> sqlite3.IntegrityError:
+    error = sqlite3.IntegrityError(f"FOREIGN KEY constraint failed{where}")
+    error.sqlite_errorcode, error.sqlite_errorname = (
+        sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY,
+        "SQLITE_CONSTRAINT_FOREIGNKEY",
+    )
+    return error

@@ -1,0 +1,72 @@
+"""Reads and resets the state of a connection for which `sqlite3` has no interface.
+
+It uses a small attached database in memory, which the application cannot access.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from typing import Final
+
+PROBE: Final = "_replog_probe"
+"""The name of that database, and the prefix of its tables."""
+IGNORED_TABLE: Final = f"{PROBE}_ignored"
+"""The authorizer turns an insert into it into a statement that does nothing."""
+NO_ROWID: Final = 2**63 - 1
+_SCHEMA: Final = """
+    ATTACH ':memory:' AS _replog_probe;
+    CREATE TABLE _replog_probe._replog_probe_ignored (x);
+    CREATE TABLE _replog_probe._replog_probe_rowid (x);
+    CREATE TABLE _replog_probe._replog_probe_parent (id INTEGER PRIMARY KEY);
+    CREATE TABLE _replog_probe._replog_probe_child (
+        x, parent AS (_replog_probe(x)) REFERENCES _replog_probe_parent DEFERRABLE INITIALLY DEFERRED
+    );
+    INSERT INTO _replog_probe._replog_probe_child VALUES (1);
+"""
+
+
+class Probe:
+    """The flags only save work. They may be set needlessly, which changes no result."""
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+        self._is_scanned = False
+        self.may_defer = False
+        """A foreign key may be deferred."""
+        self.may_lack_rowids = False
+        """A table may have no rowid."""
+
+    def attach(self) -> None:
+        """Call it before the first transaction."""
+        self._connection.create_function(PROBE, 1, self._on_scan, deterministic=True)
+        self._connection.executescript(_SCHEMA)
+        for (sql,) in self._connection.execute("SELECT CAST(sql AS BLOB) FROM sqlite_master WHERE type = 'table'"):
+            self.note_table(sql.decode("latin-1"))
+
+    def note_table(self, sql: str) -> None:
+        """Called with each statement that defines or alters a table."""
+        self.may_defer |= bool(re.search("(?i)DEFERRED", sql))
+        self.may_lack_rowids |= bool(re.search("(?i)WITHOUT|VIRTUAL", sql))
+
+    def _on_scan(self, _: object) -> None:
+        self._is_scanned = True
+
+    def has_violations(self) -> bool:
+        """Whether a deferred foreign key would fail a commit, in constant time.
+
+        SQLite looks for the children of a new parent row only while it counts a violation.
+        """
+        self._is_scanned = False
+        self._connection.execute("INSERT INTO _replog_probe._replog_probe_parent VALUES (1)")
+        is_scanned = self._is_scanned
+        self._connection.execute("DELETE FROM _replog_probe._replog_probe_parent")
+        return is_scanned
+
+    def changes(self) -> int:
+        """The rows that the last write changed, which `sqlite3` does not report after `WITH`."""
+        return self._connection.execute("INSERT INTO _replog_probe._replog_probe_ignored VALUES (1)").rowcount
+
+    def forget_rowid(self) -> None:
+        """Set the last inserted rowid, which depends on the connection's history, to `NO_ROWID`."""
+        self._connection.execute("REPLACE INTO _replog_probe._replog_probe_rowid (rowid) VALUES (?)", [NO_ROWID])

@@ -1,0 +1,44 @@
+"""Reads the text of SQL, without a database."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Iterator
+from typing import Final
+
+_NOT_KEYWORDS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
+_SEMICOLONS: Final = re.compile(rf"""(;)|{_NOT_KEYWORDS.pattern}|['"`\[].*""", re.DOTALL)
+
+
+def keywords(sql: str) -> str:
+    """The statement without its strings, quoted names and comments."""
+    return _NOT_KEYWORDS.sub(" ", sql)
+
+
+def has_keyword(sql: str, pattern: str) -> bool:
+    return re.search(pattern, keywords(sql), re.IGNORECASE) is not None
+
+
+def split(script: str) -> Iterator[str]:
+    """Yield each statement with its semicolon, in linear time. Some may be empty."""
+    script += ";"
+    start = previous = 0
+    for end in (found.end() for found in _SEMICOLONS.finditer(script) if found[1]):
+        # Only a trigger continues after a semicolon, and then up to `; END;`.
+        may_end = previous == start or has_keyword(script[previous:end], r"^\s*END\s*;")
+        if may_end and sqlite3.complete_statement(script[start:end]):
+            yield script[start:end]
+            start = end
+        previous = end
+    if rest := script[start:]:
+        sqlite3.complete_statement(rest)  # raises ValueError for a NUL, as for the other statements
+        yield rest
+
+
+def write_verb(words: str) -> str:
+    """`INSERT`, `UPDATE` or `DELETE` if these `keywords` are such a statement; else empty."""
+    if not re.match(r"(?i)[\s;]*(?:WITH|INSERT|REPLACE|UPDATE|DELETE)\b", words):
+        return ""
+    found = re.search(r"(?i)(?<![\w:@$])(?:INTO|UPDATE|DELETE)(?![\w$])", words)
+    return found[0].upper().replace("INTO", "INSERT") if found else ""
