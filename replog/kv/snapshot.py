@@ -67,6 +67,11 @@ class Head(Struct, frozen=True, array_like=True):
     extended_leases: tuple[int, ...] = ()
     """`Leases.extended`, which is empty before cluster version 6."""
 
+    def stored(self) -> tuple[object, ...]:
+        """The fields to encode. An empty last one is left out, as cluster version 5 requires."""
+        fields = msgspec.structs.astuple(self)
+        return fields if self.extended_leases else fields[:-1]
+
 
 _heads = msgspec.msgpack.Decoder(Head)
 _items = msgspec.msgpack.Decoder(list[Item])
@@ -95,7 +100,7 @@ class StoreSnapshot:
     def write(self, sink: BinaryIO) -> None:
         """Raises `SnapshotDamaged` if an item has been corrupted in memory."""
         sink.write(_MAGIC)
-        _write_block(sink, self.head)
+        _write_block(sink, self.head.stored())
         for versions in self.parts():
             _write_block(sink, items_of(versions))
         sink.write(_LENGTH.pack(0))
@@ -132,7 +137,7 @@ class StoreSnapshot:
 def write_state(sink: BinaryIO, head: Head, items: Iterable[Item]) -> None:
     """Write a snapshot body with the `head.count` items of another store."""
     sink.write(_MAGIC)
-    _write_block(sink, head)
+    _write_block(sink, head.stored())
     block: list[Item] = []
     size_bytes = 0
     for item in items:
@@ -146,7 +151,7 @@ def write_state(sink: BinaryIO, head: Head, items: Iterable[Item]) -> None:
     sink.write(_LENGTH.pack(0))
 
 
-def _write_block(sink: BinaryIO, content: Head | list[Item]) -> None:
+def _write_block(sink: BinaryIO, content: tuple[object, ...] | list[Item]) -> None:
     data = _encoder.encode(content)
     sink.write(_LENGTH.pack(len(data)))
     sink.write(data)

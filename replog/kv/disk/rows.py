@@ -79,6 +79,9 @@ class Saved(Struct, array_like=True):
     head: Head
     totals: Totals
 
+    def encode(self) -> bytes:
+        return encode((self.record, self.head.stored(), self.totals))
+
 
 encode: Final = msgpack.Encoder().encode
 decode_current: Final = msgpack.Decoder(Current).decode

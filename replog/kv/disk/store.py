@@ -15,7 +15,7 @@ from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.disk import versions as engine
 from replog.kv.disk.database import Database, load_rocksdb
 from replog.kv.disk.generations import Generations
-from replog.kv.disk.rows import SAVED_KEY, Saved, encode
+from replog.kv.disk.rows import SAVED_KEY, Saved
 from replog.kv.disk.transactions import DiskTransactions
 from replog.kv.disk.versions import DiskVersions
 from replog.kv.snapshot import read_state
@@ -91,7 +91,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         def flush() -> None:
             self._flushed.clear()
             try:
-                commit([(SAVED_KEY, encode(Saved(checkpoint.encode(), head, totals)))])
+                commit([(SAVED_KEY, Saved(checkpoint.encode(), head, totals).encode())])
                 generations.switch_to(versions.database.path)
             finally:
                 self._flushed.set()
