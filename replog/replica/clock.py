@@ -33,6 +33,11 @@ def grace_ms(cluster: ClusterConfig) -> int:
     return max(_GRACE_MS_MIN, _GRACE_HEARTBEATS * cluster.heartbeat_ticks * cluster.tick_ms)
 
 
+def idle_ticks(cluster: ClusterConfig) -> int:
+    """A log that has not grown for this long is idle. That fits between two records of the time."""
+    return max(1, min(cluster.heartbeat_ticks, _UNRECORDED_MS_MAX // 2 // cluster.tick_ms))
+
+
 class Clock:
     """Read by a leader for each batch that it appends."""
 

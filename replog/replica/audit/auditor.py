@@ -27,6 +27,7 @@ from replog.replica.audit.disputes import Disputes
 from replog.replica.audit.replay import Replay, recorded
 from replog.replica.audit.rules import Phase, may_replace
 from replog.replica.audit.trust import Trust
+from replog.replica.clock import idle_ticks
 from replog.replica.effects import Effect, Observe, Send
 from replog.replica.events import StateDiverged
 from replog.replica.guards.state_repair import StateRepair
@@ -90,6 +91,7 @@ class Auditor(Audit):
         self._sent_tick = -cluster.heartbeat_ticks
         self._quiet: tuple[Index, int] = (-1, 0)
         """The applied index at the last tick, and the tick since which it has been there."""
+        self._idle_ticks = idle_ticks(cluster)
         self._idle_point = _IdlePoint()
         self._urgent_until = 0
         """Until this tick, a peer waits for a digest."""
@@ -325,7 +327,7 @@ class Auditor(Audit):
         if self._quiet[0] != index:
             self._quiet = index, now_ticks
         is_urgent, last = self._is_urgent, self._idle_point
-        is_quiet = now_ticks - self._quiet[1] >= (1 if is_urgent else self._cluster.heartbeat_ticks)
+        is_quiet = now_ticks - self._quiet[1] >= (1 if is_urgent else self._idle_ticks)
         if not (is_quiet and self._applier.is_at_rest) or self._digester.is_busy or self.is_replaying:
             return
         interval_ms = 1000 * self._digester.interval_seconds(is_urgent=is_urgent)

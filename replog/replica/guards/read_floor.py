@@ -24,12 +24,13 @@ from typing import Final
 
 from replog.config import ClusterConfig
 from replog.raft.core import RaftCore
+from replog.replica.clock import idle_ticks
 from replog.storage.interface import AppliedMark, Recovered
 from replog.types import EntryId, Index
 
 _VOID: Final = AppliedMark(EntryId(0, 0))
 _UNMARKED_ENTRIES: Final = 4096
-"""Under load, a mark is written after this many entries, at most once per heartbeat interval."""
+"""Under load, a mark is written after this many entries, at most once in `idle_ticks`."""
 
 
 class ReadFloor:
@@ -42,7 +43,7 @@ class ReadFloor:
         self._core = core
         self._confirmed_since = 0
         """A leader's confirmation counts if it is of this tick or a later one."""
-        self._idle_ticks = cluster.heartbeat_ticks
+        self._idle_ticks = idle_ticks(cluster)
         self._probation_ticks = cluster.election_timeout_ticks_min
         self._recalled: Index | None = None
         """The floor according to the mark."""
