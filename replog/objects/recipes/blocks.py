@@ -32,15 +32,17 @@ class Blocks(Generic[_T]):
         """Pop the resource that `user` acquired last.
 
         A block may be exited by a user that did not enter it, as test fixtures do. That pops from
-        the stack of the earliest user that has finished, or else of the only one.
+        the stack of the only user that has finished, or else of the only one.
         """
         if not self._by_user:
             raise RuntimeError("this is the end of a `with` block that nobody has entered")
         if user not in self._by_user:
-            finished = [each for each in self._by_user if not is_running(each)]
-            if not finished and len(self._by_user) > 1:
-                raise RuntimeError("this task or thread has not entered the `with` block, and several others have")
-            user = next(iter(finished or self._by_user))
+            user, *others = [each for each in self._by_user if not is_running(each)] or self._by_user
+            if others:
+                raise RuntimeError(
+                    "this task or thread has not entered the `with` block, and several others have. Enter and exit"
+                    " it in one task, with `timeout=` instead of `wait_for`, or create one object per block"
+                )
         taken = self._by_user[user].pop()
         if not self._by_user[user]:
             del self._by_user[user]

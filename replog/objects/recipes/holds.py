@@ -9,6 +9,7 @@ the releasing user                                                   `release`
 has holds                                                            ends its latest
 finds the lock not held                                              does nothing
 finds several holds, and has just given up waiting for them          does nothing
+has competed, and finds several holds whose users are running        warns, and does nothing
 finds several holds                                                  raises
 has never competed, or finds the hold of a user that has finished    ends the only hold
 has just given up waiting for that hold                              raises
@@ -132,15 +133,20 @@ class Holds:
         if len(held) > 1 and gave_up:  # as in `try: acquire(timeout=1) ... finally: release()`
             self._competitors.update(dict.fromkeys(users, 0))
             return None
-        is_rival = any(user in self._competitors for user in users) and any(map(is_running, self._held[oldest]))
+        is_rival = any(user in self._competitors for user in users) and all(
+            any(map(is_running, owners)) for owners in self._held.values()
+        )
         is_in_block = oldest.lease is not None and oldest.lease._is_in_block
-        if len(held) > 1 or (is_rival and (gave_up or is_in_block)):
+        is_mistake = not is_rival if len(held) > 1 else is_rival and (gave_up or is_in_block)
+        if is_mistake:
             raise RuntimeError(
                 f"{self._name}: this task or thread does not hold the lock, and others do. To release for one of them,"
                 " call `lease.release()` on the lease that `acquire` returned"
             )
         if is_rival:
             warn("Lock.release() for a competing task or thread", "call lease.release() on its lease")
+        if len(held) > 1:
+            return None
         for user in self._held[oldest]:  # it has handed its hold over
             self._competitors.pop(user, None)
         return oldest

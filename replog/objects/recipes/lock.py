@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Literal, overload
@@ -64,7 +63,7 @@ class Lock:
             # An `async def` cannot see its caller, and on Python 3.11 a plain `def` or a descriptor
             # cannot pass for one with tools that inspect the class, such as `mock.create_autospec`.
             found = super().__getattribute__(name)
-            is_wrapped = name in ("acquire", "release") and type(found) is MethodType
+            is_wrapped = name in ("acquire", "release", "__aenter__", "__aexit__") and type(found) is MethodType
             return MethodType(KnowsCaller(found.__func__), found.__self__) if is_wrapped else found
 
     @overload
@@ -124,18 +123,18 @@ class Lock:
             await holder.release()
 
     async def __aenter__(self) -> Lease:
-        task = asyncio.current_task()
+        users = current_users()
         lease = await self.acquire()
-        holder = self._holds.acquired_by(task)
+        holder = self._holds.acquired_by(users.runner)
         assert holder is not None
         holder.enter_block()
-        self._blocks.enter(task, holder)
+        self._blocks.enter(users.caller, holder)
         return lease
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._blocks.leave(asyncio.current_task()).leave_block(error)
+        await self._blocks.leave(current_users().caller).leave_block(error)
 
     # -- queries ----------------------------------------------------------------------------------
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from random import Random
 
 import pytest
@@ -292,3 +292,49 @@ def test_a_thread_that_acquires_again_in_its_block_learns_of_the_loss(node):
 
     with pytest.raises(replog.LeaseLost):
         work()
+
+
+@pytest.mark.parametrize("leaving", ["directly", "shield"])
+@pytest.mark.parametrize("entering", ["directly", "wait_for"])
+@virtual
+async def test_a_block_ends_its_own_permit_through_any_wrapper(entering, leaving):
+    async with one_node() as node:
+        semaphore = node.semaphore("a", 3)
+
+        async def work(seconds):
+            lease = await WRAPPERS[entering](semaphore.__aenter__())
+            await asyncio.sleep(seconds)
+            assert lease
+            await WRAPPERS[leaving](semaphore.__aexit__(None, None, None))
+            assert not lease
+
+        await asyncio.gather(*map(work, (3, 1, 2)))
+
+
+@virtual
+async def test_an_exit_does_not_choose_among_the_blocks_of_finished_tasks():
+    async with one_node() as node:
+        semaphore, stacks = node.semaphore("a", 2), [AsyncExitStack(), AsyncExitStack()]
+        leases = [await asyncio.create_task(stack.enter_async_context(semaphore)) for stack in stacks]
+        with pytest.raises(RuntimeError, match="several"):
+            await stacks[1].aclose()
+        assert all(leases)
+        for lease in leases:
+            await lease.release()
+        assert await semaphore.contenders() == []
+
+
+@pytest.mark.parametrize("past", ["held", "probed"])
+@virtual
+async def test_a_surplus_release_among_several_holders_only_warns(past):
+    async with one_node() as node:
+        semaphore = node.semaphore("a", 2)
+        if past == "held":
+            await semaphore.acquire()
+            await semaphore.release()
+        async with held_by_a_task(semaphore) as first, held_by_a_task(semaphore) as second:
+            if past == "probed":
+                assert await semaphore.acquire(blocking=False) is None
+            with pytest.warns(DeprecationWarning, match=r"lease\.release"):
+                await semaphore.release()
+            assert all((first, second))
