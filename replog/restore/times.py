@@ -80,6 +80,8 @@ def _parse_without_name(text: str) -> datetime:
     text = re.sub(r"^([0-9]{4})/([0-9]{2})/", r"\1-\2-", text.upper())
     text = re.sub(r"(?<=[0-9]{2}[ T])([0-9]:)", r"0\1", text)
     text = re.sub(r" (?=[+-][0-9]|Z$)", "", text)
+    # After a week date, a dash is a separator if what follows is no zone's offset.
+    text = re.sub(r"(W[0-9]{2}-?[0-9])-(?=1[3-9]|2[0-3]|[0-9]{2}:?[0-9]{2}:?[0-9]{2}|[0-9:]+[Z+])", r"\1T", text)
     if not (found := _ISO.fullmatch(text)):
         raise ValueError(text)
     fraction = f".{found['fraction']}" if found["fraction"] else ""

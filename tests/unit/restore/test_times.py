@@ -47,6 +47,9 @@ def _in_central_europe():
         "Sun 2026-03-01 05:30:00 -03",
         "2026-03-01 10:30 CEST",
         "2026-03-01_09:30",
+        "2026-W09-7-09:30:00",
+        "2026W097-08:30:00Z",
+        "2026-W09-7-14:30+06:00",
         "2026-03-01T05-03:30",
         "Sun, 01 Mar 2026 09:30:00 +0100",
         "Sun, 01 Mar 2026 08:30:00 GMT",
@@ -58,7 +61,7 @@ def test_ordinary_spellings_mean_the_same_time(text):
     assert parse_time("--to-time", text) == datetime(2026, 3, 1, 8, 30, tzinfo=UTC)
 
 
-@pytest.mark.parametrize("text", ["2026-03-01+02:00", "2026-03-01 +02:00", "2026-03-01 -0200"])
+@pytest.mark.parametrize("text", ["2026-03-01+02:00", "2026-03-01 +02:00", "2026-03-01 -0200", "2026-W09-7-02:00"])
 def test_an_offset_after_a_date_is_not_taken_for_the_time_of_day(text):
     with pytest.raises(ConfigError, match="a time such as"):
         parse_time("--to-time", text)
