@@ -23,6 +23,7 @@ from replog.backup.interface import LAST_NAME, Upload, join
 from replog.backup.location import Location
 from replog.config import KIB, MIB
 from replog.errors import BackupStoreFailed
+from replog.text.loggers import named_logger
 
 if TYPE_CHECKING:
     from obstore import WritableFile
@@ -58,6 +59,8 @@ _CAUSES: Final = {
     r"InvalidCertificate": "the server's certificate is not trusted; check AWS_CA_BUNDLE",
 }
 """By a pattern in the library's message; the first match counts."""
+
+logger = named_logger("replog.backup")
 
 
 def _cause(error: Exception) -> str:
@@ -201,9 +204,7 @@ class _ObjectUpload:
 def _check_credentials(location: Location) -> None:
     """Without credentials the library would wait for the instance metadata service."""
     begun = [names for names in _CREDENTIAL_VARIABLES if os.environ.get(names[0])]
-    if "credentials" not in location.options and not any(all(map(os.environ.get, names)) for names in begun):
-        if begun:
-            raise BackupStoreFailed(f"{location}: set both of {' and '.join(begun[0])}")
+    if "credentials" not in location.options and not begun:
         raise BackupStoreFailed(
             f"{location}: no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add "
             "?credentials=instance to use the machine's role"
@@ -211,6 +212,8 @@ def _check_credentials(location: Location) -> None:
     key = _CREDENTIAL_VARIABLES[0]
     if bool(os.environ.get(key[0])) != bool(os.environ.get(key[1])):
         raise BackupStoreFailed(f"{location}: set both of {' and '.join(key)}")
+    if "credentials" not in location.options and not any(all(map(os.environ.get, names)) for names in begun):
+        logger.warning("%s: trying the machine's role; to use another, set both of %s and %s", location, *begun[0])
     for name in (*key, "AWS_SESSION_TOKEN"):
         if re.search(r"[^ -~]", os.environ.get(name, "")):  # the library would panic, and print the value
             raise BackupStoreFailed(f"{location}: {name} contains a line break or another invalid character")

@@ -144,12 +144,12 @@ def test_unusable_credentials_are_refused_before_a_client_exists(server, monkeyp
 
 
 @pytest.mark.parametrize("variable", ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_FULL_URI"])
-def test_half_of_a_role_is_refused_before_a_client_exists(server, monkeypatch, variable):
+def test_half_of_a_role_is_accepted_with_a_warning(server, monkeypatch, caplog, variable):
     monkeypatch.setattr(s3, "obstore", None)
     use_credentials(monkeypatch, "", "")
     monkeypatch.setenv(variable, f"http://127.0.0.1:{server.server_port}")
-    with pytest.raises(BackupStoreFailed, match=f"set both of {variable} and AWS_"):
-        Catalog(server.url)
+    s3._check_credentials(parse_location("SOURCE", server.url))  # a client would query the metadata service
+    assert f"set both of {variable} and AWS_" in caplog.text
 
 
 @pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])
