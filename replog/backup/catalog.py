@@ -297,7 +297,10 @@ class Catalog:
         snapshot = next(part for part in reversed(backup._snapshots) if part.last_index <= index)
         parts = chain(snapshot, backup._log)
         count = next(count for count, part in enumerate(parts, 1) if part.last_index >= index)
-        return RestorePoint(self._store, backup.name, parts[:count], index, self._identities)
+        has_fallback = any(each.first_index < snapshot.last_index <= each.last_index for each in backup.ranges)
+        return RestorePoint(
+            self._store, backup.name, parts[:count], index, self._identities, _has_fallback=has_fallback
+        )
 
     def _point_at(self, cluster: Sequence[Backup], time: datetime) -> RestorePoint:
         """The last point of one cluster at or before `time`, which its newest backup is beyond."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, BinaryIO, cast
 
@@ -26,13 +27,23 @@ class RestorePoint:
     """
 
     def __init__(
-        self, store: Store, backup: str, parts: Sequence[Part], index: Index, identities: Identities = NO_IDENTITIES
+        self,
+        store: Store,
+        backup: str,
+        parts: Sequence[Part],
+        index: Index,
+        identities: Identities = NO_IDENTITIES,
+        *,
+        _has_fallback: bool = False,
     ) -> None:
         """`parts`: a snapshot, and the log files from there to `index`."""
         self._store = store
         self._identities = identities
         self._parts = parts
-        base, last = parts[0].open(store, identities).manifest, parts[-1].open(store, identities)
+        self._has_fallback = _has_fallback
+        with self._advising():
+            base = parts[0].open(store, identities).manifest
+        last = parts[-1].open(store, identities)
         assert base.snapshot is not None
         # The entry of a snapshot may have been compacted, and then its mark has only a term.
         ancestry = last.manifest.source.ancestry
@@ -65,9 +76,21 @@ class RestorePoint:
 
     def open_snapshot(self) -> BinaryIO:
         """The snapshot's body, as in a data directory. The stream is not seekable."""
-        return cast(
-            "BinaryIO", io.BufferedReader(_Blocks(self._parts[0].open(self._store, self._identities).snapshot()))
-        )
+        return cast("BinaryIO", io.BufferedReader(_Blocks(self._snapshot_blocks())))
+
+    def _snapshot_blocks(self) -> Iterator[bytes]:
+        with self._advising():
+            yield from self._parts[0].open(self._store, self._identities).snapshot()
+
+    @contextmanager
+    def _advising(self) -> Iterator[None]:
+        """The operator decides on a fallback: it replays older commands with today's code."""
+        try:
+            yield
+        except BackupCorrupt as error:
+            if not self._has_fallback:
+                raise
+            raise BackupCorrupt(f"{error}; move it away to reach the same point from an earlier snapshot") from error
 
     def entries(self) -> Iterator[EntryFrames]:
         """Each entry after the snapshot, up to and including `index`, exactly once and in order."""

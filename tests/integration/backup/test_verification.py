@@ -9,6 +9,7 @@ from replog.backup import folder, layout
 from replog.errors import BackupCorrupt, BackupStoreFailed
 from replog.node.backup import shipper
 from replog.node.backup.verifier import Verifier
+from replog.restore import plan_restore
 from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, commands_at, notes_of, pass_time, shipped
 from tests.integration.cluster_of_nodes import metric, nodes, until
 
@@ -190,3 +191,27 @@ async def test_retention_keeps_the_last_intact_snapshot(key, tmp_path, monkeypat
         assert commands_at(tmp_path, identities=key) == commands
         assert node.status().backup.gaps == 1
         assert newest[0].name in node.status().backup.gap
+
+
+@pytest.mark.parametrize("fault", ["changed", "emptied"])
+async def test_a_restore_says_how_to_bypass_a_corrupt_snapshot_unless_it_is_the_only_one(fault, tmp_path, monkeypatch):
+    monkeypatch.setattr(shipper, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
+    async with nodes(1, backup_to=tmp_path, **NEVER) as cluster:
+        node, writer = await cluster.leader(), Writer()
+        await shipped(node)
+        await writer.write(node, 3)
+        await shipped(node)
+        await node._shipper._tenure._renew_snapshot()
+    oldest, *newer = sorted(tmp_path.glob("*/snapshots/*.rbk"))
+
+    assert newer
+    for path in reversed(newer):
+        corrupt(path, fault)
+        with pytest.raises(BackupCorrupt, match=f"{path.name}.*earlier snapshot"):
+            plan_restore(tmp_path)
+        path.unlink()
+    assert commands_at(tmp_path) == writer.commands
+    corrupt(oldest, fault)
+    with pytest.raises(BackupCorrupt) as raised:
+        plan_restore(tmp_path)
+    assert "earlier snapshot" not in str(raised.value)
