@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import re
 import shutil
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -146,14 +146,14 @@ class Database:
         try:
             value: bytes | None = self._db.get(key)
         except Exception as error:  # noqa: BLE001 - as above
-            raise self._failed(error) from None
+            raise self._failed(error, lambda db: db.get(key)) from None
         return value
 
     def scan(self, low: bytes, high: bytes, limit: int, *, reverse: bool) -> Rows:
         try:
             return _scan(self._db.iter(), low, high, limit, reverse=reverse)
         except Exception as error:  # noqa: BLE001 - as above
-            failure = self._failed(error)
+            failure = self._failed(error, lambda db: _scan(db.iter(), low, high, limit, reverse=reverse))
         raise failure  # without a context, whose traceback would keep the database open
 
     def view(self) -> View:
@@ -283,10 +283,22 @@ class Database:
             )
         )
 
-    def _failed(self, error: Exception) -> Exception:
+    def _is_corruption(self, error: Exception, read: Callable[[Any], object] | None = None) -> bool:
+        """A `read` must fail again on a new instance, as the fault may have been in memory."""
+        is_reported = any(sign in str(error).replace(f"{self.path}/", "") for sign in _SIGNS_OF_CORRUPTION)
+        if not is_reported or read is None or isinstance(self.failure, StateCorrupt):
+            return is_reported
+        options = _options(self._rocksdb, MIB, create=False)
+        try:
+            read(self._rocksdb.Rdict(self.path, options, {"default": options}, self._rocksdb.AccessType.read_only()))
+        except Exception as again:  # noqa: BLE001 - as above
+            return self._is_corruption(again)
+        return False
+
+    def _failed(self, error: Exception, read: Callable[[Any], object] | None = None) -> Exception:
         if getattr(self, "_db", ...) is None:
             return Unavailable(_CLOSED)
-        if any(sign in str(error) for sign in _SIGNS_OF_CORRUPTION):
+        if self._is_corruption(error, read):
             return self.corrupt(str(error))
         if _UNREADABLE.search(str(error)):
             with suppress(OSError):  # the next run then meets the error again
@@ -329,7 +341,9 @@ class View:
         try:
             return _scan(self._cursor, low, high, limit, reverse=reverse)
         except Exception as error:  # noqa: BLE001 - as above
-            failure = self._database._failed(error) if self._cursor is not None else Unavailable(_CLOSED)
+            failure: Exception = Unavailable(_CLOSED)
+            if self._cursor is not None:
+                failure = self._database._failed(error, lambda db: _scan(db.iter(), low, high, limit, reverse=reverse))
         raise failure  # as in `Database.scan`
 
 

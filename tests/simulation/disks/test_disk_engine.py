@@ -11,7 +11,7 @@ import pytest
 
 from replog import LocalFailure, ReplogError, StateCorrupt
 from replog.client.cluster_report import report_of
-from replog.errors import StateMachineFailed
+from replog.errors import DiskFull, StateMachineFailed
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import TO_THE_END, Compact, Delete, Range, encode_command, encode_get, encode_put, encode_query
@@ -276,3 +276,23 @@ async def test_a_follower_frees_compacted_history_without_entries_from_its_leade
             await leader.propose(encode_command(Compact(leader.state_machine.revision)))
             await asyncio.sleep(40)
             assert follower.state_machine.versions.size_bytes == leader.state_machine.versions.size_bytes
+
+
+@virtual
+async def test_a_node_that_removed_its_database_for_a_snapshot_recovers_alone_from_a_power_failure():
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        _, victim, _ = await whole(cluster)
+        await fill(cluster, b"a")
+        cluster.kill(victim)
+        await asyncio.sleep(5)
+        await fill(cluster, b"b")
+        pointer = Path(cluster.state_directory(victim), "engine.json")
+        assert pointer.exists()
+        with patch.object(DiskKeyValueStore, "_restore", side_effect=DiskFull("no space")):
+            await cluster.start(victim)
+            await until(lambda: not pointer.exists(), "the old database is removed")
+            for name in cluster.names:
+                cluster.kill(name, power=True)
+
+        await cluster.start(victim)
+        assert len(cluster.nodes[victim].state_machine) == 120

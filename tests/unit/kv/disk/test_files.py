@@ -320,3 +320,35 @@ def test_reads_continue_while_the_database_is_reopened_and_views_end(tmp_path):
         del cursor
         database.commit([(b"b", b"2")])
         assert database.scan(b"a", b"c", 9, reverse=False) == [(b"a", b"1"), (b"b", b"2")]
+
+
+@pytest.mark.parametrize("persists", [False, True])
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda database: database.get(b"ka"),
+        lambda database: database.scan(b"k", b"l", 9, reverse=True),
+        lambda database: database.view().get(b"ka"),
+    ],
+    ids=["get", "scan", "view"],
+)
+def test_a_read_reports_corruption_only_if_the_files_confirm_it(tmp_path, read, persists):
+    with closing(Database(str(tmp_path), 2**20, create=True)) as database:
+        database.commit([(b"ka", b"intact")])
+        (path,) = tmp_path.glob("*.sst")
+        data = path.read_bytes()
+        path.write_bytes(data.replace(b"intact", b"broken"))
+        if not persists:  # only the open descriptor still returns wrong bytes
+            path.unlink()
+            path.write_bytes(data)
+        with pytest.raises(LocalFailure, match="checksum") as raised:
+            read(database)
+        assert raised.type is type(database.failure) is (StateCorrupt if persists else LocalFailure)
+
+
+def test_the_name_of_the_directory_is_no_sign_of_corruption(tmp_path):
+    with closing(Database(str(tmp_path / "NotFound"), 2**20, create=True)) as database:
+        error = Exception(f"IO error: {database.path}/000009.sst: Too many open files")
+        with patch.object(database, "_write", side_effect=error), pytest.raises(LocalFailure) as raised:
+            database.commit([(b"ka", b"")])
+    assert raised.type is LocalFailure
