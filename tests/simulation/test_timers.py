@@ -96,3 +96,31 @@ async def test_an_idle_leader_writes_once_a_second_while_a_timer_is_pending_and_
         assert await entries_in(3.5) == 3
         await until(lambda: not node.state_machine.pairs, "the alarm rings")
         assert await entries_in(5) == 0
+
+
+async def lose_quorum(cluster, leader):
+    followers = [name for name in cluster.names if name != leader]
+    for name in followers:
+        cluster.kill(name)
+    await asyncio.sleep(5)
+    await cluster.start(*followers)
+
+
+@pytest.mark.parametrize("change", [transfer, kill_leader, stop_all, cut_power, lose_quorum])
+@virtual
+async def test_a_lease_that_its_holder_keeps_renewing_survives(change):
+    async with cluster_of(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as store:
+        await whole(cluster)
+        lease = await store.grant(2)
+
+        async def disturb():
+            for tenure in (0.6, 0.1, 0.4, 0.9):
+                await asyncio.sleep(tenure)
+                await change(cluster, await cluster.leader())
+
+        disturbing = asyncio.create_task(disturb())
+        while not disturbing.done():
+            await asyncio.sleep(2 / 3)
+            assert await store.renew(lease, timeout=600)
+        await disturbing
+        assert await store.renew(lease)
