@@ -23,6 +23,7 @@ import stat
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -34,6 +35,7 @@ from replog.config import NodeConfig
 from replog.deprecated import settings as old_settings
 from replog.errors import CallerError, OperatorError
 from replog.filesystem import join
+from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
@@ -50,6 +52,7 @@ from replog.server.systemd import notify
 from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
 from replog.system import platform
+from replog.system.memory import MemoryMeter
 from replog.text.loggers import named_logger
 
 EXIT_FAILED = 1
@@ -86,9 +89,18 @@ def configured_machine(process: ProcessConfig) -> StateMachine:
     return make_machine(process.app)
 
 
+def _fitted(process: ProcessConfig, node: NodeConfig) -> ProcessConfig:
+    """Fit the default read cache to the memory limit. Refusing writes does not bound it."""
+    measured = MemoryMeter(node.memory_limit_bytes, reads_cgroups=node.memory_limit_from_cgroup).measure()
+    if measured is None or process.storage_cache_bytes != CACHE_BYTES_DEFAULT:
+        return process
+    share_bytes = max(CACHE_BYTES_RANGE[0], measured[1] // 16)
+    return replace(process, storage_cache_bytes=min(share_bytes, CACHE_BYTES_DEFAULT))
+
+
 def make_node(configuration: Configuration) -> Node:
     """The node that a configuration describes. Raises `ConfigError`."""
-    machine = configured_machine(configuration.process)
+    machine = configured_machine(_fitted(configuration.process, configuration.node))
     polling = BusyPoller(configuration.process.poll_us / 1e6)
     etcd = partial(EtcdApi, options=configuration.etcd, on_lone_read=polling.on_call)
     services = etcd if isinstance(machine, KeyValueStore) else None

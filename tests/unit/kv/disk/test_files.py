@@ -24,7 +24,7 @@ from replog.kv.disk.generations import Generations
 from replog.kv.disk.rows import FORMAT
 from replog.kv.watch import WatchHub, WatchQueue
 from replog.server.config_file import load
-from replog.server.process import configured_machine
+from replog.server.process import configured_machine, make_node
 from tests.unit.kv.disk.test_beside_memory import body_of, settled
 from tests.unit.kv.engines import checkpoint, opened
 
@@ -352,3 +352,16 @@ def test_the_name_of_the_directory_is_no_sign_of_corruption(tmp_path):
         with patch.object(database, "_write", side_effect=error), pytest.raises(LocalFailure) as raised:
             database.commit([(b"ka", b"")])
     assert raised.type is LocalFailure
+
+
+@pytest.mark.parametrize(("limit", "cache", "fitted"), [(128, 64, 8), (128, 32, 32), (4096, 64, 64), (0, 64, 64)])
+def test_the_default_cache_fits_the_memory_limit(monkeypatch, limit, cache, fitted):
+    monkeypatch.setattr("replog.system.memory._own_bytes", lambda: 1)
+    settings = {
+        "REPLOG_INITIAL_MEMBERS": "n1=127.0.0.1:7000",
+        "REPLOG_STORAGE": "disk",
+        "REPLOG_STORAGE_CACHE_BYTES": f"{cache}MiB",
+        "REPLOG_MEMORY_LIMIT_BYTES": f"{limit}MiB",
+        "REPLOG_MEMORY_LIMIT_FROM_CGROUP": "false",
+    }
+    assert make_node(load(None, NODE | settings)).state_machine._cache_bytes == fitted << 20
