@@ -288,7 +288,7 @@ async def test_a_node_that_removed_its_database_for_a_snapshot_recovers_alone_fr
         await fill(cluster, b"b")
         pointer = Path(cluster.state_directory(victim), "engine.json")
         assert pointer.exists()
-        with patch.object(DiskKeyValueStore, "_restore", side_effect=DiskFull("no space")):
+        with patch.object(DiskVersions, "restore", side_effect=DiskFull("no space")):
             await cluster.start(victim)
             await until(lambda: not pointer.exists(), "the old database is removed")
             for name in cluster.names:
