@@ -31,17 +31,27 @@ def check_command(
             show_default=False,
         ),
     ] = None,
+    config_file: Annotated[
+        str | None, typer.Option("--config", parser=values.path, help="The same as FILE.", show_default=False)
+    ] = None,
     skip_certificates: Annotated[
-        bool, typer.Option("--skip-certificates", help="Do not read the certificates, which may be on another machine.")
+        bool,
+        typer.Option(
+            "--skip-certificates",
+            help="For another machine: skip the certificates, backup credentials and data directory.",
+        ),
     ] = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Validate a configuration, and print the effective value of every setting.
 
-    This imports the state machine and reads the certificates. It does not touch the data directory
-    or the network, so it is safe beside a running node. Exits with 2 if something is wrong.
+    This runs the validation of `serve`, which imports the state machine and reads the certificates.
+    It writes nothing and uses no network, so it is safe beside a running node. Exits with 2 if
+    something is wrong.
     """
-    configuration = load(file, os.environ)
+    if file is not None and config_file not in (None, file):
+        raise typer.BadParameter("pass either FILE or --config, not both")
+    configuration = load(config_file if file is None else file, os.environ)
     check(configuration, reads_certificates=not skip_certificates)
     for variable in unknown_variables(os.environ):
         say(f"warning: ignoring unknown environment variable {variable}", stderr=True)

@@ -64,20 +64,27 @@ _PEERS_PART: Final = 8
 _ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bound here
 
 
-def _advertised(cluster: ClusterConfig, replica: Replica, config: NodeConfig) -> str:
+def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeConfig) -> str:
     """The advertised address, or empty for the bound one. Raises `ConfigError`."""
     if config.advertise_address:
         return config.advertise_address
     bind_address = config.peer_bind_address or config.bind_address
     if bind_address.rpartition(":")[0] not in _ALL_ADDRESSES:
         return ""
-    if moved := replica.relocation.addresses.get(config.node_id):
+    if replica is not None and (moved := replica.relocation.addresses.get(config.node_id)):
         return moved
-    member = replica.core.membership.members.get(config.node_id)
+    member = replica.core.membership.members.get(config.node_id) if replica is not None else None
     listed = member.address if member is not None and member.address else cluster.initial_members.get(config.node_id)
     if listed is None:
         raise ConfigError("advertise_address", "", f"host:port, as others cannot reach this node at {bind_address}")
     return listed
+
+
+def check_host(cluster: ClusterConfig, config: NodeConfig, *, has_data: bool) -> None:
+    """Raise the `ConfigError` that `Host` would, before the data directory is opened."""
+    WireLimits.of(cluster).check(config)
+    if not has_data:  # otherwise the stored membership may have the address
+        _advertised(cluster, None, config)
 
 
 class Host:

@@ -40,6 +40,7 @@ from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
 from replog.net.certificates import Certificates
+from replog.node.host import check_host
 from replog.node.node import Node
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
@@ -109,18 +110,40 @@ def make_node(configuration: Configuration) -> Node:
     return Node(configuration.cluster, configuration.node, machine, services=services, registry=registry)
 
 
-def check(configuration: Configuration, *, reads_certificates: bool = True) -> None:
-    """Raise the `ConfigError` that would stop the node from starting, without starting it."""
-    node = configuration.node
-    configured_machine(configuration.process)
+def _prepare(configuration: Configuration, make: MakeNode, *, is_local: bool = True) -> Node:
+    """The validation of both `run` and `check`. Returns the node, which has opened nothing yet."""
+    node = make(configuration)
+    config = configuration.node
     configuration.check_plain_text()
-    node.check_plain_text()
     check_installed(configuration)
-    if node.backup_to:
-        parse_location("backup_to", node.backup_to)
+    has_data = not is_local or _may_have_data(config.directory)
+    check_host(configuration.cluster, config, has_data=has_data)
+    if is_local and config.certificate_files is not None:
+        Certificates(config.certificate_files, node=config.node_id)
+    return node
+
+
+def _may_have_data(directory: str) -> bool:
+    try:
+        return bool({*os.listdir(directory)} - {"lost+found"})
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
+
+
+def check(configuration: Configuration, *, reads_certificates: bool = True) -> None:
+    """Raise the `ConfigError` that would stop the node from starting, without starting it.
+
+    Without `reads_certificates`, this is not the node's machine. So neither the backup's
+    credentials nor the data directory, which overrides `initial_members`, are available.
+    """
+    node = configuration.node
     parse_recipients("backup_recipients", node.backup_recipients)
-    if reads_certificates and node.certificate_files is not None:
-        Certificates(node.certificate_files, node=node.node_id)
+    if not reads_certificates:
+        if node.backup_to:
+            parse_location("backup_to", node.backup_to)
+        cluster = replace(configuration.cluster, initial_members={})
+        configuration = replace(configuration, cluster=cluster, node=replace(node, backup_to=""))
+    _prepare(configuration, make_node, is_local=reads_certificates)
 
 
 def run(
@@ -172,8 +195,7 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
     platform.on_signals(loop, ("SIGTERM", "SIGINT"), lambda _: stop.set())
     if reload is not None:
         platform.on_signals(loop, ("SIGHUP",), lambda _: hangup.set())
-    node = make(configuration)
-    configuration.check_plain_text()
+    node = _prepare(configuration, make)
     async with node:
         _write_ready_file(configuration, node)
         logger.info("%s: serving on %s", configuration.node.node_id, node.bound_address)

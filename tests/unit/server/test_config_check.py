@@ -8,6 +8,7 @@ from replog.cli import main
 from replog.server.config_file import load
 
 NODE = '[node]\nnode_id = "n1"\ndata_dir = "data"\n'
+OTHERS = '[cluster]\ninitial_members = "n2=127.0.0.1:7002"\n'
 PLAIN = "[process]\ninsecure = true\n"
 
 
@@ -49,6 +50,10 @@ def test_the_output_is_a_complete_file_with_the_environment_applied(check, monke
         (NODE + PLAIN + 'app = "no_such_module:Machine"\n', "no_such_module"),
         (NODE + 'certificates = "missing"\n', "missing"),
         (NODE, "--insecure"),
+        (NODE + 'caller_bytes_max = "256MiB"\n' + PLAIN, "caller_bytes_max"),
+        (NODE + 'append_bytes_max = "32MiB"\n' + PLAIN, "append_bytes_max"),
+        (NODE + 'bind_address = "0.0.0.0:7000"\ninsecure_anywhere = true\n' + PLAIN, "advertise_address"),
+        (OTHERS + NODE + PLAIN, "one of initial_members"),
     ],
 )
 def test_a_wrong_setting_is_named(check, text, cause):
@@ -58,5 +63,10 @@ def test_a_wrong_setting_is_named(check, text, cause):
     assert cause in error
 
 
-def test_the_certificates_may_be_elsewhere(check):
-    assert check(NODE + 'certificates = "missing"\n', "--skip-certificates")[0] == 0
+def test_the_certificates_and_the_data_may_be_elsewhere(check):
+    assert check(OTHERS + NODE + 'certificates = "missing"\n', "--skip-certificates")[0] == 0
+
+
+def test_the_file_may_be_given_as_for_serve(check):
+    assert "not both" in check(NODE + PLAIN, "--config", "other.toml")[2]
+    assert main.run(["config", "check", "--config", "node.toml"]) == 0
