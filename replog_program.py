@@ -21,6 +21,9 @@ def main() -> NoReturn:
     if is_ours:
         # An exception could come out of any import, and some libraries would take it for theirs.
         signal.signal(signal.SIGINT, lambda *_: os._exit(_INTERRUPTED))
+    if sys.platform != "win32" and sys.argv[1:2] == ["serve"]:
+        # An early reload request stays pending until the node has installed its handler.
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
     # What is imported stays. To look for garbage in it, again and again, takes a fifth of the time.
     gc.disable()
     from replog.cli.main import run

@@ -273,6 +273,7 @@ def on_signals(loop: AbstractEventLoop, names: tuple[str, ...], callback: Callab
     """Have `loop` call `callback(number)` on each signal of `names` that the system has."""
     for name in names:
         loop.add_signal_handler(signal.Signals[name], callback, signal.Signals[name])
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.Signals[name]})
 
 
 @contextmanager

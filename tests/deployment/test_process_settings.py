@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import os
 import re
 import signal
+import subprocess
 import sys
 import threading
 import urllib.request
@@ -85,6 +87,24 @@ async def test_sighup_keeps_the_log_handlers_of_the_application(make_cluster, tm
 
     assert cluster.stop_all() == {"n1": 0}
     assert "reloaded" in own_log.read_text()
+
+
+@pytest.mark.slow
+def test_sighup_during_the_imports_reloads_once_the_node_runs(tmp_path):
+    program = """
+import os, signal, sys, replog_program
+def hang_up(event, arguments):
+    if event == "import" and arguments[0] == "replog.cli.main":
+        os.kill(os.getpid(), signal.SIGHUP)
+sys.addaudithook(hang_up)
+replog_program.main()
+"""
+    command = [sys.executable, "-c", program, "serve"]
+    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | MINIMAL, stderr=subprocess.PIPE, text=True) as node:
+        try:
+            assert any("reloaded the configuration" in line for line in node.stderr)
+        finally:
+            node.kill()
 
 
 @pytest.mark.long
