@@ -32,7 +32,7 @@ from replog.filesystem import private
 from replog.security.description import signer_of
 from replog.security.identity import CERTIFIED_NAME, Role, client_uri, identity_in, node_uri, serial_of
 from replog.security.pem import Key, fits, read_certificates, read_keys, write_certificates, write_keys
-from replog.security.trust import add_revoked, key_mark, marks_of, read_revoked
+from replog.security.trust import add_revoked, has_signed, key_mark, marks_of, read_revoked
 from replog.text.escaping import quote
 from replog.validation.parsing import trim
 
@@ -137,7 +137,7 @@ class Authority:
         """
         files = CertificateFiles.in_directory(directory)
         own, known = read_certificates(files.certificate)[0], read_certificates(files.authority)
-        return known == self._certificates and own.issuer == self._issuer.subject
+        return known == self._certificates and has_signed(self._issuer, own)
 
     def renew(self, directory: str) -> CertificateFiles:
         """Reissue the certificate in `directory` with the same key, names and lifetime.

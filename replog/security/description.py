@@ -7,14 +7,13 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.identity import CERTIFIED_NAME, Identity, identity_in
 from replog.security.pem import fits, read_certificates, read_keys
-from replog.security.trust import marks_of, read_revoked
+from replog.security.trust import has_signed, marks_of, read_revoked
 
 WARNING_DAYS: Final = 14
 """Warn about a certificate that expires within this many days."""
@@ -115,20 +114,12 @@ def signer_of(own: list[x509.Certificate], authorities: list[x509.Certificate]) 
     """The first trusted CA on the chain that begins with ``own[0]``. It need not be a root."""
     current, rest = own[0], own[1:]
     while True:
-        if trusted := next((each for each in authorities if _has_signed(each, current)), None):
+        if trusted := next((each for each in authorities if has_signed(each, current)), None):
             return trusted
-        if not (issuer := next((each for each in rest if _has_signed(each, current)), None)):
+        if not (issuer := next((each for each in rest if has_signed(each, current)), None)):
             return None
         rest.remove(issuer)
         current = issuer
-
-
-def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
-    try:
-        certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
-        return False
-    return True
 
 
 def server_problem(certificate: x509.Certificate) -> str:

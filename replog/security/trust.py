@@ -19,10 +19,11 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
@@ -61,8 +62,7 @@ class Credential:
     serial: str
     key: str
     """See `key_mark`."""
-    issuer: bytes
-    """The issuer's name, in DER."""
+    certificate: x509.Certificate
     ends: float
     """Expiry as a Unix time."""
     marks: frozenset[str] = frozenset()
@@ -76,10 +76,11 @@ def read_shown(certificate: bytes) -> tuple[Identity | None, Credential]:
     """
     try:
         shown = x509.load_der_x509_certificate(certificate)
+        shown.issuer.public_bytes()  # it is parsed lazily, and must not fail later
         credential = Credential(
             serial_of(shown),
             key_mark(shown),
-            shown.issuer.public_bytes(),
+            shown,
             shown.not_valid_after_utc.timestamp(),
             marks_of(shown),
         )
@@ -92,6 +93,25 @@ def key_mark(certificate: x509.Certificate) -> str:
     """SHA-256 of the certificate's public key, in hexadecimal."""
     key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(key).hexdigest().upper()
+
+
+@lru_cache(maxsize=1024)
+def has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    """Whether the key of `issuer` has signed `certificate`."""
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def _identity_of_ca(certificate: x509.Certificate) -> tuple[bytes, str]:
+    """Its name and key. A renewed CA keeps both, and a replacement may keep the name."""
+    try:
+        key = key_mark(certificate)
+    except (ValueError, UnsupportedAlgorithm):  # a bundle may contain any kind of key
+        key = certificate.fingerprint(hashes.SHA256()).hex()
+    return certificate.subject.public_bytes(), key
 
 
 def marks_of(certificate: x509.Certificate) -> frozenset[str]:
@@ -107,18 +127,16 @@ def marks_of(certificate: x509.Certificate) -> frozenset[str]:
 class Trust:
     """The trusted CAs and the revocation list, as loaded from files."""
 
-    authorities: Mapping[bytes, float]
-    """Expiry of each CA, by subject name."""
+    authorities: Mapping[tuple[bytes, str], x509.Certificate]
+    """By name and key, each CA's certificate that expires last."""
     revoked: frozenset[str]
     """Keys and serial numbers."""
 
     @classmethod
     def read(cls, files: CertificateFiles) -> Trust:
         """Raises `ConfigError`."""
-        authorities = {
-            each.subject.public_bytes(): each.not_valid_after_utc.timestamp()
-            for each in read_certificates(files.authority)
-        }
+        by_expiry = sorted(read_certificates(files.authority), key=lambda each: each.not_valid_after_utc)
+        authorities = {_identity_of_ca(each): each for each in by_expiry}
         return cls(authorities, frozenset(read_revoked(files.revoked)))
 
     def flaw(self, credential: Credential, before: Trust, now: float) -> str:
@@ -128,7 +146,7 @@ class Trust:
         if self.ends(credential) <= now:
             return "the certificate has ended"
         # With an intermediate CA the root is unknown, so the removal of any CA invalidates it.
-        if credential.issuer not in self.authorities and not before.authorities.keys() <= self.authorities.keys():
+        if not before.authorities.keys() <= self.authorities.keys() and self._signer(credential) is None:
             return "the authority of the certificate counts no more"
         return ""
 
@@ -137,7 +155,15 @@ class Trust:
 
     def ends(self, credential: Credential) -> float:
         """Expiry of the certificate or its CA, whichever is earlier."""
-        return min(credential.ends, self.authorities.get(credential.issuer, credential.ends))
+        signer = self._signer(credential)
+        return credential.ends if signer is None else min(credential.ends, signer.not_valid_after_utc.timestamp())
+
+    def _signer(self, credential: Credential) -> x509.Certificate | None:
+        shown = credential.certificate
+        issuer = shown.issuer.public_bytes()
+        return next(
+            (ca for (name, _), ca in self.authorities.items() if name == issuer and has_signed(ca, shown)), None
+        )
 
 
 def is_mark(text: str) -> bool:
