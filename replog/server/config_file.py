@@ -82,9 +82,10 @@ class ProcessConfig:
     Empty means ``audit.log`` in the data directory; ``-`` means standard error.
     """
     otlp_endpoint: str = ""
-    """URL of an OTLP/HTTP collector for traces, such as `http://localhost:4318`. Empty: no traces.
+    """URL of an OTLP/HTTP collector for traces, such as `http://localhost:4318`.
 
-    It needs the extra `otel`. A URL without a path gets `/v1/traces`.
+    It needs the extra `otel`. A URL without a path gets `/v1/traces`. If it is empty, only
+    `OTEL_EXPORTER_OTLP_ENDPOINT` enables traces.
     """
     trace_sample_percent: int = 1
     """Share of the requests without a trace context that are traced. Others follow their caller."""

@@ -22,6 +22,8 @@ from replog.errors import ConfigError
 from replog.server.config_file import load
 from replog.server.logs import _Json
 from replog.server.process import check
+from replog.server.traces import exporting_traces
+from replog.tracing import spans
 from tests.deployment.support import eventually
 
 MINIMAL = {"REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "data", "REPLOG_INSECURE": "true"}
@@ -124,32 +126,67 @@ async def test_sighup_moves_leadership_to_a_new_priority(make_cluster):
     await cluster.disconnect()
 
 
-@pytest.mark.long
-async def test_a_node_exports_the_spans_of_a_sampled_caller_before_it_stops(make_cluster, monkeypatch):
+@pytest.fixture
+def collector(monkeypatch):
+    """Its URL, and the path, resource attributes and span of everything that it receives."""
     received = []
 
     class Collector(BaseHTTPRequestHandler):
         def do_POST(self):
             export = ExportTraceServiceRequest.FromString(self.rfile.read(int(self.headers["content-length"])))
-            spans = [span for each in export.resource_spans for scope in each.scope_spans for span in scope.spans]
-            received.extend((self.path, span.trace_id.hex(), span.name) for span in spans)
+            for each in export.resource_spans:
+                resource = {pair.key: pair.value.string_value for pair in each.resource.attributes}
+                received.extend((self.path, resource, span) for scope in each.scope_spans for span in scope.spans)
             self.send_response(200)
             self.end_headers()
 
     monkeypatch.setenv("no_proxy", "127.0.0.1")
-    with HTTPServer(("127.0.0.1", 0), Collector) as collector:
-        threading.Thread(target=collector.serve_forever, daemon=True).start()
-        endpoint = f"http://127.0.0.1:{collector.server_port}"
-        cluster = make_cluster(count=1, process={"otlp_endpoint": endpoint, "trace_sample_percent": 0})
-        cluster.start_all()
-        await cluster.wait_serving()
-        await cluster.disconnect()
-        for parent in (f"00-{'a' * 32}-{'1' * 16}-01", f"00-{'b' * 32}-{'1' * 16}-00", ""):
-            fetch(cluster.node("n1"), "/v3/kv/put", b'{"key": "aw=="}', traceparent=parent)
-        assert await asyncio.to_thread(cluster.stop_all) == {"n1": 0}
-        collector.shutdown()
+    with HTTPServer(("127.0.0.1", 0), Collector) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}", received
+        server.shutdown()
 
-    assert received == [("/v1/traces", "a" * 32, name) for name in ("commit", "apply", "etcdserverpb.KV/Put")]
+
+@pytest.mark.long
+async def test_a_node_exports_the_spans_of_a_sampled_caller_before_it_stops(make_cluster, collector):
+    endpoint, received = collector
+    cluster = make_cluster(count=1, process={"otlp_endpoint": endpoint, "trace_sample_percent": 0})
+    cluster.start_all()
+    await cluster.wait_serving()
+    await cluster.disconnect()
+    for parent in (f"00-{'a' * 32}-{'1' * 16}-01", f"00-{'b' * 32}-{'1' * 16}-00", ""):
+        fetch(cluster.node("n1"), "/v3/kv/put", b'{"key": "aw=="}', traceparent=parent)
+    assert await asyncio.to_thread(cluster.stop_all) == {"n1": 0}
+
+    assert [(path, span.trace_id.hex(), span.name) for path, _, span in received] == [
+        ("/v1/traces", "a" * 32, name) for name in ("commit", "apply", "etcdserverpb.KV/Put")
+    ]
+
+
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ({}, [("replog", "n1")]),
+        ({"SERVICE_NAME": "orders"}, [("orders", "n1")]),
+        ({"RESOURCE_ATTRIBUTES": "service.name=a,service.instance.id=b"}, [("a", "b")]),
+        ({"TRACES_SAMPLER": "always_off"}, []),
+        ({"SDK_DISABLED": "TRUE"}, []),
+        ({"TRACES_EXPORTER": "none"}, []),
+        ({"EXPORTER_OTLP_PROTOCOL": "grpc"}, []),
+        ({"BSP_MAX_QUEUE_SIZE": "-1"}, []),
+    ],
+)
+def test_the_standard_variables_configure_the_export(collector, monkeypatch, variables, expected):
+    endpoint, received = collector
+    common = {"EXPORTER_OTLP_ENDPOINT": endpoint, "EXPORTER_OTLP_TIMEOUT": "60", "TRACES_SAMPLER": "always_on"}
+    for name, value in (common | variables).items():
+        monkeypatch.setenv(f"OTEL_{name}", value)
+
+    with exporting_traces(load(None, MINIMAL)):
+        if spans.active is not None:
+            spans.active.client_span("propose").end()
+
+    assert [(each["service.name"], each["service.instance.id"]) for _, each, _ in received] == expected
 
 
 def test_a_json_record_is_one_line_whatever_it_contains():
