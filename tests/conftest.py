@@ -32,6 +32,9 @@ providers.is_local_module_file = lambda _path: False
 
 # Tests start hundreds of processes, and each would compile all of replog for itself.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+# Test nodes must not export traces to the developer's collector, or warn of etcd's variables.
+for _variable in [name for name in os.environ if name.startswith(("OTEL_", "ETCD_"))]:
+    del os.environ[_variable]
 sys.dont_write_bytecode = False
 
 # A shell ignores SIGINT in background jobs. The processes that tests interrupt would inherit that.

@@ -118,8 +118,6 @@ def _prepare(configuration: Configuration, make: MakeNode, *, is_local: bool = T
     check_installed(configuration)
     has_data = not is_local or _may_have_data(config.directory)
     check_host(configuration.cluster, config, has_data=has_data)
-    if is_local and config.certificate_files is not None:
-        Certificates(config.certificate_files, node=config.node_id)
     return node
 
 
@@ -144,6 +142,8 @@ def check(configuration: Configuration, *, reads_certificates: bool = True) -> N
         cluster = replace(configuration.cluster, initial_members={})
         configuration = replace(configuration, cluster=cluster, node=replace(node, backup_to=""))
     _prepare(configuration, make_node, is_local=reads_certificates)
+    if reads_certificates and node.certificate_files is not None:
+        Certificates(node.certificate_files, node=node.node_id)  # a starting node does this itself
 
 
 def run(

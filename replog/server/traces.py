@@ -60,7 +60,7 @@ def _is_enabled_by_variables() -> bool:
 
 @contextmanager
 def exporting_traces(configuration: Configuration) -> Iterator[None]:
-    """Trace requests if a setting or a standard variable names a collector. Raises `ConfigError`."""
+    """Trace requests if a setting or a variable names a collector. Raises `ConfigError`."""
     check_installed(configuration)
     process = configuration.process
     with ExitStack() as stack:
