@@ -19,6 +19,64 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} answers scrapes."
           runbook: docs/monitoring.md#replogclusterdown
+      - alert: ReplogClusterAbsent
+        expr: |-
+          count by (namespace, job) (last_over_time(up{job=~".*replog.*"}[1d])) unless count by (namespace, job) (up{job=~".*replog.*"})
+          or (absent(up{job=~".*replog.*"}) unless on () last_over_time(up{job=~".*replog.*"}[1d]))
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A replog cluster has no scrape targets."
+          runbook: docs/monitoring.md#replogclusterabsent
+      - alert: ReplogMembersMissing
+        expr: count by (namespace, job) (up{job=~".*replog.*"}) < max by (namespace, job) (replog_voters + replog_learners)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has fewer scrape targets than members."
+          runbook: docs/monitoring.md#replogmembersmissing
+      - alert: ReplogClusterNotReady
+        expr: max by (namespace, job) (replog_ready) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} is ready."
+          runbook: docs/monitoring.md#replogclusternotready
+      - alert: ReplogNodeNotReady
+        expr: replog_ready == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is not ready."
+          runbook: docs/monitoring.md#replognodenotready
+      - alert: ReplogLearnerNotPromoted
+        expr: max by (namespace, job) (replog_learners_pending) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A learner of {{ $labels.job }} has not become a voter."
+          runbook: docs/monitoring.md#reploglearnernotpromoted
+      - alert: ReplogTooFewVoters
+        expr: max by (namespace, job) (replog_voters) < clamp_max(max by (namespace, job) (max_over_time(replog_voters[1d])), 3)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has fewer voters than intended."
+          runbook: docs/monitoring.md#replogtoofewvoters
+      - alert: ReplogSeveralLeaders
+        expr: sum by (namespace, job) (replog_is_leader) > 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The nodes of {{ $labels.job }} form more than one cluster."
+          runbook: docs/monitoring.md#replogseveralleaders
       - alert: ReplogNoLeader
         expr: replog_has_leader == 0 and replog_voters > 0
         for: 30s

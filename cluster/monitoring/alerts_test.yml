@@ -35,6 +35,116 @@ tests:
             exp_annotations:
               summary: "No node of replog answers scrapes."
               runbook: docs/monitoring.md#replogclusterdown
+  - name: "ClusterAbsent: the last target disappears"
+    interval: 1m
+    input_series:
+      - series: up{job="replog", instance="n1"}
+        values: 1 stale
+      - series: up{job="replog", instance="n2"}
+        values: 1x4 stale
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ReplogClusterAbsent}
+      - eval_time: 8m
+        alertname: ReplogClusterAbsent
+        exp_alerts:
+          - exp_labels: {job: replog, severity: critical}
+            exp_annotations:
+              summary: "A replog cluster has no scrape targets."
+              runbook: docs/monitoring.md#replogclusterabsent
+  - name: "MembersMissing: one target disappears"
+    interval: 1m
+    input_series:
+      - series: up{job="replog", instance="n1"}
+        values: 1x30
+      - series: up{job="replog", instance="n2"}
+        values: 1x7 stale
+      - series: replog_voters{job="replog", instance="n1"}
+        values: 2x30
+      - series: replog_learners{job="replog", instance="n1"}
+        values: 0x30
+    alert_rule_test:
+      - {eval_time: 7m, alertname: ReplogMembersMissing}
+      - eval_time: 14m
+        alertname: ReplogMembersMissing
+        exp_alerts:
+          - exp_labels: {job: replog, severity: warning}
+            exp_annotations:
+              summary: "replog has fewer scrape targets than members."
+              runbook: docs/monitoring.md#replogmembersmissing
+  - name: "ClusterNotReady: the last ready node stops serving"
+    interval: 1m
+    input_series:
+      - series: replog_ready{job="replog", instance="n1"}
+        values: 0x30
+      - series: replog_ready{job="replog", instance="n2"}
+        values: 1x4 0x20
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ReplogClusterNotReady}
+      - eval_time: 8m
+        alertname: ReplogClusterNotReady
+        exp_alerts:
+          - exp_labels: {job: replog, severity: critical}
+            exp_annotations:
+              summary: "No node of replog is ready."
+              runbook: docs/monitoring.md#replogclusternotready
+  - name: "NodeNotReady: a restart does not count"
+    interval: 1m
+    input_series:
+      - series: replog_ready{job="replog", instance="n1"}
+        values: 1 0 0 1x4 0x20
+    alert_rule_test:
+      - {eval_time: 7m, alertname: ReplogNodeNotReady}
+      - eval_time: 14m
+        alertname: ReplogNodeNotReady
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "n1 is not ready."
+              runbook: docs/monitoring.md#replognodenotready
+  - name: "LearnerNotPromoted: a readmitted node stays a learner"
+    interval: 1m
+    input_series:
+      - series: replog_learners_pending{job="replog", instance="n1"}
+        values: 0 1 1 0x14 1x20
+    alert_rule_test:
+      - {eval_time: 17m, alertname: ReplogLearnerNotPromoted}
+      - eval_time: 34m
+        alertname: ReplogLearnerNotPromoted
+        exp_alerts:
+          - exp_labels: {job: replog, severity: warning}
+            exp_annotations:
+              summary: "A learner of replog has not become a voter."
+              runbook: docs/monitoring.md#reploglearnernotpromoted
+  - name: "TooFewVoters: five become three, and later one"
+    interval: 1m
+    input_series:
+      - series: replog_voters{job="replog", instance="n1"}
+        values: 5 3x16 1x20
+    alert_rule_test:
+      - {eval_time: 17m, alertname: ReplogTooFewVoters}
+      - eval_time: 34m
+        alertname: ReplogTooFewVoters
+        exp_alerts:
+          - exp_labels: {job: replog, severity: warning}
+            exp_annotations:
+              summary: "replog has fewer voters than intended."
+              runbook: docs/monitoring.md#replogtoofewvoters
+  - name: "SeveralLeaders: an overlap at an election does not count"
+    interval: 1m
+    input_series:
+      - series: replog_is_leader{job="replog", instance="n1"}
+        values: 1x30
+      - series: replog_is_leader{job="replog", instance="n2"}
+        values: 0 1 0 0 0 1x20
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ReplogSeveralLeaders}
+      - eval_time: 8m
+        alertname: ReplogSeveralLeaders
+        exp_alerts:
+          - exp_labels: {job: replog, severity: critical}
+            exp_annotations:
+              summary: "The nodes of replog form more than one cluster."
+              runbook: docs/monitoring.md#replogseveralleaders
   - name: "NoLeader: a node that waits to join does not count"
     interval: 1m
     input_series:

@@ -396,4 +396,5 @@ class Host:
             commands_refused_for_disk=replica.space.refused,
             state_repairs=replica.state_repair.repaired,
             scrubs=replica.corruption.scrubs,
+            is_ready=not node.not_ready_reason(),
         )

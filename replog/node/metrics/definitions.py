@@ -51,6 +51,7 @@ class Counts:
     commands_refused_for_disk: int = 0
     peers_with_other_settings: int = 0
     scrubs: int = 0
+    is_ready: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +68,7 @@ METRICS: tuple[Metric, ...] = (
     Metric("replog_term", "gauge", "Current Raft term", lambda s, _: s.term),
     Metric("replog_is_leader", "gauge", "1 on the leader, 0 elsewhere", lambda s, _: s.role == Role.LEADER.value),
     Metric("replog_has_leader", "gauge", "1 while a leader is known", lambda s, _: s.leader is not None),
+    Metric("replog_ready", "gauge", "1 while /readyz reports ready", lambda _, c: c.is_ready),
     Metric("replog_committed_index", "gauge", "Last index known to be committed", lambda s, _: s.committed_index),
     Metric("replog_applied_index", "gauge", "Last index applied to the state machine", lambda s, _: s.applied_index),
     Metric("replog_persisted_index", "gauge", "Last index synced to this node's disk", lambda s, _: s.persisted_index),
@@ -106,6 +108,12 @@ METRICS: tuple[Metric, ...] = (
     ),
     Metric("replog_voters", "gauge", "Voters in the current membership", lambda s, _: len(s.membership.all_voters)),
     Metric("replog_learners", "gauge", "Learners in the current membership", lambda s, _: len(s.membership.learners)),
+    Metric(
+        "replog_learners_pending",
+        "gauge",
+        "Learners that await promotion, which excludes read replicas",
+        lambda s, _: sum(not s.membership.members[node].stays_learner for node in s.membership.learners),
+    ),
     Metric("replog_cluster_version", "gauge", "Current cluster version", lambda s, _: s.cluster_version),
     Metric(
         "replog_cluster_version_max",
