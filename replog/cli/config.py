@@ -9,8 +9,8 @@ import typer
 
 from replog.cli import values
 from replog.cli.output import JSON_OPTION, Form, emit_one, say
-from replog.server.config_file import effective_values, load, render, unknown_variables
-from replog.server.process import check
+from replog.server.config_file import effective_values, load, render
+from replog.server.process import check, ignored_variables
 
 config = typer.Typer(name="config", help="Check a node's configuration.", no_args_is_help=True, rich_markup_mode=None)
 
@@ -53,8 +53,8 @@ def check_command(
         raise typer.BadParameter("pass either FILE or --config, not both")
     configuration = load(config_file if file is None else file, os.environ)
     check(configuration, reads_certificates=not skip_certificates)
-    for variable in unknown_variables(os.environ):
-        say(f"warning: ignoring unknown environment variable {variable}", stderr=True)
+    for warning in ignored_variables(configuration):
+        say(f"warning: {warning}", stderr=True)
     if as_json:
         emit_one(Form.JSON, effective_values(configuration))
     else:

@@ -35,6 +35,8 @@ class Observations:
     def __init__(self) -> None:
         self.elections_started = 0
         self.leader_changes = 0
+        self.leaders_seen = 0
+        """As `leader_changes`, without the changes to no leader."""
         self.conflicts = 0
         self.snapshots_installed = 0
         self.has_led = False
@@ -48,6 +50,7 @@ class Observations:
                     self.elections_started += 1
                 case LeaderChanged():
                     self.leader_changes += 1
+                    self.leaders_seen += event.leader is not None
                     self._wake()
                 case RoleChanged():
                     self.has_led |= event.role is Role.LEADER

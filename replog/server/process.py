@@ -22,7 +22,7 @@ import os
 import stat
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -45,10 +45,11 @@ from replog.node.node import Node
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import Configuration, ProcessConfig, unknown_variables
+from replog.server.etcd_variables import etcd_warnings
 from replog.server.local_files import write_atomically
 from replog.server.logs import log_to_stderr, print_always
 from replog.server.reload import Reloader
-from replog.server.state_machine import make_machine
+from replog.server.state_machine import KEY_VALUE, make_machine
 from replog.server.systemd import notify
 from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
@@ -146,6 +147,14 @@ def check(configuration: Configuration, *, reads_certificates: bool = True) -> N
         Certificates(node.certificate_files, node=node.node_id)  # a starting node does this itself
 
 
+def ignored_variables(configuration: Configuration) -> Iterator[str]:
+    """A warning for each environment variable that looks like a setting, but is none."""
+    for variable in unknown_variables(os.environ):
+        yield f"ignoring unknown environment variable {variable}"
+    if configuration.process.app == KEY_VALUE:  # another application may read etcd's variables itself
+        yield from etcd_warnings(os.environ)
+
+
 def run(
     configuration: Configuration,
     make: MakeNode = make_node,
@@ -160,8 +169,8 @@ def run(
     """
     log_to_stderr(configuration)
     platform.raise_descriptor_limit(_DESCRIPTORS_MAX)  # it bounds the connection slots
-    for variable in unknown_variables(os.environ):
-        logger.warning("ignoring unknown environment variable %s", variable)
+    for warning in ignored_variables(configuration):
+        logger.warning("%s", warning)
     for notice in old_settings.notices(configuration.node, configuration.process.app):
         print_always(logging.WARNING, "warning", notice)
     audit_file = configuration.process.audit_file or join(configuration.node.directory, "audit.log")

@@ -25,6 +25,7 @@ from cluster import cli as cluster_cli
 from replog.cli.main import make_app
 from replog.client.cluster_report import report_of
 from replog.kv.etcd.api import EtcdApi
+from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
 from replog.net.http1 import Request
 from replog.node import host
@@ -133,7 +134,9 @@ def _recording(cls, made):
 async def of_a_running_node():
     pages, grpc = [], []
     with _recording(host.Pages, pages), _recording(host.GrpcMethods, grpc):
-        async with VirtualCluster(KeyValueStore, services=EtcdApi) as cluster:
+        async with VirtualCluster(
+            KeyValueStore, services=lambda node: EtcdApi(node, EtcdOptions(etcd_metrics=True))
+        ) as cluster:
             leader = await cluster.leader()
             node = cluster.nodes[leader]
             await node.propose(replog.kv.commands.encode_put(b"key", b"value"))

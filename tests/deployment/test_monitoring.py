@@ -25,6 +25,15 @@ MONITORING = ROOT / "cluster" / "monitoring"
 (GROUP,) = yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"]
 RULES = GROUP["rules"]
 PANELS = json.loads((MONITORING / "grafana" / "replog.json").read_text())["panels"]
+ETCD_QUERIES = [
+    "sum(etcd_server_has_leader) == 3",
+    "etcd_server_leader_changes_seen_total > 0",
+    "etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0",
+    "histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[1m]))",
+    "rate(etcd_network_peer_sent_bytes_total[1m]) * rate(etcd_network_peer_received_bytes_total[1m]) > 0",
+    'rate(grpc_server_handled_total{grpc_type="unary", grpc_code="Unavailable"}[1m])',
+]
+"""Queries of the kinds in etcd's monitoring mixin."""
 needs_prometheus = pytest.mark.skipif(
     not (shutil.which("prometheus") and shutil.which("promtool")), reason="prometheus or promtool is not installed"
 )
@@ -64,6 +73,7 @@ def prometheus(directory, cluster):
     config = yaml.safe_load((MONITORING / "prometheus.yml").read_text())
     config["global"] = {"scrape_interval": "2s", "evaluation_interval": "1s"}
     (job,) = config["scrape_configs"]
+    job.pop("dns_sd_configs", None)
     job["static_configs"] = [{"targets": cluster.addresses}]
     files = cluster.certificate_files
     job["tls_config"] = {"ca_file": files.authority, "cert_file": files.certificate, "key_file": files.key}
@@ -100,6 +110,9 @@ def prometheus(directory, cluster):
 @needs_prometheus
 async def test_every_query_has_data_and_stopping_nodes_fires_the_right_alerts(make_cluster, tmp_path):
     cluster = make_cluster(secure=True, node={"backup_to": str(tmp_path / "backups")})
+    for name in cluster.nodes:
+        with open(cluster.node(name).config_path, "a") as file:
+            file.write("[etcd]\netcd_metrics = true\n")
     cluster.start_all()
     await cluster.wait_leader()
     variables = {"$job": "replog", "$instance": ".*", "$__rate_interval": "30s"}
@@ -109,6 +122,7 @@ async def test_every_query_has_data_and_stopping_nodes_fires_the_right_alerts(ma
         for target in panel.get("targets", ())
     ]
     queries += set(re.findall(r"\breplog_\w+", " ".join(rule["expr"] for rule in RULES)))
+    queries += ETCD_QUERIES
 
     with prometheus(tmp_path, cluster) as query:
 
@@ -145,5 +159,6 @@ async def test_every_query_has_data_and_stopping_nodes_fires_the_right_alerts(ma
         cluster.kill("n2")
         down = {("ReplogNodeDown", first), ("ReplogNodeDown", second)}
         await expect(*down, ("ReplogNoLeader", third))
+        await eventually(lambda: query("max(replog_ready) == 0"))
         cluster.start_all()
         await expect()

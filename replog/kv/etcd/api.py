@@ -14,10 +14,11 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from prometheus_client.metrics_core import Metric
 
 from replog.kv.commands import Alarm, for_admins
+from replog.kv.etcd import probes
 from replog.kv.etcd.backend import POLL_SECONDS, Backend
 from replog.kv.etcd.batcher import RequestBatcher
 from replog.kv.etcd.descriptors import service_files
-from replog.kv.etcd.metrics import store_metrics
+from replog.kv.etcd.metrics import etcd_metrics, grpc_metrics, store_metrics
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
 from replog.kv.etcd.services.registry import methods_of
@@ -56,6 +57,7 @@ class EtcdApi(Backend):
         self.unary |= {"/etcdserverpb.KV/Put": batcher.put, "/etcdserverpb.KV/Range": batcher.range}
         self._pages = JsonPages(self, methods)
         self.needs.update(self._pages.needs)
+        self.needs.update(dict.fromkeys(probes.CHECKS, "nothing"))
         self.needs[in_session("follow")] = Role.ADMIN  # the log has passwords, and the secret behind all tokens
         self.for_admins = for_admins
         self.missing_rights = self.guard.missing_rights
@@ -77,6 +79,8 @@ class EtcdApi(Backend):
 
     async def page(self, request: Request) -> Response | None:
         """Serve an HTTP request, or return None if it is not for this API."""
+        if request.path.startswith(("/livez", "/readyz")):
+            return probes.answer(self, request)
         return await self._pages.answer(request)
 
     @property
@@ -86,7 +90,10 @@ class EtcdApi(Backend):
 
     def metrics(self) -> Iterator[Metric]:
         """The store's Prometheus metrics."""
-        return store_metrics(self)
+        yield from store_metrics(self)
+        if self.options.etcd_metrics:
+            yield from etcd_metrics(self)
+            yield from grpc_metrics(self, self._methods)
 
     def service_files(self) -> list[FileDescriptorProto]:
         """The descriptors for server reflection."""

@@ -84,7 +84,8 @@ class Backend:
         self.answers = Quota("responses being assembled", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
         self._tasks: set[asyncio.Task[None]] = set()
-        self._streams: set[asyncio.Task[None]] = set()
+        self._streams: dict[asyncio.Task[None], str] = {}
+        """The open streams, each with the path of its method."""
         self._is_closing = False
         self.rooms = {
             waits: RequestQuota("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
@@ -393,7 +394,7 @@ class Backend:
         if self._is_closing:
             raise Refused(*errors.STOPPED)
         work = asyncio.get_running_loop().create_task(self._behind_gate(method.converse, stream, call))
-        self._streams.add(work)
+        self._streams[work] = method.path
         try:
             while not work.done():
                 await asyncio.wait([work], timeout=POLL_SECONDS if call.needs_leader else None)
@@ -408,7 +409,7 @@ class Backend:
         except ReplogError as error:
             raise self.refused(error) from None
         finally:
-            self._streams.discard(work)
+            del self._streams[work]
             work.cancel()
             with suppress(asyncio.CancelledError, ReplogError, Refused, streams.StreamBroken):
                 await work  # retrieve an exception that it may have raised concurrently

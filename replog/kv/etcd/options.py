@@ -35,6 +35,8 @@ class EtcdOptions:
 
     This is safe as long as no clock runs more than `lease_drift_percent` faster than another.
     """
+    etcd_metrics: bool = False
+    """Also export metrics under etcd's names, for its standard alerts and dashboard."""
 
     @property
     def message_bytes_max(self) -> int:
@@ -48,3 +50,4 @@ class EtcdOptions:
         check_whole("quota_bytes", self.quota_bytes, 1, 2**50)
         check_range("token_seconds", self.token_seconds, 0.1, 365 * 24 * 3600)
         check_flag("lease_reads", self.lease_reads)
+        check_flag("etcd_metrics", self.etcd_metrics)

@@ -11,7 +11,14 @@ from replog.net.slots import ConnectionSlot
 from replog.security.callers import STRANGER, Caller
 
 FROM_WEB_PAGE: Final = "requests from web pages are not allowed: the request has an Origin header"
-_PROBES: Final = ("/livez", "/readyz")
+_PROBES: Final = (
+    "/livez",
+    "/livez/serializable_read",
+    "/readyz",
+    "/readyz/data_corruption",
+    "/readyz/linearizable_read",
+    "/readyz/serializable_read",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -45,10 +45,10 @@ class NodeCollector(Collector):
     def close(self) -> None:
         self._registry.unregister(self)
 
-    def _persist_durations(self) -> Metric:
+    def persist_durations(self, name: str) -> Metric:
         upto = [*map(str, _SYNC_BUCKETS), "+Inf"]
         return HistogramMetricFamily(
-            "replog_persist_duration_seconds",
+            name,
             "Time to write and fsync one batch",
             buckets=[*zip(upto, accumulate(self._persists), strict=True)],
             sum_value=self._persist_seconds,
@@ -80,7 +80,7 @@ class NodeCollector(Collector):
         for rule in OF_HISTORY:
             conflicts.add_metric([rule.name], sum(each.kind == rule.name for each in status.history_conflicts))
         yield conflicts
-        yield self._persist_durations()
+        yield self.persist_durations("replog_persist_duration_seconds")
         yield from self._more()
         for row in METRICS:
             family = GaugeMetricFamily if row.kind == "gauge" else CounterMetricFamily

@@ -31,6 +31,14 @@ class OperationCounts:
         """Streams and long polls, whose duration is the client's choice, and early rejections."""
         self.errors: Counter[str] = Counter()
 
+    @property
+    def total(self) -> int:
+        return sum(self.buckets) + self.untimed
+
+    def histogram(self) -> list[tuple[str, int]]:
+        """The cumulative buckets, as Prometheus takes them."""
+        return [*zip([*map(str, _BUCKETS), "+Inf"], accumulate(self.buckets), strict=True)]
+
     def record(self, began: float | None, count: int = 1, error: str = "") -> None:
         """Record `count` requests that arrived at `began`, a `perf_counter` time, and end now."""
         if began is None:
@@ -61,13 +69,11 @@ def request_metrics(apis: Mapping[str, RequestCounts]) -> Iterator[Metric]:
         "Time from receiving a request to queuing its response, except for streams and long polls",
         labels=labels,
     )
-    bounds = [*map(str, _BUCKETS), "+Inf"]
     for api, operations in apis.items():
         for operation, counts in sorted(operations.items()):
-            total.add_metric([api, operation], sum(counts.buckets) + counts.untimed)
+            total.add_metric([api, operation], counts.total)
             for code, count in sorted(counts.errors.items()):
                 errors.add_metric([api, operation, code], count)
             if any(counts.buckets):
-                buckets = [*zip(bounds, accumulate(counts.buckets), strict=True)]
-                durations.add_metric([api, operation], buckets, counts.seconds)
+                durations.add_metric([api, operation], counts.histogram(), counts.seconds)
     yield from (total, errors, durations)

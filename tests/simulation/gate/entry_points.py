@@ -282,6 +282,8 @@ OTHERS = [
     Entry("Node.lock", _lock, is_stream=True, only="objects"),
     Entry("Node.not_ready_reason", _not_ready_reason),
     Entry("/readyz", partial(http, "/readyz", None)),
+    Entry("/readyz/serializable_read", partial(http, "/readyz/serializable_read", None), only="store"),
+    Entry("/readyz/linearizable_read", partial(http, "/readyz/linearizable_read", None), only="store"),
     Entry("/health", partial(http, "/health", None), only="store"),
     Entry("/health", partial(http, "/health?serializable=true", None), "serializable", only="store"),
     Entry(CHECK, partial(_grpc_health, CHECK)),
@@ -310,7 +312,7 @@ EXEMPT = {
     "it describes the node, and has none of the application's state": """
         / /livez /metrics /version Maintenance/Status Admin/Status Node.status Node.failure Node.applied_index
         Node.bound_address Node.cluster_time Node.is_leader Node.leader_hint Node.other_addresses Node.term
-        Node.staleness_seconds ServerReflection/ServerReflectionInfo
+        Node.staleness_seconds ServerReflection/ServerReflectionInfo /livez/serializable_read /readyz/data_corruption
     """,
     "it continues, or begins like, `Admin/BackupBegin`": "Admin/BackupRead Admin/BackupEnd Node.create_backup",
     "it opens a connection": "hello Client/Session replog-client replog-peer",

@@ -6,6 +6,7 @@ import pytest
 
 from replog.cli import main
 from replog.server.config_file import load
+from replog.server.etcd_variables import SETTINGS
 
 NODE = '[node]\nnode_id = "n1"\ndata_dir = "data"\n'
 OTHERS = '[cluster]\ninitial_members = "n2=127.0.0.1:7002"\n'
@@ -70,3 +71,17 @@ def test_the_certificates_and_the_data_may_be_elsewhere(check):
 def test_the_file_may_be_given_as_for_serve(check):
     assert "not both" in check(NODE + PLAIN, "--config", "other.toml")[2]
     assert main.run(["config", "check", "--config", "node.toml"]) == 0
+
+
+def test_a_variable_of_etcd_gets_a_warning_that_names_the_setting(check, monkeypatch):
+    for name in ("QUOTA_BACKEND_BYTES", "ROOT_PASSWORD", "SERVICE_HOST", "CLIENT_PORT_2379_TCP"):
+        monkeypatch.setenv(f"ETCD_{name}", "secret")
+
+    code, printed, warnings = check(NODE + PLAIN)
+
+    assert code == 0
+    assert [line.partition("ETCD_")[2] for line in warnings.splitlines()] == [
+        "QUOTA_BACKEND_BYTES: replog's setting is quota_bytes (REPLOG_QUOTA_BYTES)",
+        "ROOT_PASSWORD: replog has no such setting",
+    ]
+    assert [name for name in SETTINGS.values() if name not in printed] == []
