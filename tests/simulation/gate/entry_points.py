@@ -97,6 +97,12 @@ async def http(path, request, scene, *, holds=False):
         writer.transport.abort()
 
 
+async def ready_gauge(scene):
+    """The alerts rely on it to be 0, or unavailable, in every state that does not serve."""
+    if not scene.node.registry.get_sample_value("replog_ready"):
+        raise Refused("replog_ready")
+
+
 async def session(fill, scene, *, holds=False):
     """One request of the native protocol, without a client's retries."""
     async with grpc_call(scene, SESSION) as call:
@@ -282,7 +288,13 @@ OTHERS = [
     Entry("Node.lock", _lock, is_stream=True, only="objects"),
     Entry("Node.not_ready_reason", _not_ready_reason),
     Entry("/readyz", partial(http, "/readyz", None)),
-    Entry("/readyz/serializable_read", partial(http, "/readyz/serializable_read", None), only="store"),
+    Entry(
+        "/readyz", partial(http, "/readyz?exclude=linearizable_read", None), "exclude", needs_quorum=False, only="store"
+    ),
+    Entry("/metrics", ready_gauge, "replog_ready"),
+    Entry(
+        "/readyz/serializable_read", partial(http, "/readyz/serializable_read", None), needs_quorum=False, only="store"
+    ),
     Entry("/readyz/linearizable_read", partial(http, "/readyz/linearizable_read", None), only="store"),
     Entry("/health", partial(http, "/health", None), only="store"),
     Entry("/health", partial(http, "/health?serializable=true", None), "serializable", only="store"),
