@@ -19,6 +19,7 @@ from replog.errors import CommandFailed
 from replog.kv.commands import encode_get, encode_put
 from replog.server.local_files import free_ports
 from tests.deployment.support import eventually
+from tests.deployment.test_chart import CHART, render
 
 ROOT = Path(__file__).parents[2]
 MONITORING = ROOT / "cluster" / "monitoring"
@@ -61,10 +62,44 @@ def test_compose_mounts_every_file_that_prometheus_and_grafana_need():
 @pytest.mark.long
 @needs_prometheus
 def test_the_rules_pass_their_unit_tests():
+    run_rule_tests(MONITORING)
+
+
+def run_rule_tests(directory):
     command = ["promtool", "test", "rules", "alerts_test.yml"]
-    done = subprocess.run(command, cwd=MONITORING, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
 
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_chart_has_the_same_alerts():
+    copy = CHART / "files" / "alerts.yml"
+
+    assert copy.read_text() == (MONITORING / "alerts.yml").read_text(), f"copy alerts.yml to {copy}"
+
+
+@pytest.mark.long
+@needs_prometheus
+def test_the_rules_of_a_release_know_its_size_and_ignore_other_releases(tmp_path):
+    manifests = render(
+        "--set=replicas=5,podMonitor.enabled=true,prometheusRule.enabled=true,tls.clients.prometheus=reader"
+    )
+    (tmp_path / "rules.yml").write_text(yaml.safe_dump(manifests["PrometheusRule", "db-replog"]["spec"]))
+    (endpoint,) = manifests["PodMonitor", "db-replog"]["spec"]["podMetricsEndpoints"]
+    (job,) = (each["replacement"] for each in endpoint["relabelings"] if each["targetLabel"] == "job")
+
+    def case(scraped, alert, **values):
+        series = [{"series": f'{name}{{job="{scraped}"}}', "values": f"{value}x20"} for name, value in values.items()]
+        expected = [{"labels": f'{{alertname="{alert}", job="{job}"}}', "value": 1}]
+        check = {"expr": "count by (alertname, job) (ALERTS)", "eval_time": "20m", "exp_samples": expected}
+        return {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+
+    tests = [
+        case("replog/other", "ReplogClusterAbsent", up=0, replog_ready=0),
+        case(job, "ReplogTooFewVoters", up=1, replog_voters=3),
+    ]
+    (tmp_path / "alerts_test.yml").write_text(yaml.safe_dump({"rule_files": ["rules.yml"], "tests": tests}))
+    run_rule_tests(tmp_path)
 
 
 @contextmanager

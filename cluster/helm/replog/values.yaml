@@ -41,6 +41,12 @@ backup:
   # A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, ...
   existingSecret: ""
 
+# replog's alerts for the Prometheus Operator. They need podMonitor.
+prometheusRule:
+  enabled: false
+  # The labels that your Prometheus selects rules by.
+  labels: {}
+
 # Scraping by the Prometheus Operator.
 podMonitor:
   enabled: false
