@@ -51,7 +51,7 @@ class Counts:
     commands_refused_for_disk: int = 0
     peers_with_other_settings: int = 0
     scrubs: int = 0
-    is_ready: bool = False
+    is_ready: int = 0
 
 
 @dataclass(frozen=True, slots=True)
