@@ -34,7 +34,7 @@ def test_every_setting_is_described_with_its_variable():
 
 def test_every_metric_is_described_with_its_type_and_labels():
     rows = {
-        name.removesuffix("_total"): (kind, labels)
+        name.removesuffix("_total" if kind == "counter" else ""): (kind, labels)
         for name, kind, labels in re.findall(r"(?m)^\| `(\w+)` \| (\w+) \|(.*?)\|", page("metrics"))
     }
 

@@ -30,6 +30,7 @@ import replog
 from replog.cli.main import make_app
 from replog.deprecated import settings as deprecated_settings
 from replog.kv import EtcdApi, KeyValueStore
+from replog.kv.etcd.options import EtcdOptions
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
 from replog.server import config_file
@@ -145,7 +146,8 @@ def node_metrics() -> Iterator[str]:
 
 
 async def _service_metrics() -> list[Metric]:
-    async with VirtualCluster(KeyValueStore, count=1, services=EtcdApi) as cluster:
+    options = EtcdOptions(etcd_metrics=True)
+    async with VirtualCluster(KeyValueStore, count=1, services=lambda node: EtcdApi(node, options)) as cluster:
         node = cluster.nodes[await cluster.leader()]
         await node.read_barrier()
         assert node._host is not None
