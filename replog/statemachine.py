@@ -316,6 +316,7 @@ class DiskStateMachine(StateMachine):
 
     _may_use_threads = True
     """False in virtual time, where a query must not wait for a thread of the state machine."""
+    _replog_sqlite_version = ""
     _queries_on_loop = True
     """`_start_queries` may read the disk, so a large batch is passed in portions."""
 

@@ -305,6 +305,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
     notes += _different_histories(rows) + _different_machines(found) + _different_releases(found) + _backup_notes(found)
+    notes += _different_sqlite(found)
     notes += [
         f"{node}: cannot read the whole revocation list, so a revoked certificate may be accepted: {error}"
         for node, status in sorted(found.by_node.items())
@@ -403,6 +404,15 @@ def _different_machines(found: _Sorted) -> list[str]:
     each = "; ".join(f"{name} on {', '.join(where)}" for name, where in sorted(nodes.items()))
     advice = "unless an upgrade renamed the class, restart the misconfigured nodes with the right one"
     return [f"the nodes have different state machines, so their results differ: {each}: {advice}"]
+
+
+def _different_sqlite(found: _Sorted) -> list[str]:
+    """A note if the nodes' SQLite libraries differ by more than a patch."""
+    versions = {node: status["sqlite_version"] for node, status in found.by_node.items() if status["sqlite_version"]}
+    if len({version.rpartition(".")[0] for version in versions.values()}) < 2:
+        return []
+    each = ", ".join(f"{version} on {node}" for node, version in sorted(versions.items()))
+    return [f"the nodes have different SQLite versions, so their results may differ: {each}: install one version on all"]
 
 
 def _different_releases(found: _Sorted) -> list[str]:

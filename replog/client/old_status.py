@@ -16,6 +16,7 @@ _ADDED_IN_FORMAT_2: Final[dict[str, Any]] = {
     "repairs": (),
     "application_failures": (),
     "certificate_seconds_left": None,
+    "sqlite_version": "",
 }
 
 

@@ -169,6 +169,8 @@ class NodeStatus:
     """The state of continuous backup; None if `backup_to` is not set."""
     failure: str | None = None
     """The error that made the node fail; None if it has not failed."""
+    sqlite_version: str = ""
+    """The version of the SQLite library, if the state machine is a SQLite database."""
 
     def to_json(self) -> str:
         """Return the status as one line of JSON, with the field names as keys."""
@@ -216,6 +218,7 @@ def describe(
         log_bytes=replica.storage.size_bytes,
         incarnation=replica.storage.recovered.incarnation,
         state_machine=machine_name(replica.application.state_machine),
+        sqlite_version=disk._replog_sqlite_version if (disk := replica.application.disk_machine) is not None else "",
         cluster_version=replica.application.cluster_version,
         cluster_version_max=replica.announcer.supported_version(),
         membership=core.membership,

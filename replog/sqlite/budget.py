@@ -15,6 +15,9 @@ from dataclasses import dataclass
 from typing import Final
 
 TICK_STEPS: Final = 100_000
+FINE_TICK_STEPS: Final = 1000
+"""After `DISTINCT_STATEMENTS` in one command, since each new one hides up to a tick."""
+DISTINCT_STATEMENTS: Final = 256
 CACHED_STATEMENTS: Final = 512
 STEPS_MAX: Final = 250_000_000
 STEPS_PER_ROW: Final = 250
@@ -34,6 +37,10 @@ class Budget:
     rows: int | None = None
     """The rows in the database before the command. They are counted only for an exact run."""
     steps: int = 0
+
+    @property
+    def is_limited(self) -> bool:
+        return self.allowed != math.inf
 
     @property
     def is_exact(self) -> bool:

@@ -15,7 +15,14 @@ from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from replog.cluster_version import VERSION_2, VERSION_6
-from replog.sqlite.budget import RESULT_BYTES_MAX, STATEMENT_STEPS, Budget
+from replog.sqlite.budget import (
+    DISTINCT_STATEMENTS,
+    FINE_TICK_STEPS,
+    RESULT_BYTES_MAX,
+    STATEMENT_STEPS,
+    TICK_STEPS,
+    Budget,
+)
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ForeignKeys
 from replog.sqlite.functions import (
@@ -29,6 +36,7 @@ from replog.sqlite.functions import (
     at_time,
     reads_clock,
 )
+from replog.sqlite.growth import TOO_MUCH, GrowthLimit
 from replog.sqlite.index_settings import IndexSettings, index_tables
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
@@ -145,6 +153,9 @@ class Database:
         """Kept, because the application may catch it."""
         self._budget = Budget()
         """That of the current command, and otherwise unlimited."""
+        self._distinct: set[str] = set()
+        """The command's first statements."""
+        self._growth = GrowthLimit()
         self._cluster_version = VERSION_2
         self._settings = IndexSettings()
         self._plain = sqlite3.connect(":memory:")
@@ -206,9 +217,34 @@ class Database:
 
         Call it before the first statement, with the same value on every node.
         """
-        if self._mode != "command" or self._budget.steps:
-            raise sqlite3.ProgrammingError("allow_steps must precede the first statement of a command")
+        self._require_start("allow_steps")
         self._budget.allowed = max(self._budget.allowed, steps)
+
+    def allow_growth(self, size_bytes: int) -> None:
+        """Let this command add `size_bytes` to the database, plus twice its size.
+
+        Call it before the first statement, with the same value on every node.
+        """
+        self._require_start("allow_growth")
+        if self._growth.is_fixed or self._growth.used_bytes_max:
+            self._internally(partial(self._growth.begin, is_exact=True, growth_bytes=min(size_bytes, 2**63)))
+
+    def _require_start(self, method: str) -> None:
+        if self._mode != "command" or self._budget.steps:
+            raise sqlite3.ProgrammingError(f"{method} must precede the first statement of a command")
+
+    def _set_tick(self) -> None:
+        steps = TICK_STEPS if len(self._distinct) < DISTINCT_STATEMENTS else FINE_TICK_STEPS
+        self._connection.set_progress_handler(partial(self._on_tick, steps), steps)
+
+    def _on_tick(self, steps: int) -> bool:
+        """Whether to interrupt the statement. The node's own are not charged."""
+        if self._mode:
+            self._budget.steps += steps
+            if self._budget.is_limited and self._growth.has_excess_temporary_files():
+                self._failure = self._failure or Aborted(self._path, sqlite3.OperationalError(TOO_MUCH))
+                return True
+        return bool(self._mode and self._budget.must_stop) or self._is_cancelled()
 
     def _run(self, run: Any, sql: str, parameters: object) -> Rows:
         budget = self._budget
@@ -225,6 +261,10 @@ class Database:
         statement = _QUERY
         if self._mode == "command":
             statement = _screen(sql, self._cluster_version, is_schema=self._is_schema)
+            if len(self._distinct) < DISTINCT_STATEMENTS and budget.is_limited:
+                self._distinct.add(sql)
+                if len(self._distinct) == DISTINCT_STATEMENTS:
+                    self._set_tick()
         rows = self._run_statement(run, sql, parameters, statement)
         if self._pragma is not None:
             self._internally(partial(self._keys.apply_pragma, *self._pragma))
@@ -278,6 +318,8 @@ class Database:
 
     def _check_command(self) -> None:
         """Raise what a commit of the command would."""
+        if self._growth.used_bytes_max:
+            self._internally(self._growth.check)
         if self._keys.is_off and self._pragma is not None:
             raise RefusedSQL("refused PRAGMA foreign_keys = OFF as the last statement: it ends with its command")
         if self._keys.is_deferred or self._probe.may_defer:
@@ -285,13 +327,18 @@ class Database:
 
     def _reset(self) -> None:
         """Forget what a command has set."""
+        is_fine = len(self._distinct) == DISTINCT_STATEMENTS
+        self._distinct.clear()
+        self._growth.first_written_bytes = None
+        if is_fine:
+            self._set_tick()
         self._now, self._random, self._pragma = "", None, None
         if self._keys.is_deferred and self._failure is None:
             self._internally(self._keys.reset)
 
     def _check(self, error: Exception) -> None:
         """Raise `Aborted` if the transaction cannot continue after `error`."""
-        if self._mode == "command" and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT:
+        if self._mode != "query" and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT:
             self._abort(error)  # only the budget decides whether that is its result
         if suggests_corruption(error) or depends_on_machine(error) or not self._connection.in_transaction:
             self._abort(error)

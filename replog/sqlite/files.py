@@ -19,7 +19,7 @@ from typing import BinaryIO, Final, TypeVar
 from replog.cluster_version import VERSION_5
 from replog.errors import LocalFailure, SnapshotDamaged, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
-from replog.sqlite.budget import CACHED_STATEMENTS, TICK_STEPS, Budget
+from replog.sqlite.budget import CACHED_STATEMENTS, Budget
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.digest import count_rows, digest
 from replog.sqlite.failures import as_local_failure, first_fault, suggests_corruption, verify
@@ -32,6 +32,9 @@ FILE_NAME: Final = "state.sqlite3"
 _T = TypeVar("_T")
 _MAGIC: Final = b"SQLite format 3\0"
 _CACHE_KIB: Final = 32 * 1024
+_VACUUM_PAGES: Final = 2048
+_VACUUMS_MAX: Final = 32
+"""Per checkpoint, because commands wait."""
 
 
 class DatabaseFile:
@@ -104,6 +107,8 @@ class DatabaseFile:
         )
         self._cursor = connection.cursor()
         self._database = Database(connection, str(self.path), self._is_cancelled)
+        if not self.path.stat().st_size:  # it cannot be turned on later
+            self._run("PRAGMA auto_vacuum = INCREMENTAL")
         for setting in ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "wal_autocheckpoint = 0"):
             self._run(f"PRAGMA {setting}")
         for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{_CACHE_KIB}"):
@@ -113,7 +118,7 @@ class DatabaseFile:
         self._database._guard_rowids(connection)
         self._run("BEGIN IMMEDIATE")
         self.pages = Pages.of(connection)
-        connection.set_progress_handler(self._on_tick, TICK_STEPS)
+        self._database._set_tick()
 
     def interrupt(self) -> None:
         """End the current statement, from another thread."""
@@ -129,12 +134,6 @@ class DatabaseFile:
             self._run("SELECT 1")
         except sqlite3.Error:
             self._database._abort(error)
-
-    def _on_tick(self) -> bool:
-        """Whether to interrupt the statement."""
-        budget = self._database._budget if self._database._mode else self._unlimited  # for the node's own SQL
-        budget.steps += TICK_STEPS
-        return budget.must_stop or self._is_cancelled()
 
     def _run(self, sql: str, *parameters: object) -> list[tuple[bytes, ...]]:
         if self._connection is None:
@@ -173,6 +172,7 @@ class DatabaseFile:
         if budget is not None and budget.rows is not None:
             with as_local_failure(self.path):
                 self._database._internally(reload_schema)
+        self._limit_growth(budget or self._unlimited)
         self._control("SAVEPOINT command")
         try:
             result = self.call("command", work, budget)
@@ -189,6 +189,13 @@ class DatabaseFile:
         # Full-text indexes write their buffers at a savepoint. An error in that is this command's.
         self._control("SAVEPOINT flush", "RELEASE command")
         return result
+
+    def _limit_growth(self, budget: Budget) -> None:
+        growth = self._database._growth
+        if not budget.is_limited:
+            self._database._internally(growth.lift)
+        elif budget.is_exact or not growth.is_fixed:
+            self._database._internally(partial(growth.begin, is_exact=budget.is_exact))
 
     def _control(self, *statements: str) -> None:
         try:
@@ -240,6 +247,7 @@ class DatabaseFile:
         self.measure()
         with as_local_failure(self.path):
             self.pages.check_commit(self.path)
+            self._limit_growth(self._unlimited)
             self._run(f"REPLACE INTO {RECORD_TABLE} (rowid, record) VALUES (1, ?)", record)  # noqa: S608 - a constant
             self._run("COMMIT")
             self._has_batch, self._is_new, self._record = False, False, record
@@ -248,7 +256,25 @@ class DatabaseFile:
         """Open the next transaction after `commit`."""
         with as_local_failure(self.path):
             self._truncate_wal()
+            self._shrink()
             self._run("BEGIN IMMEDIATE")
+
+    def _shrink(self) -> None:
+        """Return free pages to the filesystem, in small transactions that change no row."""
+        connection = self._database._connection
+        for _ in range(_VACUUMS_MAX):
+            before = self.pages
+            if not before.is_sparse or self._wal_bytes:  # a reader would make the WAL grow instead
+                return
+            try:
+                connection.executescript(f"PRAGMA incremental_vacuum({_VACUUM_PAGES})")
+            except sqlite3.Error as error:
+                if not is_full(error):
+                    raise
+            self._truncate_wal()
+            self.pages = Pages.of(connection)
+            if self.pages == before:  # no space, or a file from an earlier release
+                return
 
     def _truncate_wal(self) -> None:
         """Without waiting for readers or for space. The next checkpoint tries again."""

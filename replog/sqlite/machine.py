@@ -17,14 +17,20 @@ from replog.cluster_version import VERSION_2
 from replog.errors import LocalFailure, QueryFailed
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.files import Copy, DatabaseFile
+from replog.sqlite.shortage import NoSpace, free_bytes_in
 from replog.sqlite.transaction import Transaction
 from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine
+from replog.text.loggers import named_logger
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
 
 _T = TypeVar("_T")
 _Results = list[bytes | CommandError]
 _WAIT_SECONDS: Final = 0.001
 """How long the event loop waits for the thread before it turns to other work."""
+_RETRY_SECONDS: Final = 1.0
+_RETRY_SECONDS_MAX: Final = 30.0
+"""The exponential backoff of a batch that finds the disk full."""
+logger = named_logger("replog.node")
 
 
 class _Batch(NamedTuple):
@@ -32,6 +38,15 @@ class _Batch(NamedTuple):
 
     entries: list[Entry]
     results: Future[_Results]
+
+
+class _Stall(NamedTuple):
+    """The wait of a batch for disk space."""
+
+    retry_at: float
+    seconds: float
+    free_bytes: int
+    """What was not enough. With that much the disk counts as low, so a leader hands over."""
 
 
 class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
@@ -57,6 +72,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     _batch: _Batch | None = None
     __measuring: Future[None] | None = None
     _failure: LocalFailure | None = None
+    __stall: _Stall | None = None
+    _replog_sqlite_version = sqlite3.sqlite_version
     __submitted_bytes = __measured_bytes = 0
     """The size of all commands so far, and of those that the file's last measurement includes."""
 
@@ -123,9 +140,28 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
 
     def apply_batch(self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]) -> _Results:
         """Apply the commands through `execute`, and wait for them."""
-        return self._apply_some(first_index, term, time, payloads, lambda: False)
+        try:
+            return self.__apply(first_index, term, time, payloads, lambda: False)
+        except NoSpace as error:  # this caller cannot pause
+            self._failure = LocalFailure(str(error))
+            raise self._failure from None
 
     def _apply_some(
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
+    ) -> _Results:
+        stall = self.__stall
+        if stall is not None and clock.monotonic() < stall.retry_at:
+            clock.sleep(_WAIT_SECONDS)  # the node calls again immediately
+            return []
+        try:
+            return self.__apply(first_index, term, time, payloads, is_over)
+        except NoSpace as error:
+            seconds = min(2 * stall.seconds, _RETRY_SECONDS_MAX) if stall else _RETRY_SECONDS
+            self.__stall = _Stall(clock.monotonic() + seconds, seconds, free_bytes_in(self._file.path.parent))
+            logger.warning("%s; free some space; retrying in %g s", error, seconds)
+            return []
+
+    def __apply(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
     ) -> _Results:
         batch = self._batch
@@ -139,7 +175,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             if is_over():
                 return []
         self._batch, self._is_committed = None, False
-        return batch.results.result()
+        results, self.__stall = batch.results.result(), None
+        return results
 
     def _begin(self, entries: list[Entry]) -> _Batch:
         self.__submitted_bytes += sum([len(entry.payload) for entry in entries])
@@ -221,7 +258,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def open(self, directory: str) -> bytes | None:
         """Open or create the database in `directory`."""
         self._thread = ThreadPoolExecutor(1, "replog-sqlite")
-        self._batch = self._failure = None
+        self._batch = self._failure = self.__stall = None
         self._deadline, self._is_committed = math.inf, False
         self.__interrupting = Lock()
         self._file = DatabaseFile(directory, self.schema, self._is_cancelled)
@@ -247,7 +284,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 wait([self.__measuring])
         # The measurement lags behind. Later commands count for the file and its two copies.
         unmeasured_bytes = self.__submitted_bytes - self.__measured_bytes
-        return self._file.pages.needed_bytes(self._file.path) + 3 * unmeasured_bytes
+        stalled_bytes = self.__stall.free_bytes if self.__stall else 0
+        return self._file.pages.needed_bytes(self._file.path) + 3 * unmeasured_bytes + stalled_bytes
 
     def __measure_pages(self, submitted_bytes: int) -> None:
         self._file.measure()
@@ -260,7 +298,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def restore(self, source: BinaryIO) -> None:
         """Replace the database file."""
         wait([self._last])
-        self._batch = self._failure = None
+        self._batch = self._failure = self.__stall = None
         self._is_committed = False
         self.__open_transaction = Transaction(self._file, self._execute)
         self._submit(partial(self._file.replace, source)).result()

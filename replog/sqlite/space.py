@@ -1,7 +1,7 @@
 """The disk space that a database needs.
 
 A commit writes new pages to SQLite's WAL, and then to the file. A snapshot copies the file twice.
-The file never shrinks, since VACUUM may change rowids, but new rows reuse its free pages.
+Free pages are returned by an incremental vacuum, since VACUUM may change rowids.
 """
 
 from __future__ import annotations
@@ -21,20 +21,29 @@ class Pages(NamedTuple):
 
     total_bytes: int = 0
     free_bytes: int = 0
+    page_bytes: int = 0
+
+    @property
+    def used_bytes(self) -> int:
+        return self.total_bytes - self.free_bytes
+
+    @property
+    def is_sparse(self) -> bool:
+        """Whether more pages are free than new rows are likely to reuse soon."""
+        return self.free_bytes > max(1 << 20, self.total_bytes // 4)
 
     @classmethod
     def of(cls, connection: sqlite3.Connection) -> Pages:
         names = ("page_size", "page_count", "freelist_count")
         size, total, free = (connection.execute(f"PRAGMA {name}").fetchall()[0][0] for name in names)
-        return cls(total * size, free * size)
+        return cls(total * size, free * size, size)
 
     def needed_bytes(self, path: Path) -> int:
         """See `checkpoint_space_needed`. Temporary files already hold a part of it."""
         taken_bytes = sum(map(_size, [Path(f"{path}-wal"), *path.parent.glob("*.tmp")]))
-        used_bytes = self.total_bytes - self.free_bytes
         # The leader's last writes overshoot its threshold, and a snapshot must still fit then.
-        margin_bytes = min(used_bytes // 6, _MARGIN_BYTES_MAX)
-        return max(0, self._growth_bytes(path) + 2 * used_bytes + margin_bytes - taken_bytes)
+        margin_bytes = min(self.used_bytes // 6, _MARGIN_BYTES_MAX)
+        return max(0, self._growth_bytes(path) + 2 * self.used_bytes + margin_bytes - taken_bytes)
 
     def check_commit(self, path: Path) -> None:
         """Raise `DiskFull` if a commit cannot fit. One that fails loses the open transaction."""

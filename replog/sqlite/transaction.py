@@ -7,8 +7,9 @@ database is reopened, and the commands that had succeeded run again. So the requ
 the statement                       in a query                  in a command
 ==================================  ==========================  ====================================
 meets a fault that `verify` finds   the node stops              the node stops
-lacks disk space or memory          the query fails             the node stops: peers may succeed
-exceeds its limit                   the query fails             the command fails (`budget`)
+lacks disk space (`shortage`)       the query fails             the node waits: peers may succeed
+lacks memory                        the query fails             the node stops: peers may succeed
+exceeds `budget` or `growth`        the query fails             the command fails
 aborts for another reason           the query fails             the command fails, at its second try
 ==================================  ==========================  ====================================
 """
@@ -19,7 +20,9 @@ import math
 import sqlite3
 import time
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from functools import partial
+from traceback import clear_frames
 from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -29,12 +32,15 @@ from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.files import DatabaseFile
+from replog.sqlite.growth import TOO_MUCH
+from replog.sqlite.shortage import DiskWatch, NoSpace, has_spare_memory
 from replog.sqlite.space import is_full
 from replog.types import CommandError, Entry
 
 _T = TypeVar("_T")
 _BYTES_MAX: Final = 32 << 20
 """A checkpoint is due when SQLite's WAL, or the commands kept for a redo, are this large."""
+_UNWATCHED: Final = nullcontext()
 _ENTRY_BYTES: Final = 250
 _VERIFY_PAUSE: Final = 20
 """After a query has caused a verification, the next waits for this many times its duration."""
@@ -79,7 +85,7 @@ class Transaction:
         self._file.begin()  # after an error here, a redo would repeat committed commands
 
     def apply(self, entries: Sequence[Entry], cluster_version: int) -> list[bytes | CommandError]:
-        """Run a batch of commands, which `undo` can take back."""
+        """Run a batch of commands, which `undo` can take back. Raises `NoSpace`."""
         if not self._is_undone:
             self._aborted.clear()
         self._is_undone = False
@@ -95,7 +101,8 @@ class Transaction:
             except LocalFailure:
                 raise
             except BaseException as error:
-                if isinstance(error, ApplicationOutdated) and cluster_version >= VERSION_5:
+                is_outdated = isinstance(error, ApplicationOutdated) and cluster_version >= VERSION_5
+                if is_outdated or isinstance(error, NoSpace):
                     self.undo()  # the node counts none of the batch as applied
                     raise
                 results.append(CommandError.of(error))
@@ -113,13 +120,23 @@ class Transaction:
     def _command(self, entry: Entry, allowed: float) -> bytes:
         budget, is_verified = Budget(allowed), False
         while not (self._aborted and entry in self._aborted):
+            watch = DiskWatch(self._file.path.parent) if budget.is_exact else None
             try:
-                return self._file.command(partial(self._execute, entry), budget)
+                with watch.sampling() if watch else _UNWATCHED:
+                    return self._file.command(partial(self._execute, entry), budget)
             except Aborted as aborted:
-                error = aborted.error
-            if depends_on_machine(error):
+                error, is_local = aborted.error, depends_on_machine(aborted.error) and not is_full(aborted.error)
+            except MemoryError as raised:  # by the application's own code
+                if allowed == math.inf:
+                    raise
+                clear_frames(raised.__traceback__)
+                error, is_local = raised, budget.is_exact and not has_spare_memory()
+            if is_local:
                 raise LocalFailure(f"{self._file.path}: entry {entry.index}: {error!r}") from error
+            lacks_space = is_full(error) and (allowed == math.inf or (watch is not None and not watch.had_space()))
             self._redo(verifies=suggests_corruption(error) and not is_verified)
+            if lacks_space:
+                raise NoSpace(f"{self._file.path}: entry {entry.index}: the disk or the temporary directory is full")
             is_verified = suggests_corruption(error)
             rows = self._file.count_rows()
             if budget.is_exceeded(rows):
@@ -128,7 +145,7 @@ class Transaction:
                     " recursion, split the command, or call Database.allow_steps"
                 )
             elif budget.is_exact:
-                self._aborted[entry] = error
+                self._aborted[entry] = sqlite3.OperationalError(TOO_MUCH) if is_full(error) else error
             budget = Budget(allowed, rows)
         raise self._aborted[entry]
 

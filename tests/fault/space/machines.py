@@ -23,6 +23,14 @@ class Table(SQLiteStateMachine):
         return command.startswith(b"-")
 
 
+class Expanding(Table):
+    """A command is the size of a row, so the node cannot foresee what it needs."""
+
+    def execute(self, db, entry):
+        db.execute("INSERT INTO rows (value) VALUES (zeroblob(?))", [int(entry.payload)])
+        return b""
+
+
 class Cycles(StateMachine):
     """Only the garbage collector frees its rows, and its snapshot is a copy in memory."""
 

@@ -227,6 +227,22 @@ async def test_a_follower_restores_a_snapshot_on_a_full_disk(cluster_of, small_d
         await user.recover()
 
 
+async def test_a_command_that_finds_the_disk_full_waits_for_space(cluster_of, small_disks):
+    small_disks(cluster := cluster_of("Expanding", 1))
+    node, inside = cluster.node("n1"), cluster.command[: cluster.command.index(SERVE[0])]
+    async with using(cluster, "Expanding", 0) as user, asyncio.timeout(90):
+        await user.client.propose(b"1", timeout=60)
+        proposal = asyncio.create_task(user.client.propose(b"%d" % (3 * DISK_BYTES), timeout=90))
+        while "free some space; retrying" not in Path(node.log_path).read_text():
+            assert cluster.is_running("n1")
+            await asyncio.sleep(0.1)
+        grow = [*inside, "mount", "--options-mode=ignore", "-o", "remount,size=1G", node.data_dir]
+        await asyncio.to_thread(subprocess.run, grow, check=True)
+        with suppress(OutcomeUnknown):  # a retry was refused meanwhile
+            await proposal
+        assert await user.count() == 2
+
+
 def test_a_checkpoint_that_meets_a_full_disk_loses_nothing(cluster_of, small_disks):
     cluster = cluster_of("disk", 1)
     cluster.command = (sys.executable, "-m", f"{__package__}.lost_race", cluster.node("n1").data_dir)

@@ -323,6 +323,15 @@ def test_what_a_node_repaired_and_what_its_application_did_wrong_is_for_somebody
     assert "no money" not in text
 
 
+def test_sqlite_versions_are_named_if_they_differ_by_more_than_a_patch() -> None:
+    def notes(version):
+        nodes = replace(LEADER, sqlite_version="3.40.1"), status("n2", sqlite_version=version), status("n3")
+        return report_of(answers(*nodes)).notes
+
+    assert notes("3.40.0") == ()
+    assert "3.40.1 on n1, 3.46.1 on n2:" in notes("3.46.1")[0]
+
+
 def test_a_certificate_that_ends_soon_is_named_and_one_that_does_not_is_not() -> None:
     notes = report_of(
         answers(
