@@ -274,6 +274,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         """Whether the commands since the last checkpoint, or their changes, exceed 32 MiB."""
         if self._failure is not None:
             raise self._failure
+        if self._batch is not None and self._is_committed:
+            return False  # a checkpoint would only restart the batch, so a large one would never end
         return self.__open_transaction.needs_checkpoint
 
     def checkpoint_space_needed(self) -> int:

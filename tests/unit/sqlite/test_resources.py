@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from replog import LocalFailure
+from replog import Entry, LocalFailure
 from replog.cluster_version import VERSION_5, VERSION_6
 from replog.sqlite import RefusedSQL, database, files, growth, shortage, transaction
 from replog.sqlite import machine as machine_module
@@ -94,6 +94,16 @@ def test_a_batch_waits_for_disk_space_and_is_applied_once(machine, monkeypatch, 
     assert machine._apply_some(2, 1, 0, batch, bool) == [b"ok", b"ok"]
     assert rows(machine) == "[(20,)]"
     assert machine.checkpoint_space_needed() < MIB
+
+
+def test_a_large_batch_in_flight_is_restarted_by_at_most_one_checkpoint(machine, monkeypatch):
+    monkeypatch.setattr(transaction, "_BYTES_MAX", 0)
+    machine._begin([Entry(2, 1, 0, b"INSERT INTO t VALUES (1)", 0)])
+    checkpoint(machine)()
+    machine._batch.results.result()
+    assert not machine.needs_checkpoint()
+    machine.apply_batch(2, 1, 0, [b"INSERT INTO t VALUES (1)"])
+    assert machine.needs_checkpoint()
 
 
 def test_a_memory_error_is_a_result_only_if_it_repeats_with_memory_to_spare(machine, monkeypatch):
