@@ -4,7 +4,7 @@ A command may add `GROWTH_BYTES`, plus twice the pages in use before it. That is
 version 6. A small file keeps a fixed, lower cap, so that its commands need no measurement. One that
 reaches that cap runs again, exactly (`replog.sqlite.budget`).
 
-Temporary files may take twice the cap: `INSERT ... SELECT` collects all its rows in one first.
+Temporary files may take twice the cap: `INSERT ... SELECT` may collect all its rows in one first.
 SQLite neither limits nor reports them, so they are polled in `/proc`, where that exists.
 """
 
@@ -76,6 +76,6 @@ def _temporary_bytes() -> int:
     size_bytes = 0
     for descriptor in Path("/proc/self/fd").iterdir():
         with suppress(OSError):
-            if descriptor.readlink().name.startswith("etilqs_"):
+            if descriptor.readlink().name.startswith(("etilqs_", "#")):  # newer versions open them without a name
                 size_bytes += descriptor.stat().st_size
     return size_bytes

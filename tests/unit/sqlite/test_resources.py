@@ -49,7 +49,7 @@ def test_too_much_growth_fails_alone_however_many_pages_are_free(machine, base, 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_temporary_files_are_limited_too(machine, monkeypatch):
-    sql = f"INSERT OR IGNORE INTO t {ENDLESS} SELECT zeroblob(10000) FROM r LIMIT 1500"  # it adds one row
+    sql = f"SELECT count(DISTINCT a) FROM ({ENDLESS} SELECT n || hex(zeroblob(5000)) AS a FROM r LIMIT 1500)"
     monkeypatch.setattr(database, "TICK_STEPS", 500)
     monkeypatch.setattr(growth, "_POLL_SECONDS", 0)
     BASES["restored"](machine)
