@@ -412,7 +412,7 @@ def _different_sqlite(found: _Sorted) -> list[str]:
     if len({version.rpartition(".")[0] for version in versions.values()}) < 2:
         return []
     each = ", ".join(f"{version} on {node}" for node, version in sorted(versions.items()))
-    return [f"the nodes have different SQLite versions, so their results may differ: {each}: install one version on all"]
+    return [f"the nodes have different SQLite versions, so their results may differ: {each}: use one version"]
 
 
 def _different_releases(found: _Sorted) -> list[str]:
