@@ -5,6 +5,7 @@ So the count of an ordinary run depends on the node's cache, by less than `_ERRO
 that is further than that from the limit decides. Otherwise the command runs again, *exactly*: with
 no cached statements.
 
+Nothing physical is counted, such as pages or temporary files, because it differs between nodes.
 These numbers decide results, so they are rules of cluster version 6.
 """
 
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from operator import length_hint
 from typing import Final
 
 TICK_STEPS: Final = 100_000
@@ -24,9 +26,18 @@ STEPS_PER_ROW: Final = 250
 """Added to the limit for each row in the database, so that a migration of any size fits."""
 STATEMENT_STEPS: Final = 100
 """Charged for each statement, which ends a loop of short ones."""
+BYTES_PER_STEP: Final = 16
+"""The charge for parameters and `randomblob`, which ends a loop of large inserts."""
 RESULT_BYTES_MAX: Final = 1 << 30
 _ERROR_MAX: Final = (CACHED_STATEMENTS + 100) * TICK_STEPS
 """A tick for each cached statement, including those of virtual tables."""
+
+
+def parameter_steps(parameters: object) -> int:
+    """A character of text counts as a byte. `sqlite3` validates the parameters later."""
+    if isinstance(parameters, (tuple, list)):
+        return sum(map(length_hint, parameters)) // BYTES_PER_STEP
+    return parameter_steps([*parameters.values()]) if isinstance(parameters, dict) else 0
 
 
 @dataclass(slots=True)

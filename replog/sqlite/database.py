@@ -16,12 +16,14 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from replog.cluster_version import VERSION_2, VERSION_6
 from replog.sqlite.budget import (
+    BYTES_PER_STEP,
     DISTINCT_STATEMENTS,
     FINE_TICK_STEPS,
     RESULT_BYTES_MAX,
     STATEMENT_STEPS,
     TICK_STEPS,
     Budget,
+    parameter_steps,
 )
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ForeignKeys
@@ -36,7 +38,6 @@ from replog.sqlite.functions import (
     at_time,
     reads_clock,
 )
-from replog.sqlite.growth import TOO_MUCH, GrowthLimit
 from replog.sqlite.index_settings import IndexSettings, index_tables
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
@@ -86,6 +87,10 @@ _KEYWORDS: Final = (
 
 class RefusedSQL(sqlite3.ProgrammingError):
     """The statement could make replicas diverge, or would write in a query. It had no effect."""
+
+
+class _Unwind(BaseException):
+    """Ends a command that continues past its limit, as a loop with `except Exception` does."""
 
 
 class _Statement(NamedTuple):
@@ -155,7 +160,6 @@ class Database:
         """That of the current command, and otherwise unlimited."""
         self._distinct: set[str] = set()
         """The command's first statements."""
-        self._growth = GrowthLimit()
         self._cluster_version = VERSION_2
         self._settings = IndexSettings()
         self._plain = sqlite3.connect(":memory:")
@@ -171,6 +175,7 @@ class Database:
 
         Raises `RefusedSQL`, or another `sqlite3.Error` such as `IntegrityError`.
         """
+        self._budget.steps += parameter_steps(parameters)
         return self._run(sqlite3.Cursor.execute, sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Parameters]) -> Rows:
@@ -179,6 +184,8 @@ class Database:
 
     def _execute_many(self, cursor: sqlite3.Cursor, sql: str, parameters: Iterable[Parameters]) -> int:
         """Return the number of changed rows."""
+        if self._budget.is_limited:
+            parameters = map(self._charged, parameters)
         if not self._statement.is_uncounted:
             return cursor.executemany(sql, parameters).rowcount
         count = 0
@@ -186,6 +193,12 @@ class Database:
             cursor.executemany(sql, [each])
             count += self._internally(lambda _: self._probe.changes())
         return count
+
+    def _charged(self, parameters: Parameters) -> Parameters:
+        self._budget.steps += parameter_steps(parameters)
+        if self._budget.must_stop:
+            self._abort(sqlite3.OperationalError("interrupted"))
+        return parameters
 
     def executescript(self, script: str) -> None:
         """Run several statements that are separated by semicolons."""
@@ -217,21 +230,9 @@ class Database:
 
         Call it before the first statement, with the same value on every node.
         """
-        self._require_start("allow_steps")
-        self._budget.allowed = max(self._budget.allowed, steps)
-
-    def allow_growth(self, size_bytes: int) -> None:
-        """Let this command add `size_bytes` to the database, plus twice its size.
-
-        Call it before the first statement, with the same value on every node.
-        """
-        self._require_start("allow_growth")
-        if self._growth.is_fixed or self._growth.used_bytes_max:
-            self._internally(partial(self._growth.begin, is_exact=True, growth_bytes=min(size_bytes, 2**63)))
-
-    def _require_start(self, method: str) -> None:
         if self._mode != "command" or self._budget.steps:
-            raise sqlite3.ProgrammingError(f"{method} must precede the first statement of a command")
+            raise sqlite3.ProgrammingError("allow_steps must precede the first statement of a command")
+        self._budget.allowed = max(self._budget.allowed, steps)
 
     def _set_tick(self) -> None:
         steps = TICK_STEPS if len(self._distinct) < DISTINCT_STATEMENTS else FINE_TICK_STEPS
@@ -241,9 +242,6 @@ class Database:
         """Whether to interrupt the statement. The node's own are not charged."""
         if self._mode:
             self._budget.steps += steps
-            if self._budget.is_limited and self._growth.has_excess_temporary_files():
-                self._failure = self._failure or Aborted(self._path, sqlite3.OperationalError(TOO_MUCH))
-                return True
         return bool(self._mode and self._budget.must_stop) or self._is_cancelled()
 
     def _run(self, run: Any, sql: str, parameters: object) -> Rows:
@@ -251,6 +249,8 @@ class Database:
         budget.steps += STATEMENT_STEPS
         is_cancelled = self._is_cancelled()  # short statements never reach the progress handler
         if budget.must_stop or (is_cancelled and self._mode == "command"):
+            if self._failure is not None:
+                raise _Unwind
             self._abort(sqlite3.OperationalError("interrupted"))
         if self._failure is not None:
             raise self._failure
@@ -318,8 +318,6 @@ class Database:
 
     def _check_command(self) -> None:
         """Raise what a commit of the command would."""
-        if self._growth.used_bytes_max:
-            self._internally(self._growth.check)
         if self._keys.is_off and self._pragma is not None:
             raise RefusedSQL("refused PRAGMA foreign_keys = OFF as the last statement: it ends with its command")
         if self._keys.is_deferred or self._probe.may_defer:
@@ -329,7 +327,6 @@ class Database:
         """Forget what a command has set."""
         is_fine = len(self._distinct) == DISTINCT_STATEMENTS
         self._distinct.clear()
-        self._growth.first_written_bytes = None
         if is_fine:
             self._set_tick()
         self._now, self._random, self._pragma = "", None, None
@@ -446,7 +443,7 @@ class Database:
 
     def _blob_size(self, arguments: Sequence[object]) -> int:
         size: int = self._plain.execute("SELECT max(1, ifnull(CAST(? AS INTEGER), 1))", arguments).fetchone()[0]
-        self._budget.steps += min(size, _BLOB_BYTES_MAX) // 16
+        self._budget.steps += min(size, _BLOB_BYTES_MAX) // BYTES_PER_STEP
         if size > _BLOB_BYTES_MAX or self._budget.must_stop:
             raise OverflowError  # SQLite reports "string or blob too big"
         return size

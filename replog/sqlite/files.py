@@ -172,7 +172,6 @@ class DatabaseFile:
         if budget is not None and budget.rows is not None:
             with as_local_failure(self.path):
                 self._database._internally(reload_schema)
-        self._limit_growth(budget or self._unlimited)
         self._control("SAVEPOINT command")
         try:
             result = self.call("command", work, budget)
@@ -189,13 +188,6 @@ class DatabaseFile:
         # Full-text indexes write their buffers at a savepoint. An error in that is this command's.
         self._control("SAVEPOINT flush", "RELEASE command")
         return result
-
-    def _limit_growth(self, budget: Budget) -> None:
-        growth = self._database._growth
-        if not budget.is_limited:
-            self._database._internally(growth.lift)
-        elif budget.is_exact or not growth.is_fixed:
-            self._database._internally(partial(growth.begin, is_exact=budget.is_exact))
 
     def _control(self, *statements: str) -> None:
         try:
@@ -247,7 +239,6 @@ class DatabaseFile:
         self.measure()
         with as_local_failure(self.path):
             self.pages.check_commit(self.path)
-            self._limit_growth(self._unlimited)
             self._run(f"REPLACE INTO {RECORD_TABLE} (rowid, record) VALUES (1, ?)", record)  # noqa: S608 - a constant
             self._run("COMMIT")
             self._has_batch, self._is_new, self._record = False, False, record

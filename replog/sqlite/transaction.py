@@ -9,7 +9,7 @@ the statement                       in a query                  in a command
 meets a fault that `verify` finds   the node stops              the node stops
 lacks disk space (`shortage`)       the query fails             the node waits: peers may succeed
 lacks memory                        the query fails             the node stops: peers may succeed
-exceeds `budget` or `growth`        the query fails             the command fails
+exceeds its `budget`                the query fails             the command fails
 aborts for another reason           the query fails             the command fails, at its second try
 ==================================  ==========================  ====================================
 """
@@ -32,7 +32,6 @@ from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.files import DatabaseFile
-from replog.sqlite.growth import TOO_MUCH
 from replog.sqlite.shortage import DiskWatch, NoSpace, has_spare_memory
 from replog.sqlite.space import is_full
 from replog.types import CommandError, Entry
@@ -40,6 +39,7 @@ from replog.types import CommandError, Entry
 _T = TypeVar("_T")
 _BYTES_MAX: Final = 32 << 20
 """A checkpoint is due when SQLite's WAL, or the commands kept for a redo, are this large."""
+_NO_CAPACITY: Final = "the command exceeded a capacity of SQLite, such as the segments of a full-text index"
 _UNWATCHED: Final = nullcontext()
 _ENTRY_BYTES: Final = 250
 _VERIFY_PAUSE: Final = 20
@@ -145,7 +145,7 @@ class Transaction:
                     " recursion, split the command, or call Database.allow_steps"
                 )
             elif budget.is_exact:
-                self._aborted[entry] = sqlite3.OperationalError(TOO_MUCH) if is_full(error) else error
+                self._aborted[entry] = sqlite3.OperationalError(_NO_CAPACITY) if is_full(error) else error
             budget = Budget(allowed, rows)
         raise self._aborted[entry]
 

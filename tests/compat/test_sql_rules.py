@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from replog import Entry
-from replog.sqlite import SQLiteStateMachine
+from replog.sqlite import SQLiteStateMachine, budget
 from tests import ROOT
 
 FIXTURE = ROOT / "tests/data/compat/sql-rules-6.json"
@@ -37,3 +37,8 @@ def outcomes(directory, version, commands):
 def test_commands_keep_their_outcomes(tmp_path, version):
     cases = json.loads(FIXTURE.read_text())
     assert [*outcomes(tmp_path, version, [case["calls"] for case in cases])] == [case[str(version)] for case in cases]
+
+
+def test_the_limits_of_cluster_version_6_keep_their_values():
+    limits = {name: value for name, value in vars(budget).items() if name.isupper()}
+    assert limits == json.loads(FIXTURE.with_name("sql-limits-6.json").read_text())

@@ -13,7 +13,7 @@ import pytest
 from replog import DiskFull, Entry, LocalFailure, StateCorrupt
 from replog.cluster_version import VERSION_5, VERSION_6
 from replog.errors import QueryFailed
-from replog.sqlite import SQLiteStateMachine, budget, database, files, growth, shortage, transaction
+from replog.sqlite import SQLiteStateMachine, budget, database, files, shortage, transaction
 from replog.statemachine import finish
 from tests.unit.sqlite.test_sqlite_machine import LAST, checkpoint, rows, run
 
@@ -52,7 +52,6 @@ def shrink_limits(monkeypatch):
     monkeypatch.setattr(database, "TICK_STEPS", 500)
     monkeypatch.setattr(budget, "_ERROR_MAX", 6_000)
     monkeypatch.setattr(database, "RESULT_BYTES_MAX", 1 << 20)
-    monkeypatch.setattr(growth, "GROWTH_BYTES", 1 << 20)
     monkeypatch.setattr(shortage, "_WRITE_RATE_MAX", 0)  # a late sample changes nothing
 
 
@@ -101,7 +100,6 @@ BAD_COMMANDS = {
     "caught": (f"python:with suppress(Exception): db.execute('UPDATE t SET x = ({count_to(-1)})')", "SQL steps"),
     "endless loop": ("python:while True: db.execute('SELECT 1')", "SQL steps"),
     "endless parameters": ("python:db.executemany('DELETE FROM t', iter(tuple, None))", "SQL steps"),
-    "large rows": (f"INSERT INTO notes {ENDLESS} SELECT NULL, zeroblob(100000) FROM r LIMIT 20", "limit of growth"),
     "huge result": (f"{ENDLESS} SELECT zeroblob(100000) FROM r", "result exceeds"),
     "last rowid": (
         f"CREATE TABLE search_log (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO search_log VALUES ({LAST}), (NULL)",
@@ -249,13 +247,6 @@ def test_commands_of_earlier_cluster_versions_have_no_limits(machine):
     with pytest.raises(sqlite3.OperationalError, match="SQL steps"):
         run(machine, count_to(20_000))
     assert rows(machine) == "[(20000,)]"
-
-
-def test_the_limits_of_cluster_version_6_are_frozen():
-    limits = budget.STEPS_MAX, budget.STEPS_PER_ROW, budget.STATEMENT_STEPS, budget.TICK_STEPS, budget.RESULT_BYTES_MAX
-    assert limits == (250_000_000, 250, 100, 100_000, 2**30)
-    assert (budget.DISTINCT_STATEMENTS, budget.FINE_TICK_STEPS) == (256, 1000)
-    assert (growth.GROWTH_BYTES, growth.GROWTH_FACTOR) == (2**30, 2)
 
 
 def test_the_commands_kept_for_a_redo_are_bounded(machine):

@@ -1,16 +1,16 @@
 """Commands against disk space and memory: a limit fails the command, and a shortage never does."""
 
 import sqlite3
-import sys
 from contextlib import closing
+from functools import partial
 
 import pytest
 
 from replog import Entry, LocalFailure
 from replog.cluster_version import VERSION_5, VERSION_6
-from replog.sqlite import RefusedSQL, database, files, growth, shortage, transaction
+from replog.sqlite import RefusedSQL, files, shortage, transaction
 from replog.sqlite import machine as machine_module
-from tests.unit.sqlite.test_containment import BASES, ENDLESS, count_to, fail_next_statement, opened
+from tests.unit.sqlite.test_containment import BASES, ENDLESS, count_to, fail_next_statement, opened, shrink_limits
 from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run
 
 MIB = 1 << 20
@@ -18,7 +18,6 @@ MIB = 1 << 20
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    monkeypatch.setattr(growth, "GROWTH_BYTES", MIB)
     monkeypatch.setattr(shortage, "_WRITE_RATE_MAX", 0)  # a late sample changes nothing
     monkeypatch.setattr(machine_module, "_RETRY_SECONDS", 0)
     with opened(tmp_path) as machine:
@@ -30,41 +29,24 @@ def fill(mib):
     return f"INSERT INTO big {ENDLESS} SELECT zeroblob(65000) FROM r LIMIT {int(mib * 16)}"
 
 
-def fill_with_permission(machine, mib):
-    run(machine, f"python:db.allow_growth({(mib + 1) * MIB}); db.execute('{fill(mib)}')")
-
-
-@pytest.mark.parametrize("base", BASES)
-@pytest.mark.parametrize("sql", [fill(5), fill(2), f"python:with suppress(Exception): db.execute('{fill(5)}')"])
-def test_too_much_growth_fails_alone_however_many_pages_are_free(machine, base, sql):
-    fill_with_permission(machine, 3)
-    run(machine, "DELETE FROM big")
-    BASES[base](machine)
-    before, failed, after = machine.apply_batch(
-        2, 1, 0, [b"INSERT INTO t VALUES (1)", sql.encode(), fill(0.5).encode()]
-    )
-    assert (before, failed.message, after) == (b"ok", growth.TOO_MUCH, b"ok")
-    assert rows(machine, "SELECT x, count(*) FROM t, big") == "[(1, 8)]"
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-def test_temporary_files_are_limited_too(machine, monkeypatch):
-    sql = f"SELECT count(DISTINCT a) FROM ({ENDLESS} SELECT n || hex(zeroblob(5000)) AS a FROM r LIMIT 1500)"
-    monkeypatch.setattr(database, "TICK_STEPS", 500)
-    monkeypatch.setattr(growth, "_POLL_SECONDS", 0)
-    BASES["restored"](machine)
-    with pytest.raises(sqlite3.OperationalError, match="limit of growth"):
-        run(machine, sql)
-    run(machine, f"python:db.allow_growth(2**30); db.execute('{sql}')")
-
-
-def test_the_limit_grows_with_the_database_and_begins_with_version_6(machine):
-    for mib in (0.75, 2, 6):
-        run(machine, fill(mib))
-    run(machine, "DELETE FROM big")
-    machine.set_cluster_version(VERSION_5)
-    run(machine, fill(10))
-    assert rows(machine, "SELECT count(*) FROM big") == "[(160,)]"
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "while True: db.execute('INSERT INTO big VALUES (?)', [bytes(65000)])",
+        "while True: db.execute('INSERT INTO big VALUES (:a)', {'a': 'x' * 65000})",
+        "db.executemany('INSERT INTO big VALUES (?)', iter(lambda: [bytes(65000)], None))",
+        f"db.execute('INSERT INTO big {ENDLESS} SELECT randomblob(65000) FROM r')",
+        "while True:\n with suppress(Exception): db.execute('INSERT INTO big VALUES (?)', [bytes(65000)])",
+    ],
+)
+def test_a_loop_of_large_inserts_ends_at_the_step_limit_before_the_disk_is_full(machine, monkeypatch, loop):
+    shrink_limits(monkeypatch)
+    machine._submit(partial(machine._file._run, "PRAGMA max_page_count = 500")).result()
+    monkeypatch.setattr(shortage, "free_bytes_in", lambda _: 0)
+    machine.calls = 0
+    with pytest.raises(sqlite3.OperationalError, match="SQL steps"):
+        run(machine, f"python:{loop}")
+    assert (machine.calls, rows(machine, "SELECT count(*) FROM big")) == (2, "[(0,)]")  # with the redo of CREATE
 
 
 def test_a_full_text_index_without_free_segments_fails_only_its_command(machine):
@@ -140,7 +122,7 @@ def test_a_checkpoint_returns_free_pages_and_keeps_the_rowids(machine, tmp_path,
         with closing(sqlite3.connect(path)) as connection:
             connection.executescript("PRAGMA auto_vacuum = NONE; VACUUM")
         machine.open(str(tmp_path))
-    fill_with_permission(machine, 10)
+    run(machine, fill(10))
     checkpoint(machine)()
     run(machine, "DELETE FROM big WHERE rowid != 150")
     checkpoint(machine)()
