@@ -7,7 +7,7 @@ from typing import Any, Final
 from replog.cluster_version import VERSION_2
 
 _RENAMED: Final = {"fenced_by_epoch": "shut_out_by_epoch", "founding": "bootstrap_pending"}
-_ADDED_IN_FORMAT_2: Final[dict[str, Any]] = {
+_ADDED: Final[dict[str, Any]] = {
     "state_machine": "",
     "silent_seconds": {},
     "leaderless_seconds": 0.0,
@@ -22,8 +22,6 @@ _ADDED_IN_FORMAT_2: Final[dict[str, Any]] = {
 
 def completed(status: dict[str, Any]) -> dict[str, Any]:
     """`status`, with a neutral value for each field that its node does not know."""
-    if "cluster_version" in status:
-        return status
     version = VERSION_2 if "shut_out_by_epoch" in status else 1
     renamed = {new: status[old] for old, new in _RENAMED.items() if old in status}
-    return {**_ADDED_IN_FORMAT_2, **renamed, "cluster_version": version, "cluster_version_max": version, **status}
+    return {**_ADDED, **renamed, "cluster_version": version, "cluster_version_max": version, **status}

@@ -7,6 +7,7 @@ from dataclasses import replace
 from io import StringIO
 from typing import Any
 
+import pytest
 from rich.console import Console
 
 from replog.cli.cluster.tables import print_members, print_status
@@ -345,3 +346,19 @@ def test_a_certificate_that_ends_soon_is_named_and_one_that_does_not_is_not() ->
         "n2: its certificate expires in 13 days: renew it (`replog cert renew`)",
         "n3: its certificate expired 1 hour ago: renew it (`replog cert renew`)",
     )
+
+
+FIELDS_OF_FORMAT_1 = (
+    *("node_id", "cluster_id", "role", "term", "leader", "leader_address", "committed_index", "applied_index"),
+    *("persisted_index", "first_index", "last_index", "snapshot_index", "log_bytes", "incarnation", "membership"),
+    *("membership_index", "peers", "transfer_target", "removed", "diverged_since", "divergences", "incarnations_seen"),
+    *("peer_errors", "failure", "fenced_by_epoch", "founding"),
+)
+
+
+@pytest.mark.parametrize("later", [(), ("cluster_version", "cluster_version_max")])
+def test_a_report_needs_no_field_that_an_earlier_release_lacks(later: tuple[str, ...]) -> None:
+    found = answers(LEADER, status("n2"), status("n3"))
+    old = {address: {name: each[name] for name in (*FIELDS_OF_FORMAT_1, *later)} for address, each in found.items()}
+
+    assert "n1 leads" in shown(old)
