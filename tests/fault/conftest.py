@@ -1,7 +1,7 @@
 """Clusters of real processes for the tests that kill them."""
 
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -22,15 +22,17 @@ MakeCluster = Callable[..., LocalCluster]
 
 
 @pytest.fixture
-def make_cluster(tmp_path: Path) -> Iterator[MakeCluster]:
-    """Makes clusters (keyword arguments of `LocalCluster.create`) whose processes are gone after
-    the test.
+async def make_cluster(tmp_path: Path) -> AsyncIterator[MakeCluster]:
+    """Makes clusters (keyword arguments of `LocalCluster.create`) whose processes and connections
+    are gone after the test, even if it fails.
     """
-    with ExitStack() as stack:
+    async with AsyncExitStack() as stack:
 
         def make(**arguments: Any) -> LocalCluster:
             node = {**SMALL, **arguments.pop("node", {})}
             options = {"cluster": FAST, "node": node, "process": {"log_level": "info"}, **arguments}
-            return stack.enter_context(LocalCluster.create(str(tmp_path / "cluster"), **options))
+            cluster = stack.enter_context(LocalCluster.create(str(tmp_path / "cluster"), **options))
+            stack.push_async_callback(cluster.disconnect)
+            return cluster
 
         yield make
