@@ -113,7 +113,7 @@ async def test_an_async_test_makes_a_cluster_of_its_own() -> None:
         await asyncio.sleep(10)
         assert (await client.propose(b"a")).endswith(b":a")
 
-    await asyncio.sleep(3600)  # a real hour would exceed the timeout
+    await asyncio.sleep(1800)  # in real time, this would exceed the timeout
 
 
 def test_a_cluster_leaves_the_global_random_generator_alone() -> None:
