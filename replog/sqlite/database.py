@@ -90,7 +90,7 @@ class RefusedSQL(sqlite3.ProgrammingError):
 
 
 class _Unwind(BaseException):
-    """Ends a command that continues past its limit, as a loop with `except Exception` does."""
+    """Ends a request that retries after a failure or its deadline, despite `except Exception`."""
 
 
 class _Statement(NamedTuple):
@@ -245,19 +245,16 @@ class Database:
         return bool(self._mode and self._budget.must_stop) or self._is_cancelled()
 
     def _run(self, run: Any, sql: str, parameters: object) -> Rows:
-        budget = self._budget
-        budget.steps += STATEMENT_STEPS
-        is_cancelled = self._is_cancelled()  # short statements never reach the progress handler
-        if budget.must_stop or (is_cancelled and self._mode == "command"):
-            if self._failure is not None:
-                raise _Unwind
-            self._abort(sqlite3.OperationalError("interrupted"))
-        if self._failure is not None:
-            raise self._failure
         if not self._mode:
             raise RefusedSQL("the database was used outside of a command or query")
-        if is_cancelled:
-            raise sqlite3.OperationalError("interrupted")
+        is_cancelled = self._is_cancelled()  # short statements never reach the progress handler
+        # Retries after a local failure are not charged, or this node alone would exceed the limit.
+        if self._failure is not None or (is_cancelled and self._mode == "query"):
+            raise _Unwind("interrupted")
+        budget = self._budget
+        budget.steps += STATEMENT_STEPS
+        if budget.must_stop or is_cancelled:
+            self._abort(sqlite3.OperationalError("interrupted"))
         statement = _QUERY
         if self._mode == "command":
             statement = _screen(sql, self._cluster_version, is_schema=self._is_schema)

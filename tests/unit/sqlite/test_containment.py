@@ -341,6 +341,21 @@ def test_a_query_of_many_short_statements_meets_its_deadline(machine):
         machine.query(b"")
 
 
+def test_a_query_that_retries_after_each_error_meets_its_deadline(machine):
+    def read(db, _):
+        machine._deadline = -1
+        for _ in range(100):
+            with suppress(Exception):
+                db.execute("SELECT 1")
+        return b"it would have continued forever"
+
+    machine.read = read
+    with pytest.raises(QueryFailed, match="query_seconds_max"):
+        machine.query(b"")
+    del machine.read
+    assert rows(machine) == "[]"
+
+
 def test_a_tick_ends_a_query_whose_steps_are_slow(tmp_path, monkeypatch):
     monkeypatch.setattr(database, "TICK_STEPS", 2**30)
     with opened(tmp_path) as machine:

@@ -78,6 +78,16 @@ def test_a_batch_waits_for_disk_space_and_is_applied_once(machine, monkeypatch, 
     assert machine.checkpoint_space_needed() < MIB
 
 
+def test_a_command_that_retries_on_a_full_disk_waits_instead_of_exceeding_its_steps(machine, monkeypatch):
+    shrink_limits(monkeypatch)
+    monkeypatch.setattr(shortage, "free_bytes_in", lambda _: 0)
+    machine.disk = lambda: fail_next_statement(machine, sqlite3.SQLITE_FULL)
+    retry = b"python:self.disk()\nwhile True:\n with suppress(Exception): db.execute('INSERT INTO t VALUES (1)'); break"
+    assert machine._apply_some(2, 1, 0, [retry], bool) == []
+    machine.disk = bool
+    assert machine._apply_some(2, 1, 0, [retry], bool) == [b"ok"]
+
+
 def test_a_large_batch_in_flight_is_restarted_by_at_most_one_checkpoint(machine, monkeypatch):
     monkeypatch.setattr(transaction, "_BYTES_MAX", 0)
     machine._begin([Entry(2, 1, 0, b"INSERT INTO t VALUES (1)", 0)])
