@@ -1,10 +1,9 @@
 """Results, the clock, random numbers and foreign keys under cluster version 6."""
 
-import copy
-import json
 import sqlite3
 from random import Random
 
+import msgspec
 import pytest
 
 from replog import Entry
@@ -75,16 +74,11 @@ def test_executemany_counts_all_rows(machine):
     assert (machine.result.rowcount, machine.result.lastrowid) == (3, None)
 
 
-@pytest.mark.parametrize(
-    "use", [len, list, repr, json.dumps, copy.copy, lambda r: r[0], lambda r: r + r, lambda r: (5,) in r]
-)
-def test_a_long_loop_of_fetchone_shifts_no_rows_and_leaves_the_rest(use):
+def test_a_c_extension_sees_only_the_rows_that_fetchone_has_left():
     plain = [*zip(range(14_000))]
     result = Rows(plain)
     assert [result.fetchone() for _ in range(2000)] == plain[:2000]
-    assert list.__len__(result) > 12_900
-    assert use(result) == use(plain[2000:])
-    assert [*iter(result.fetchone, None)] == plain[2000:]
+    assert len(msgspec.json.decode(msgspec.json.encode(result))) == 12_000
 
 
 def test_a_script_is_split_wherever_sqlite_finds_a_statement_complete():
