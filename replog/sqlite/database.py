@@ -46,8 +46,6 @@ from replog.sqlite.statements import has_keyword, keywords, split, write_verb
 from replog.types import Entry
 
 RECORD_TABLE: Final = "_replog_checkpoint"
-SERVICE_TABLE: Final = "_replog_sql"
-"""Replicated, but closed to commands from cluster version 6 on."""
 Parameters = Sequence[Any] | Mapping[str, Any]
 _T = TypeVar("_T")
 
@@ -122,8 +120,8 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
     change = found[1].upper() if found else ""
     if cluster_version < VERSION_6:
         return _Statement(change)
-    if change and (found := re.match(rf"(?is)(?>.*?\bREFERENCES\b).*\b({RECORD_TABLE}|{SERVICE_TABLE})\b", sql)):
-        raise RefusedSQL(f"refused a reference to {found[1]}: it would block checkpoints")
+    if change and re.match(rf"(?is)(?>.*?\bREFERENCES\b).*\b{RECORD_TABLE}\b", sql):
+        raise RefusedSQL(f"refused a reference to {RECORD_TABLE}: it would block checkpoints")
     if write := write_verb(words):
         is_uncounted = not re.match(r"(?i)[ \t\n]*(?:INSERT|REPLACE|UPDATE|DELETE)", sql)
         return _Statement(write=write, is_upsert="CONFLICT" in words.upper(), is_uncounted=is_uncounted)
@@ -410,8 +408,6 @@ class Database:
             return f"a change of {first} that a foreign key's action may cause: set foreign_keys = ON first"
         if action == sqlite3.SQLITE_CREATE_TRIGGER and self._statement.is_trigger and second in self._index_tables:
             return f"a trigger on {second}, which is part of a full-text index: it can crash SQLite"
-        if self._cluster_version >= VERSION_6 and SERVICE_TABLE in (first, second):
-            return f"the name {SERVICE_TABLE}: it is reserved"
         # `CREATE TRIGGER temp.name` shows its database only in the insert into the schema.
         if database == "temp" and (action in _CREATES or action == sqlite3.SQLITE_INSERT):
             return "a temporary table, view or trigger: it would not survive a restart"

@@ -3,26 +3,27 @@
 It uses a small attached database in memory, which the application cannot access.
 """
 
+# ruff: noqa: S608 - the statements contain only a constant
 from __future__ import annotations
 
 import re
 import sqlite3
 from typing import Final
 
-PROBE: Final = "_replog_probe"
-"""The name of that database, and the prefix of its tables."""
+PROBE: Final = "_replog_7c1e94b05fd3"
+"""The name of that database, and the prefix of its tables. It is random, to avoid collisions."""
 IGNORED_TABLE: Final = f"{PROBE}_ignored"
 """The authorizer turns an insert into it into a statement that does nothing."""
 NO_ROWID: Final = 2**63 - 1
-_SCHEMA: Final = """
-    ATTACH ':memory:' AS _replog_probe;
-    CREATE TABLE _replog_probe._replog_probe_ignored (x);
-    CREATE TABLE _replog_probe._replog_probe_rowid (x);
-    CREATE TABLE _replog_probe._replog_probe_parent (id INTEGER PRIMARY KEY);
-    CREATE TABLE _replog_probe._replog_probe_child (
-        x, parent AS (_replog_probe(x)) REFERENCES _replog_probe_parent DEFERRABLE INITIALLY DEFERRED
+_SCHEMA: Final = f"""
+    ATTACH ':memory:' AS {PROBE};
+    CREATE TABLE {PROBE}.{PROBE}_ignored (x);
+    CREATE TABLE {PROBE}.{PROBE}_rowid (x);
+    CREATE TABLE {PROBE}.{PROBE}_parent (id INTEGER PRIMARY KEY);
+    CREATE TABLE {PROBE}.{PROBE}_child (
+        x, parent AS ({PROBE}(x)) REFERENCES {PROBE}_parent DEFERRABLE INITIALLY DEFERRED
     );
-    INSERT INTO _replog_probe._replog_probe_child VALUES (1);
+    INSERT INTO {PROBE}.{PROBE}_child VALUES (1);
 """
 
 
@@ -58,15 +59,15 @@ class Probe:
         SQLite looks for the children of a new parent row only while it counts a violation.
         """
         self._is_scanned = False
-        self._connection.execute("INSERT INTO _replog_probe._replog_probe_parent VALUES (1)")
+        self._connection.execute(f"INSERT INTO {PROBE}.{PROBE}_parent VALUES (1)")
         is_scanned = self._is_scanned
-        self._connection.execute("DELETE FROM _replog_probe._replog_probe_parent")
+        self._connection.execute(f"DELETE FROM {PROBE}.{PROBE}_parent")
         return is_scanned
 
     def changes(self) -> int:
         """The rows that the last write changed, which `sqlite3` does not report after `WITH`."""
-        return self._connection.execute("INSERT INTO _replog_probe._replog_probe_ignored VALUES (1)").rowcount
+        return self._connection.execute(f"INSERT INTO {PROBE}.{PROBE}_ignored VALUES (1)").rowcount
 
     def forget_rowid(self) -> None:
         """Set the last inserted rowid, which depends on the connection's history, to `NO_ROWID`."""
-        self._connection.execute("REPLACE INTO _replog_probe._replog_probe_rowid (rowid) VALUES (?)", [NO_ROWID])
+        self._connection.execute(f"REPLACE INTO {PROBE}.{PROBE}_rowid (rowid) VALUES (?)", [NO_ROWID])

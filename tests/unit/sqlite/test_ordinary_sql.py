@@ -9,6 +9,7 @@ import pytest
 from replog import Entry
 from replog.cluster_version import VERSION_5
 from replog.sqlite import RefusedSQL, Rows
+from replog.sqlite.probe import PROBE
 from replog.sqlite.statements import split
 from tests.unit.sqlite.test_containment import BASES, Sql, opened
 from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run
@@ -169,9 +170,8 @@ def test_no_action_runs_while_the_caller_takes_the_keys_to_be_off(machine, actio
 @pytest.mark.parametrize(
     "sql",
     [
-        "DELETE FROM _replog_probe_child",
-        "CREATE TABLE _REPLOG_PROBE.u (a)",
-        "CREATE TABLE _replog_sql (a)",
+        f"DELETE FROM {PROBE}_child",
+        f"CREATE TABLE {PROBE.upper()}.u (a)",
         "PRAGMA TEMP.user_version = 1",
         "PRAGMA foreign_keys = maybe",
     ],
@@ -179,6 +179,13 @@ def test_no_action_runs_while_the_caller_takes_the_keys_to_be_off(machine, actio
 def test_the_state_of_the_connection_is_out_of_reach(machine, sql):
     with pytest.raises(RefusedSQL):
         run(machine, sql)
+
+
+@pytest.mark.parametrize("name", ["_replog_probe", "_replog_probe_child", "_replog_sql"])
+def test_names_that_releases_accepted_stay_free(machine, name):
+    run(machine, f"DROP TABLE IF EXISTS {name}; CREATE TABLE {name} ({name}); INSERT INTO {name} VALUES (7)")
+    BASES["restored"](machine)
+    assert rows(machine, f"SELECT {name} FROM {name}") == "[(7,)]"
 
 
 def test_only_a_command_sets_the_user_version(machine):
