@@ -14,10 +14,11 @@ from typing import Final
 _SUFFIX: Final = "_config"
 """An index stores its settings in the table with its name and this suffix."""
 _STORAGE: Final[dict[str, tuple[str, ...]]] = {
-    "3": ("segments", "segdir"),
-    "4": ("segments", "segdir", "docsize", "stat"),
-    "5": ("data", "idx", "docsize", "config"),
+    "3": ("segments", "segdir", "stat"),
+    "4": ("segments", "segdir", "stat"),
+    "5": ("data", "idx"),
 }
+"""The tables that an index writes at a savepoint, by the number of its module."""
 _IS_VIRTUAL: Final = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND NOT rootpage AND name = ? COLLATE NOCASE"
 
 
@@ -61,11 +62,9 @@ def reload_schema(connection: sqlite3.Connection) -> None:
 
 
 def index_tables(connection: sqlite3.Connection) -> set[str]:
-    """The tables in which full-text indexes store their data, in lower case."""
+    """The tables in which full-text indexes store their segments, in lower case."""
     tables: set[str] = set()
     for name, sql in connection.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table' AND NOT rootpage"):
         if module := re.search(r"(?i)\bUSING\W+fts([345])\b", sql):
-            is_external = re.search(r"(?i)\bcontent\s*=", sql)
-            suffixes = _STORAGE[module[1]] + (() if is_external else ("content",))
-            tables.update(f"{name.lower()}_{suffix}" for suffix in suffixes)
+            tables.update(f"{name.lower()}_{suffix}" for suffix in _STORAGE[module[1]])
     return tables

@@ -113,13 +113,24 @@ def test_different_statements_are_charged_although_each_is_shorter_than_a_tick(m
         run(machine, ";".join(count_to(100 + number) for number in range(300)))
 
 
-@pytest.mark.parametrize(("module", "table"), [("fts5", "F_data"), ("fts5", "f_config"), ("fts4", "f_segdir")])
+@pytest.mark.parametrize(("module", "table"), [("fts5", "F_data"), ("fts5", "f_idx"), ("fts4", "f_segdir")])
 def test_a_trigger_is_refused_on_the_storage_of_an_index_but_not_on_its_content(machine, module, table):
     trigger = "CREATE TRIGGER g AFTER INSERT ON {} BEGIN INSERT INTO f (rowid, a) VALUES (1, 2); END"
     run(machine, f"CREATE TABLE f_content (a); CREATE VIRTUAL TABLE f USING {module}(a, content=f_content)")
     with pytest.raises(RefusedSQL, match="full-text index"):
         run(machine, trigger.format(table))
     run(machine, trigger.format("f_content"))
+
+
+@pytest.mark.parametrize("module", ["fts4", "fts5"])
+@pytest.mark.parametrize("table", ["f_content", "f_docsize"])
+def test_a_trigger_can_follow_the_documents_of_an_index(machine, module, table):
+    run(machine, f"CREATE VIRTUAL TABLE f USING {module}(a)")
+    body = "INSERT INTO t VALUES (new.rowid); SELECT RAISE(ABORT, 'no') WHERE new.rowid = 2"
+    run(machine, f"CREATE TRIGGER g AFTER INSERT ON {table} BEGIN {body}; END; INSERT INTO f VALUES ('word')")
+    with pytest.raises(sqlite3.DatabaseError):
+        run(machine, "INSERT INTO f VALUES ('word')")
+    assert rows(machine, "SELECT rowid FROM f WHERE f MATCH 'word'") == rows(machine) == "[(1,)]"
 
 
 @pytest.mark.parametrize("is_old_file", [False, True])
