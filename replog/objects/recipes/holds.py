@@ -80,24 +80,27 @@ class Holds:
         self._name = name
         self._by_runner: dict[object, Holder] = {}
         """Holders and waiters."""
+        self._waiting: dict[Holder, Users] = {}
         self._held: dict[Holder, Users] = {}
         self._attempts = 0
         self._competitors = WeakKeyDictionary[object, int]()
         """By user: `_attempts` when its latest `acquire` raised, or else 0."""
 
     def add(self, holder: Holder, users: Users) -> None:
-        self._by_runner[users.runner] = holder
+        self._by_runner[users.runner], self._waiting[holder] = holder, users
         self._attempts = holder.attempt = self._attempts + 1
         self._competitors.update(dict.fromkeys(users, 0))
         holder.on_release = partial(self._remove, holder, users.runner)
 
     def granted(self, holder: Holder, users: Users) -> None:
         self._held[holder] = users
+        self._waiting.pop(holder, None)
 
     def gave_up(self, users: Users) -> None:
         self._competitors.update(dict.fromkeys(users, self._attempts))
 
     def _remove(self, holder: Holder, runner: object) -> None:
+        self._waiting.pop(holder, None)
         self._held.pop(holder, None)
         if self._by_runner.get(runner) is holder:
             del self._by_runner[runner]
@@ -130,6 +133,7 @@ class Holds:
             return None
         oldest = held[0]
         gave_up = any(self._competitors.get(user, 0) >= oldest.attempt for user in users)
+        gave_up |= any(waiter.caller in users for waiter in self._waiting.values())  # as under `shield`
         if len(held) > 1 and gave_up:  # as in `try: acquire(timeout=1) ... finally: release()`
             self._competitors.update(dict.fromkeys(users, 0))
             return None

@@ -90,6 +90,28 @@ async def test_a_release_after_a_timeout_raises_and_leaves_the_holder_alone():
 
 
 @virtual
+async def test_a_release_while_the_callers_own_acquire_waits_leaves_the_holder_alone():
+    async with one_node() as node:
+        lock, acquired = node.lock("a"), asyncio.Future()
+
+        async def hold():
+            acquired.set_result(await lock.acquire())
+            await acquired.result().lost.wait()
+
+        holder = asyncio.create_task(hold())
+        lease = await acquired
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(asyncio.shield(waiting := asyncio.ensure_future(lock.acquire())), 1)
+        with pytest.raises(RuntimeError, match="does not hold"):
+            await lock.release()
+        assert lease
+        await lease.release()
+        await asyncio.gather(holder, waiting)
+        await lock.release()
+        assert await lock.contenders() == []
+
+
+@virtual
 async def test_an_uninvolved_task_releases_the_only_hold_but_does_not_choose_among_several():
     async with one_node() as node:
         semaphore = node.semaphore("a", 2)
