@@ -88,16 +88,18 @@ class S3Store:
             "timeout": _TRANSFER_TIMEOUT,
             "connect_timeout": _CONNECT_TIMEOUT,
         }
-        with suppress(KeyError, OSError):  # a server that needs it is then reported as not trusted
-            common["root_certificate"] = Path(os.environ["AWS_CA_BUNDLE"]).read_bytes()
 
-        def client(retry_timeout: timedelta, **more: timedelta) -> obstore.store.S3Store:
+        def client(retry_timeout: timedelta, **more: object) -> obstore.store.S3Store:
             client_options: Any = common | more
             retry: Any = {"max_retries": _RETRIES, "retry_timeout": retry_timeout}
             return obstore.store.S3Store(
                 location.bucket, config=config, client_options=client_options, retry_config=retry
             )
 
+        with suppress(KeyError, OSError, ValueError, BaseError):  # a server that needs it is then not trusted
+            bundle = Path(os.environ["AWS_CA_BUNDLE"]).read_bytes()
+            client(_REQUEST_TIMEOUT, root_certificate=bundle)  # validates it
+            common["root_certificate"] = bundle
         with self._translated("", "configure the client"):
             self._client = client(_REQUEST_TIMEOUT, read_timeout=_REQUEST_TIMEOUT)
             self._upload_client = client(_TRANSFER_TIMEOUT / 2)
