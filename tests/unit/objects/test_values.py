@@ -7,7 +7,7 @@ import sys
 from collections import defaultdict, deque
 from dataclasses import dataclass
 from datetime import datetime, timedelta, tzinfo
-from enum import StrEnum
+from enum import Enum, StrEnum
 from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal
@@ -70,7 +70,9 @@ def test_every_combination_of_types_arrives_unchanged(data):
 @settings(max_examples=100)
 @given(data=st.data())
 def test_a_value_of_any_other_type_arrives_unchanged_or_is_refused(data):
-    codec, value = Codec("x", data.draw(annotated)[0]), data.draw(anything | st.one_of(*LEAVES.values()))
+    hint, value = data.draw(annotated)[0], data.draw(anything | st.one_of(*LEAVES.values()))
+    # In a call, an int or str parameter takes the value of an enum. The state does not.
+    codec = Codec("x", hint, "state") if isinstance(value, Enum) else Codec("x", hint)
     try:
         arrived = codec.decode(codec.encode(value))
     except msgspec.ValidationError:
