@@ -219,10 +219,10 @@ def test_the_certificate_of_a_server_is_checked_against_aws_ca_bundle(monkeypatc
 
 
 @pytest.mark.parametrize("content", [b"", b"not a certificate"])
-def test_a_ca_bundle_that_the_server_does_not_need_may_be_unusable(server, tmp_path, monkeypatch, content):
+def test_a_ca_bundle_that_the_server_does_not_need_may_be_unusable(bucket, tmp_path, monkeypatch, content):
     (tmp_path / "bundle").write_bytes(content)
     monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "bundle"))
-    put(server.url, 1)
+    put(bucket.url, 1)
 
 
 def test_without_the_extra_the_error_says_how_to_install_it(server, monkeypatch):
