@@ -21,7 +21,9 @@ VERSION_5: Final = 5
 """The cluster's history has a final id, in hard states and snapshots (`replog.history`)."""
 VERSION_6: Final = 6
 """Snapshots and checkpoints carry the checksums of results (`replog.replica.sessions.tally`)."""
-NEWEST_VERSION: Final = VERSION_6
+VERSION_7: Final = 7
+"""A leader sends a sample of its log to a follower that requests one (`replog.replica.log.sampling`)."""
+NEWEST_VERSION: Final = VERSION_7
 """The newest one that this release supports."""
 
 
