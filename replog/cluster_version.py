@@ -22,7 +22,7 @@ VERSION_5: Final = 5
 VERSION_6: Final = 6
 """Snapshots and checkpoints carry the checksums of results (`replog.replica.sessions.tally`)."""
 VERSION_7: Final = 7
-"""A leader sends a sample of its log to a follower that requests one (`replog.replica.log.sampling`)."""
+"""A follower compares a sample of its log with each leader (`replog.replica.log.sampling`)."""
 NEWEST_VERSION: Final = VERSION_7
 """The newest one that this release supports."""
 

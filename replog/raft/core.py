@@ -481,6 +481,13 @@ class RaftCore:
             peer.window_bytes = bytes_max
             self._s.sends_wanted = True
 
+    def probe_again(self, target: NodeId) -> None:
+        """Report that `target` may have dropped a probe. The leader repeats it immediately."""
+        peer = self._s.peers.get(target)
+        if peer is not None and peer.paused:
+            peer.paused = False
+            self._s.sends_wanted = True
+
     def peer_lost(self, target: NodeId) -> None:
         """Report that the connection to `target` broke, or that messages to it were dropped.
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from replog.cluster_version import VERSION_4, VERSION_6
+from replog.cluster_version import VERSION_4, VERSION_6, VERSION_7
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     ApplicationOutdated,
@@ -40,6 +40,7 @@ from replog.replica.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
+from replog.replica.claims import Claim
 from replog.replica.clock import Clock, grace_ms
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.disk_state import invalidate_state
@@ -206,7 +207,7 @@ class Replica:
         )
         is_built_in = hasattr(storage, "repairer")  # no other promises reads during a write
         self.sampler = Sampler(self.core, self._timeline, self._entries, frame_codec, storage if is_built_in else None)
-        self._entries.begin_term = self.admission.begin_term
+        self._entries.begin_term = self._begin_term
         self.announcer.history = lambda: self.admission.history
         self.announcer.may_announce = lambda: self.auditor.may_announce
         self.slow_disk = SlowDisk(self.core, self._applier.pending, self._pending_reads)
@@ -379,6 +380,19 @@ class Replica:
         if len(payload) > self.config.cluster.entry_bytes_max:
             raise ProposalTooLarge(len(payload), self.config.cluster.entry_bytes_max)
 
+    def sample_for(self, peer: Claim) -> None:
+        """Sample this log for the comparison with `peer`, before admission is given its claim."""
+        is_compared = self.admission.shared_version(peer) >= VERSION_6
+        self.admission.sampled(peer.node, self.sampler.samples_for(peer) if is_compared else ())
+
+    def _begin_term(self, term: Term) -> bytes:
+        """Sample the end of the log, so that only a follower that lags must request a sample."""
+        samples = self.sampler.latest()
+        for peer in self.core.peers:
+            if self.announcer.knows_version(peer, VERSION_7):
+                self.admission.sampled(peer, samples)
+        return self.admission.begin_term(term)
+
     # -- a turn -----------------------------------------------------------------------------------
 
     def turn(self, inputs: Inputs) -> Iterator[Effect]:
@@ -484,6 +498,7 @@ class Replica:
         admission = self.admission
         for message in inputs.messages:
             if type(message) is ClaimMessage:
+                self.sample_for(message.claim)
                 admission.receive(message)
                 continue
             if (message.term != admission.verified_term or admission.refused) and not admission.admits(message):

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from replog import history
-from replog.cluster_version import VERSION_4, VERSION_6
+from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, check_address, first_difference
 from replog.deprecated.imports import old_names
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
@@ -200,8 +200,7 @@ class ReplicaHandshake:
         if not data:
             return None
         peer = check_claim(history.decode(data, Claim), node, ProgressBounds(self.reach))
-        is_supported = min(peer.version_max, self._replica.announcer.supported_version()) >= VERSION_6
-        self._admission.sampled(node, self._replica.sampler.samples_for(peer) if is_supported else ())
+        self._replica.sample_for(peer)
         return peer
 
 

@@ -6,7 +6,8 @@ and tells the core, before it processes any message.
 Beside the table, three rules keep a cluster to one history:
 
 - **A leader is verified.** A node processes a leader's messages only after it has accepted that
-  leader's claim for the term. Handshakes alone would miss a log that has changed since.
+  leader's claim for the term, with a sample of the last entries that both have. Handshakes alone
+  would miss a log that has changed since.
 - **A committed entry is required.** A node that knows of one neither votes for a log that ends
   before it, nor campaigns with one. Such a log could win only if disks had lost data.
 - **Founding is the exception.** An empty node that has met a node with data requires a log of any
@@ -25,7 +26,7 @@ from typing import Final
 from msgspec.structs import replace as replace_fields
 
 from replog import history
-from replog.cluster_version import VERSION_5
+from replog.cluster_version import VERSION_5, VERSION_7
 from replog.config import ClusterConfig, NodeConfig
 from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp, TermStart
 from replog.raft.core import RaftCore
@@ -241,7 +242,7 @@ class Admission:
         self._hellos[node] = self._core.term, self._acknowledged(node)
 
     def sampled(self, node: NodeId, samples: tuple[Sample, ...]) -> None:
-        """Use these samples of this log in claims to `node`, until its next handshake."""
+        """Use these samples of this log in claims to `node`, until its next claim."""
         self._samples.pop(node, None)
         self._samples[node] = samples
         if len(self._samples) > _NODES_MAX:
@@ -387,12 +388,27 @@ class Admission:
         if peer.term == self.verified_term and peer.node != self._verified_leader:
             self._refuse(peer.node)  # of another history, which this log cannot show yet
             return
+        if peer.term != self.verified_term and not self._has_sample(peer):
+            return  # `admits` requests one
         self.verified_term, self._verified_leader = peer.term, peer.node
         if self._bound is None:
             self._followed = peer.history
             if peer.is_bound and self._announcer.supported_version() >= VERSION_5:
                 self._bound, self._leader_term = peer.history, peer.term
                 self.has_notes = self.is_due = True
+
+    def _has_sample(self, leader: Claim) -> bool:
+        """Whether the table could compare the entry after which `leader` continues this log."""
+        if self.shared_version(leader) < VERSION_7:
+            return True  # it samples only in handshakes
+        own = self._timeline.current()
+        shared, last = own.stamp(own.shared_index(leader.timeline)), own.stamp(own.last_index)
+        is_current = self._core.last_entry == (last.term, last.index)  # it may have appended in this turn
+        return is_current and (not shared.nonce or shared in dict(leader.samples))
+
+    def shared_version(self, peer: Claim) -> int:
+        """The newest cluster version that both this node and `peer` support."""
+        return min(peer.version_max, self._announcer.supported_version())
 
     # -- messages ---------------------------------------------------------------------------------
 
@@ -435,8 +451,9 @@ class Admission:
             self._accept(message.claim)
             self.readmission.heard(message.claim)
             self._follow(message.claim)
-            if self._core.is_leader and not message.claim.is_leader:
+            if self._core.is_leader and (not message.claim.is_leader or message.claim.term < self._core.term):
                 self.recipients.add(source)
+                self._core.probe_again(source)  # it has dropped the first append if it lacked a sample
 
     def send_claims(self) -> Send:
         """The claims that are due. The term must be durable."""

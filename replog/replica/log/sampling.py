@@ -1,9 +1,9 @@
 """Checksums of entries that a peer's log should have too.
 
 A leader that resumes from an image of its memory writes other entries under the same index, term
-and nonce, so only their contents show the difference. It needs new connections, and each node sends
-only on those that it has dialled. So the response to a hello has samples. Entries that spread over
-a connection between two other nodes are not compared (docs/history.md).
+and nonce, so only their contents show the difference. That leader needs new connections, so the
+response to a hello has samples. Its entries can spread further under a later leader, so a node also
+needs a sample from each leader before it follows.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def checksum(entry: EntryFrames) -> int:
 
 
 class Sampler:
-    """It is used during handshakes, and so possibly while another thread writes the log."""
+    """It is used during handshakes too, and so possibly while another thread writes the log."""
 
     def __init__(
         self, core: RaftCore, timeline: LogTimeline, entries: Entries, codec: FrameCodec, storage: Storage | None
@@ -53,6 +53,12 @@ class Sampler:
         committed = min(shared, self._timeline.committed_index, peer.recorded_at.index)
         ends = dict.fromkeys([own.stamp(shared), own.stamp(committed), *(each.last for each in peer.samples[:2])])
         return tuple(self._sample(last) for last in ends if last.nonce and own.find(last) is Presence.HELD)
+
+    def latest(self) -> tuple[Sample, ...]:
+        """At the last entry, for a peer whose log is not known."""
+        own = self._timeline.current()
+        last = own.stamp(own.last_index)
+        return (self._sample(last),) if last.nonce else ()
 
     def _sample(self, last: Stamp) -> Sample:
         if (key := (self._core.term, last)) in self._kept:

@@ -14,11 +14,12 @@ import pytest
 from replog.errors import ReplogError
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import run
-from tests.simulation.disks.support import cluster_of, whole, wipe
+from tests.simulation.disks.support import cluster_of, until, whole, wipe
 from tests.simulation.disks.test_one_history import fenced, images_of, pairs, write
 from tests.sweeps import sweep
 
 SETTLED = 4
+PASSED_ON = "a lagging node passes on a longer branch"
 
 
 async def up_to_the_image():
@@ -119,6 +120,23 @@ async def beside_a_lagging_node(cluster, disks, count):
     assert fenced(cluster) == ["n1", "n2", "n3"], "unsafe: a branch continues"
 
 
+async def through_a_lagging_node(cluster, disks, count):
+    """n2 and n3 are connected before n2 gets the other branch from n1, which never meets n3."""
+    cluster.cut("n1")
+    await propose_unheard(cluster, {"n3": disks["n3"]}, count)
+    await cluster.start("n3")
+    await asyncio.sleep(0.03)
+    cluster.heal()
+    cluster.network.part(["n1"], ["n3"])
+    last_index = cluster.nodes["n1"].status().last_index
+    await until(lambda: cluster.nodes["n2"].status().last_index == last_index, "n2 has the other branch", seconds=1)
+    cluster.kill("n1")
+    await asyncio.sleep(SETTLED)
+    assert "n2" in fenced(cluster), "unsafe: the logs are mixed"
+    assert not any("kept2" in pairs(cluster, name) and "other0" in pairs(cluster, name) for name in cluster.nodes)
+    assert "kept2" in pairs(cluster, "n3")
+
+
 CASES = {
     "no new entry": (after_an_election, 0),
     "a shorter log": (after_an_election, 1),
@@ -130,18 +148,27 @@ CASES = {
     "a wiped node, and no new entry": (beside_a_wiped_node, 0),
     "a wiped node": (beside_a_wiped_node, 5),
     "both branches are committed": (beside_a_lagging_node, 5),
+    "a lagging node passes on a branch of the same length": (through_a_lagging_node, 3),
+    PASSED_ON: (through_a_lagging_node, 100),
 }
 
 
-@pytest.mark.parametrize("case", sweep(CASES, always=["a shorter log", "both branches are committed"]))
+@pytest.mark.parametrize("case", sweep(CASES, always=["a shorter log", "both branches are committed", PASSED_ON]))
 def test_its_log_is_never_taken_for_the_original(case):
     resume(*CASES[case])
 
 
-def test_it_is_without_the_samples():
-    edit = Edit("replog.replica.admission.table", "_first_difference", "a != b", "False")
+@pytest.mark.parametrize(
+    ("module", "function", "old", "new", "case"),
+    [
+        ("table", "_first_difference", "a != b", "False", "a shorter log"),
+        ("admission", "Admission._follow", "not self._has_sample(peer)", "False", PASSED_ON),
+    ],
+)
+def test_it_is_without_the_samples(module, function, old, new, case):
+    edit = Edit(f"replog.replica.admission.{module}", function, old, new)
     with (
         planted(Mutant(name="unread", breaks="", edits=(edit,), kills=())),
         pytest.raises(AssertionError, match="unsafe"),
     ):
-        resume(*CASES["a shorter log"])
+        resume(*CASES[case])

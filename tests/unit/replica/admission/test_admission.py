@@ -83,16 +83,16 @@ def test_a_node_that_is_shut_out_neither_votes_nor_acknowledges_nor_campaigns_in
 # -- leaders -------------------------------------------------------------------------------------
 
 
-def of_version_5() -> LocalCluster:
+def of_version(version: int) -> LocalCluster:
     cluster = LocalCluster()
     for name, node in cluster.nodes.items():
         for other in cluster.nodes.keys() - {name}:
-            node.replica.announcer.version_seen(other, 5)
+            node.replica.announcer.version_seen(other, version)
     return cluster
 
 
 def test_a_new_leader_presents_its_claim_before_its_first_append() -> None:
-    cluster, sent = of_version_5(), []
+    cluster, sent = of_version(5), []
     cluster.passes = lambda message: not sent.append(message)
     cluster.elect()
     kinds = [type(each) for each in sent if (each.source, each.target) == ("n1", "n2")]
@@ -100,7 +100,7 @@ def test_a_new_leader_presents_its_claim_before_its_first_append() -> None:
 
 
 def test_a_follower_ignores_a_leader_until_it_has_its_claim_and_asks_for_it() -> None:
-    cluster = of_version_5()
+    cluster = of_version(5)
     cluster.passes = lambda message: not (type(message) is ClaimMessage and message.target == "n3")
     cluster.elect()
     cluster.tick(5)
@@ -110,8 +110,57 @@ def test_a_follower_ignores_a_leader_until_it_has_its_claim_and_asks_for_it() ->
     assert cluster["n3"].replica.core.last_index == cluster["n1"].replica.core.last_index
 
 
+@pytest.mark.parametrize(("lags", "requests"), [(False, 0), (True, 1)])
+def test_a_new_leader_is_verified_without_waiting_for_a_heartbeat(lags, requests) -> None:
+    cluster, sent = of_version(7), []
+    cluster.elect()
+    cluster.passes = lambda message: not lags or message.target != "n3"
+    cluster.propose("n1", b"x")
+    cluster.tick(3)
+    cluster.passes = lambda message: not sent.append(message) and (message.source, message.target) != ("n1", "n3")
+    cluster["n1"].replica.core.transfer_leadership("n2")
+    cluster.turn("n1")
+    cluster.stabilize()
+    assert [node.replica.core.last_entry.term for node in cluster.nodes.values()] == [2, 2, 2]
+    assert sum(type(each) is ClaimMessage and each.source == "n3" for each in sent) == requests
+
+
+@pytest.mark.parametrize(("version", "is_followed"), [(6, True), (7, False)])
+def test_only_a_leader_of_an_earlier_release_is_followed_without_a_sample(version, is_followed) -> None:
+    cluster = of_version(7)
+    cluster.elect()
+    cluster.tick(3)
+    cluster.passes = lambda message: message.target != "n3"
+    cluster["n1"].replica.core.transfer_leadership("n2")
+    cluster.tick(2)
+    claim = dataclasses.replace(cluster["n2"].replica.admission.claim("n3"), samples=(), version_max=version)
+    cluster["n3"].inputs.messages = [ClaimMessage(source="n2", target="n3", term=2, claim=claim)]
+    cluster["n3"].turn()
+    assert (cluster["n3"].replica.admission.verified_term == 2) == is_followed
+
+
+def test_a_sample_does_not_cover_entries_that_arrive_in_the_same_turn() -> None:
+    cluster, sent = of_version(7), []
+    cluster.elect()
+    cluster.tick(3)
+    leader, follower = cluster["n2"].replica, cluster["n3"].replica
+    cluster.passes = lambda message: message.target != "n3" or sent.append(message)
+    cluster.propose("n1", b"x")
+    cluster.tick(2)
+    late = [each for each in sent if type(each) is AppendEntries]
+    cluster["n1"].replica.core.transfer_leadership("n2")
+    cluster.tick(2)
+    leader.sample_for(follower.admission.claim("n2"))
+    claim = ClaimMessage(source="n2", target="n3", term=2, claim=leader.admission.claim("n3"))
+    before = follower.core.last_index
+    cluster["n3"].inputs.messages = [*late, claim]
+    cluster["n3"].turn()
+    assert (follower.core.last_index > before, claim.claim.is_leader) == (True, True)
+    assert follower.admission.verified_term == 1
+
+
 def test_a_log_that_has_passed_a_committed_entry_without_it_never_leads() -> None:
-    cluster = of_version_5()
+    cluster = of_version(5)
     cluster.elect()
     cluster["n1"].replica.core.transfer_leadership("n2")
     cluster.tick(3)
@@ -127,7 +176,7 @@ def test_a_log_that_has_passed_a_committed_entry_without_it_never_leads() -> Non
 
 
 def test_a_node_learns_from_a_follower_that_an_entry_in_its_log_is_committed() -> None:
-    cluster = of_version_5()
+    cluster = of_version(5)
     cluster.elect()
     cluster.tick(3)
     cluster.propose("n1", b"x")
@@ -141,7 +190,7 @@ def test_a_node_learns_from_a_follower_that_an_entry_in_its_log_is_committed() -
 
 
 def test_refusing_one_peer_does_not_cut_a_follower_off_from_its_leader() -> None:
-    cluster = of_version_5()
+    cluster = of_version(5)
     cluster.elect()
     cluster.tick(3)
     fenced = dataclasses.replace(
@@ -156,7 +205,7 @@ def test_refusing_one_peer_does_not_cut_a_follower_off_from_its_leader() -> None
 
 @pytest.mark.parametrize(("payload", "is_fenced"), [(b"first", False), (b"other", True)])
 def test_a_leader_that_resumes_from_an_image_cannot_rewrite_its_term(payload, is_fenced) -> None:
-    cluster, sent = of_version_5(), []
+    cluster, sent = of_version(5), []
     cluster.elect()
     cluster.passes = lambda message: not sent.append(message)
     cluster.propose("n1", b"first")

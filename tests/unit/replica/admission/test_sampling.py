@@ -4,12 +4,12 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.unit.replica.admission.test_admission import of_version_5
+from tests.unit.replica.admission.test_admission import of_version
 
 
 @pytest.mark.parametrize("fault", ["none", "evicted", "corrupt payload", "corrupt frame"])
 def test_only_verified_entries_are_sampled(fault):
-    cluster = of_version_5()
+    cluster = of_version(5)
     cluster.elect()
     cluster.propose("n1", b"x")
     cluster.tick(3)
@@ -31,7 +31,7 @@ def test_only_verified_entries_are_sampled(fault):
 
 
 def test_a_peer_that_keeps_dialling_costs_one_read_of_a_large_entry():
-    cluster = of_version_5()
+    cluster = of_version(5)
     cluster.elect()
     cluster.propose("n1", bytes(100_000))
     cluster.tick(3)
