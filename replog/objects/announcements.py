@@ -100,7 +100,7 @@ class Announcements:
                 continue
             try:
                 if name not in self._rehearsed:
-                    lineage.migrated(stored, agreed.version)
+                    lineage.migrated(stored, agreed.version, keeps_ints=versions.keeps_ints)
             except IncompatibleSchema as error:
                 logger.exception("%s stays at version %d: %s", name, stored.version, error.problems[0])
             else:

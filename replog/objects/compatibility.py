@@ -18,7 +18,7 @@ from replog.cluster_version import VERSION_5
 from replog.errors import IncompatibleSchema
 from replog.objects import remedies, tags
 from replog.objects.calls import EXACT, Method, is_exact
-from replog.objects.conversion import downgrader
+from replog.objects.conversion import Convert, always, downgrader, int_keeper
 from replog.objects.defaults import is_compound
 from replog.objects.lineage import CallReader, Generation, Lineage, check_names
 from replog.objects.schema import (
@@ -79,6 +79,8 @@ class Code:
         """The states that this node has extended. Compound defaults may be announced later."""
         self._verified: dict[Tag, object] = {}
         """By tag, the `Versions.schemas` with which `_misreadings` last found none."""
+        self._int_keepers: dict[Tag, Convert] = {}
+        """By tag, for its parameters as of that check."""
 
     # -- calls of other versions ------------------------------------------------------------------
 
@@ -101,13 +103,16 @@ class Code:
         parameters = recorded or by_position(versions.admitted[name][tag], method)
         if recorded is None:
             self._assumed[tag] = names_in(parameters)
+        own = generation.schema_of(method).parameters
         if self._verified.get(tag) is not versions.schemas:
-            if problems := list(self._misreadings(versions, tag, parameters, generation.schema_of(method).parameters)):
+            if problems := list(self._misreadings(versions, tag, parameters, own)):
                 raise IncompatibleSchema(problems)
             self._verified[tag] = versions.schemas
-        call = generation.reader(method).read(dict(zip(names_in(parameters), given, strict=True)), exact=exact)
+            self._int_keepers[tag] = int_keeper(own, parameters, always if versions.keeps_ints else None)
+        arguments = dict(zip(names_in(parameters), given, strict=True))
+        call = generation.reader(method).read(arguments, exact=exact, then=self._int_keepers[tag] if exact else None)
         if call is None:
-            found = differences(parameters, generation.schema_of(method).parameters, f"{name}()")
+            found = differences(parameters, own, f"{name}()")
             reasons = [remedies.of_parameters(each) for each in found if each.is_fatal or each.kind == "narrowed"]
             reason = reasons[0] if reasons else "keep the old command, and give the changed one a new name"
             if recorded is None:
@@ -335,6 +340,8 @@ class Code:
                 for each in differences(stored.state, generation.schema.state, stored.name):
                     if each.kind == "narrowed":
                         found.append(Finding(f"{each.path} changed {each.detail}; stored values must fit", is_untried))
+                    elif each.kind == "widened" and is_untried and not versions.keeps_ints:
+                        found.append(Finding(remedies.rounded(each.path)))
                 for message in _initial_values(versions, stored.name, generation, set()):
                     found.append(Finding(message, trial is None or not trial.has_snapshot))
                 for message in _defaults_in_use(versions, stored.name, generation):
@@ -385,7 +392,7 @@ class Code:
                 yield Finding(f"after the migration, callers of the old {name} are refused", False)
         elif result is not None:
             changes = differences(bare(successor.result), bare(result), "")
-            if any(each.kind != "missing" for each in changes):
+            if any(each.kind not in ("missing", "widened") for each in changes):
                 yield Finding(f"the result of {name} changed; callers that run the old code may misread it", False)
 
 

@@ -1,7 +1,7 @@
 """Converts encoded values between two versions of a shape, following the declared renames.
 
-Only the names of fields change, and the type tags of ints. Everything else is moved as raw msgpack,
-so no value is altered.
+Only the names of fields change, and the types of whole numbers where an `int` was widened to a
+`float`. Everything else is moved as raw msgpack, so no value is altered.
 """
 
 from __future__ import annotations
@@ -14,11 +14,16 @@ import msgspec
 from msgspec import Raw
 
 from replog.objects.records import UNSET_KEY
-from replog.objects.schema import counterpart, current_name, members, names_in
+from replog.objects.schema import counterpart, current_name, is_widened, members, names_in, widens
 from replog.objects.shapes import RECORDS, Shape, type_of
-from replog.objects.tags import convert_content, int_content
+from replog.objects.tags import Tagged, convert_content, number_in, write
 
 Convert = Callable[[Raw], Raw]
+Keeps = Callable[[int], bool] | None
+"""Where an `int` was widened to a `float`: the whole numbers to tag, so that they decode as ints.
+
+The others become untagged ints. None is the rule before cluster version 7: it only removes tags.
+"""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _items: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 fields_in: Final = msgspec.msgpack.Decoder(dict[str, Raw]).decode
@@ -33,12 +38,32 @@ class UnknownField(ValueError):
 
 def upgrader(shape: Shape, path: str) -> Convert:
     """Converts a value that an earlier version stored to `shape`. It raises `UnknownField`."""
-    return _compile(shape, None, path, []) or _unchanged
+    return _compile(shape, None, path, [], None) or _unchanged
 
 
-def downgrader(shape: Shape, old: Shape) -> Convert:
+def downgrader(shape: Shape, old: Shape, keeps: Keeps = None) -> Convert:
     """Converts a value of `shape` to the earlier shape `old`, without the fields added since."""
-    return _compile(shape, old, "", []) or _unchanged
+    return _compile(shape, old, "", [], keeps) or _unchanged
+
+
+def int_keeper(shape: Shape, old: Shape, keeps: Keeps) -> Convert:
+    """Tags ints in a value that was upgraded from `old`, since `shape` would decode floats."""
+    if keeps is None or not widens(shape, old):
+        return _unchanged
+    tag, upgrade = downgrader(shape, old, keeps), upgrader(shape, "")
+    return lambda raw: upgrade(tag(raw))
+
+
+def never(_: int) -> bool:
+    return False
+
+
+def always(_: int) -> bool:
+    return True
+
+
+def if_rounded(number: int) -> bool:
+    return float(number) != number
 
 
 def upgrade_large(raw: Raw, shape: Shape, path: str) -> Raw:
@@ -90,28 +115,32 @@ def _unchanged(raw: Raw) -> Raw:
     return raw
 
 
-def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert]) -> Convert | None:
+def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], keeps: Keeps) -> Convert | None:
     """Returns None if there is nothing to convert. Without `old`, the conversion is an upgrade."""
     if old is not None and (old[0] == "Any" or (shape == old and not _is_recursive(shape))):
         return None
     choices: list[tuple[Shape, Convert]] = []
-    was_int = old is not None and any(
-        each[0] == "Int" and (counterpart(each, shape) or each)[0] == "Float" for each in members(old)
-    )
+    was_int = old is not None and is_widened(shape, old)
+    restores_ints = keeps is not None and old is not None and all(each[0] != "Float" for each in members(old))
     for each in members(shape):
         other = next((one for one in members(old) if counterpart(one, shape) is each), None) if old else None
         if old is None or other is not None:
-            convert = _compile_one(each, other, path, enclosing)
+            convert = _compile_one(each, other, path, enclosing, keeps)
             if convert is not None:
                 choices.append((each, convert))
     if not choices and not was_int:
         return None
 
     def choose(raw: Raw) -> Raw:
+        number = number_in(raw) if was_int else None
+        if type(number) is float and restores_ints and number.is_integer() and -(2**63) <= number < 2**64:
+            number = int(number)
+        if type(number) is int:
+            return Raw(write(Tagged("int", number) if keeps and keeps(number) else number))
         for each, convert in choices:
             if _is_instance(raw, each):
                 raw = convert(raw)  # at most one alternative changes it
-        return (int_content(raw) if was_int else None) or convert_content(raw, choose) or raw
+        return convert_content(raw, choose) or raw
 
     return choose
 
@@ -134,15 +163,15 @@ def _is_instance(raw: Raw, shape: Shape) -> bool:
     return tag is None or bool(msgspec.msgpack.decode(tag) == limits["tag"])
 
 
-def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert]) -> Convert | None:
+def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], keeps: Keeps) -> Convert | None:
     word, _, *parts = shape
     if word == "Same":
         return enclosing[-int(parts[0])]
     if word in RECORDS:
-        return _compile_record(shape, old, path, enclosing)
+        return _compile_record(shape, old, path, enclosing, keeps)
     if word == "Literal":
         return None
-    found = [_compile(each, old and old[at], f"{path}[]", enclosing) for at, each in enumerate(parts, 2)]
+    found = [_compile(each, old and old[at], f"{path}[]", enclosing, keeps) for at, each in enumerate(parts, 2)]
     if not any(found):
         return None
     converts = [each or _unchanged for each in found]
@@ -161,7 +190,7 @@ def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Con
     return convert_dict if word == "Dict" else lambda raw: Raw(_encode(each_of(_items(raw))))
 
 
-def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert]) -> Convert:
+def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], keeps: Keeps) -> Convert:
     word, limits, *fields = shape
     tag = [limits["tag_field"]] if "tag" in limits else []
     targets: dict[str, tuple[str, Convert] | None] = {name: (name, _unchanged) for name in tag}
@@ -192,7 +221,7 @@ def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[
         old_name, old_shape = before.get(name, (name, None))
         is_kept = old is None or name in before
         targets[name] = (
-            (old_name, _compile(each, old_shape, f"{path}.{name}", inside) or _unchanged) if is_kept else None
+            (old_name, _compile(each, old_shape, f"{path}.{name}", inside, keeps) or _unchanged) if is_kept else None
         )
     if old is None:
         targets |= dict.fromkeys(limits.get("removed", ()))

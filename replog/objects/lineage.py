@@ -6,7 +6,9 @@ application it has. So a version takes effect at one index (`replog.objects.vers
 - Before it, the recorded schema is authoritative. New code may hold the state under new names, but
   attributes and fields that it added are *provisional*: their values depend on where this node
   began to replay. Snapshots are written in the recorded schema, without them.
-- At that index, provisional values are reset and the migrations run.
+  From cluster version 7 on, what it has widened to a `float` is still an `int`.
+- At that index, provisional values are reset, those ints become floats unless that would round
+  them, and the migrations run.
 - Code that cannot run on the old state names its previous class, which is hosted until then.
 """
 
@@ -14,6 +16,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import cached_property
 from itertools import count
 from typing import Any, NoReturn
@@ -25,12 +28,23 @@ from replog.errors import IncompatibleSchema, SnapshotDamaged, UpgradePending, W
 from replog.objects import remedies, tags
 from replog.objects.binding import Applying, check_object
 from replog.objects.calls import Method, encode
-from replog.objects.conversion import Convert, UnknownField, downgrader, fields_in, upgrade_large, upgrader
+from replog.objects.conversion import (
+    Convert,
+    Keeps,
+    UnknownField,
+    always,
+    downgrader,
+    fields_in,
+    if_rounded,
+    int_keeper,
+    upgrade_large,
+    upgrader,
+)
 from replog.objects.declarations import declared, migrations_of
 from replog.objects.hosted import Hosted
 from replog.objects.initial_values import InitialValue
 from replog.objects.replicated import Replicated, set_state
-from replog.objects.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split
+from replog.objects.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split, widens
 from replog.objects.shapes import Shape, default_limits, shape_of
 from replog.objects.state import Attributes
 from replog.objects.versions import Stored
@@ -56,10 +70,16 @@ class CallReader:
     def _upgrade(self) -> Convert:
         return upgrader(self.schema.parameters, "")
 
-    def read(self, arguments: dict[str, Any], *, exact: bool = True) -> msgspec.Struct | None:
-        """The call for `arguments` by their old names; None if some would be lost."""
+    def read(
+        self, arguments: dict[str, Any], *, exact: bool = True, then: Convert | None = None
+    ) -> msgspec.Struct | None:
+        """The call for `arguments` by their old names; None if some would be lost.
+
+        `then` converts the arguments once they have their new names.
+        """
         try:
             data = self._upgrade(Raw(tags.write(arguments)))
+            data = data if then is None else then(data)
             named = tags.parse(data) if exact else msgspec.msgpack.decode(data)
         except (TypeError, ValueError, RecursionError):  # msgspec's errors are among them
             return None
@@ -105,7 +125,7 @@ class Generation:
     def reader(self, method: Method) -> CallReader:
         return self._readers[split(method.tag)[1]]
 
-    def upgraded(self, attributes: Attributes, stored: Shape | None) -> Attributes:
+    def upgraded(self, attributes: Attributes, stored: Shape | None, keeps: Keeps = None) -> Attributes:
         """Convert attributes of the shape `stored`, if known. Raises `IncompatibleSchema`."""
         if stored == self.state:
             return attributes
@@ -126,9 +146,12 @@ class Generation:
                 problems.append(remedies.missing(path))
         if problems:
             raise IncompatibleSchema(problems)
+        for name, _, old in stored[2:] if stored is not None else ():
+            if (now := current_name(state, name)) in found:
+                found[now] = int_keeper(shapes[now], old, keeps)(found[now])
         return found
 
-    def downgraded(self, attributes: Attributes, stored: Shape | None) -> Attributes:
+    def downgraded(self, attributes: Attributes, stored: Shape | None, keeps: Keeps = None) -> Attributes:
         """Convert attributes to the shape `stored`, without provisional values.
 
         If no shape is recorded, members may run a release that knows no declarations. They are
@@ -139,7 +162,7 @@ class Generation:
             return {former.get(name, name): raw for name, raw in attributes.items()}
         if stored == self.state:
             return attributes
-        return fields_in(downgrader(self.schema.state, stored)(Raw(encode(attributes))))
+        return fields_in(downgrader(self.schema.state, stored, keeps)(Raw(encode(attributes))))
 
     def detached(self, attributes: Attributes) -> Replicated:
         """An object with this state that belongs to no node."""
@@ -196,7 +219,7 @@ class Lineage:
 
         return install
 
-    def follow(self, before: Stored | None, after: Stored | None, *, is_first: bool) -> bool:
+    def follow(self, before: Stored | None, after: Stored | None, *, is_first: bool, keeps_ints: bool) -> bool:
         """Bring the state in line with an announcement, and return whether `advance` is due.
 
         `is_first` is true for the cluster's first announcement. Raises `IncompatibleSchema`.
@@ -211,19 +234,28 @@ class Lineage:
             return True
         if before.version == after.version and before.state in (None, after.state):
             return False
-        self.replace(*self.migrated(before, after.version))()
+        self.replace(*self.migrated(before, after.version, keeps_ints=keeps_ints))()
         return True
 
-    def migrated(self, stored: Stored, target: int) -> tuple[Generation, Attributes]:
+    def restore_ints(self, stored: Stored | None) -> None:
+        """Undo a widening that is not in effect yet, such as by an initial value of `0.0`."""
+        active = self.active
+        if stored is not None and stored.state is not None and widens(active.schema.state, stored.state):
+            with suppress(TypeError, IncompatibleSchema):  # the state is invalid, which a snapshot reports
+                attributes = active.downgraded(active.hosted.state.encode(active.hosted.instance), stored.state, always)
+                self.replace(active, active.upgraded(attributes, stored.state))()
+
+    def migrated(self, stored: Stored, target: int, *, keeps_ints: bool) -> tuple[Generation, Attributes]:
         """The state without provisional values, and migrated to version `target`.
 
         This works on a copy. Raises `IncompatibleSchema` if a migration fails.
         """
         generation, doing = self.active, f"encoding the state of {self.names[0]}"
+        keeps = if_rounded if keeps_ints else None
         try:
             attributes: Attributes = generation.hosted.state.encode(generation.hosted.instance)
             if stored.state is not None:
-                attributes = generation.upgraded(generation.downgraded(attributes, stored.state), stored.state)
+                attributes = generation.upgraded(generation.downgraded(attributes, stored.state, keeps), stored.state)
             for version in range(stored.version + 1, target + 1):
                 old, generation = generation, self.holding(stored._replace(version=version))
                 function = generation.migrations[version].function
@@ -231,7 +263,7 @@ class Lineage:
                 if generation is old:
                     function(instance := generation.detached(attributes))
                 else:
-                    instance = generation.detached(_carried_over(old, generation, attributes))
+                    instance = generation.detached(_carried_over(old, generation, attributes, keeps))
                     function(instance, old.detached(attributes))
                 codec = generation.hosted.state
                 attributes = codec.encode(instance)
@@ -243,14 +275,14 @@ class Lineage:
         return generation, attributes
 
 
-def _carried_over(old: Generation, new: Generation, attributes: Attributes) -> Attributes:
+def _carried_over(old: Generation, new: Generation, attributes: Attributes, keeps: Keeps) -> Attributes:
     """The attributes that `new` can take from `old` as they are, or under a declared name."""
     shapes = {name: shape for name, _, shape in new.schema.state[2:]}
     found = {}
     for name, _, shape in old.state[2:]:
         now = current_name(new.schema.state, name)
         if name in attributes and now in shapes and accepts(shapes[now], shape):
-            found[now] = upgrade_large(attributes[name], shapes[now], name)
+            found[now] = int_keeper(shapes[now], shape, keeps)(upgrade_large(attributes[name], shapes[now], name))
     return found
 
 

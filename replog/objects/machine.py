@@ -334,7 +334,11 @@ class ObjectMachine(VersionedStateMachine):
         try:
             for each in self.code.lineages.values():
                 old, new = before.stored(each.names), self.versions.stored(each.names)
-                if each.follow(old, new, is_first=not before.admitted) and time and each.active.hosted.advances:
+                # If the ints were not kept until now, some nodes have rounded them, so all must.
+                is_due = each.follow(old, new, is_first=not before.admitted, keeps_ints=before.keeps_ints)
+                if self.versions.keeps_ints and (old != new or not before.keeps_ints):
+                    each.restore_ints(new)
+                if is_due and time and each.active.hosted.advances:
                     with suppress(Exception):  # it is rolled back, and the next `advance` reports it
                         each.active.hosted.advance(time)
         finally:

@@ -54,6 +54,14 @@ def unreadable(problem: str, version: int) -> str:
     )
 
 
+def rounded(path: str) -> str:
+    """For an `int` that is widened before cluster version 7."""
+    return (
+        f"{path} is widened to float, which rounds integers above 2**53 in data from before cluster version 7. Wait"
+        " until that version is in force, and run `replog snapshot take` on each node first"
+    )
+
+
 def changed_default(path: str, old: str, new: str) -> str:
     """For a field or parameter that data in the log lacks."""
     return (

@@ -123,11 +123,22 @@ class Difference(NamedTuple):
     """How a new shape differs from an old one at `path`, which uses the old names."""
 
     kind: Literal[
-        "added", "renamed", "removed", "default", "narrowed", "missing", "required", "changed", "misread", "reassigned"
+        "added",
+        "renamed",
+        "removed",
+        "default",
+        "widened",
+        "narrowed",
+        "missing",
+        "required",
+        "changed",
+        "misread",
+        "reassigned",
     ]
     """`removed` is declared and `missing` is not. `narrowed` accepts only some old values, and
     `misread` decodes them to other values. So does `reassigned`, where an enum member takes the
     value of a deleted one; it comes with `narrowed`, and is refused from cluster version 5 on.
+    `widened` reads an `int` as a `float`.
     """
     path: str
     detail: str = ""
@@ -142,6 +153,16 @@ class Difference(NamedTuple):
 def accepts(new: Shape, old: Shape) -> bool:
     """Whether `new` can read every value of `old`."""
     return not any(each.is_fatal or each.kind == "narrowed" for each in differences(old, new, ""))
+
+
+def widens(new: Shape, old: Shape) -> bool:
+    """Whether `new` has a `float` anywhere in place of an `int` of `old`."""
+    return any(each.kind == "widened" for each in differences(old, new, ""))
+
+
+def is_widened(new: Shape, old: Shape) -> bool:
+    """Like `widens`, for the value itself and not its parts."""
+    return any(_kind(each) == "Int" and (counterpart(each, new) or each)[0] == "Float" for each in members(old))
 
 
 def added_defaults(old: Shape, new: Shape, path: str) -> dict[str, str]:
@@ -164,6 +185,8 @@ def differences(old: Shape, new: Shape, path: str) -> Iterator[Difference]:
     else:
         if not all(other and _keeps_values(each, other) for each, other in pairs):
             yield Difference("narrowed", path, change)
+        if is_widened(new, old):
+            yield Difference("widened", path, change)
         for each, other in pairs:
             if other is not None and each[0] in RECORDS:
                 yield from _field_differences(each, other, path)

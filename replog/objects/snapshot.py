@@ -15,6 +15,7 @@ from replog.errors import FormatUnknown, IncompatibleSchema, SnapshotDamaged
 from replog.objects import remedies
 from replog.objects.calls import encode
 from replog.objects.compatibility import Code
+from replog.objects.conversion import always, never
 from replog.objects.schema import differences
 from replog.objects.state import Attributes
 from replog.objects.versions import Versions
@@ -76,7 +77,7 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
         )
     if problems:
         raise IncompatibleSchema(problems)
-    installs = []
+    installs, keeps = [], always if versions.keeps_ints else None
     for lineage in code.lineages.values():
         stored = versions.stored(lineage.names)
         generation = lineage.holding(stored)
@@ -84,7 +85,7 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
         if others:
             problems.append(f"{first} and {others[0]} are both stored, so one is not a former name of the other")
         try:
-            attributes = generation.upgraded(found.objects.get(first, {}), stored.state if stored else None)
+            attributes = generation.upgraded(found.objects.get(first, {}), stored.state if stored else None, keeps)
             installs.append(lineage.replace(generation, attributes))
         except IncompatibleSchema as error:
             problems += error.problems
@@ -121,13 +122,13 @@ class Writer:
 
         The log is not compacted in that case, so nothing is lost.
         """
-        versions = self._versions
+        versions, keeps = self._versions, never if self._versions.keeps_ints else None
         objects: dict[str, Attributes] = {}
         for names, generation, survey, attributes in self._states:
             generation.hosted.state.check_restored(survey, attributes)
             stored = versions.stored(names)
             if stored is not None:
-                objects[stored.name] = generation.downgraded(attributes, stored.state)
+                objects[stored.name] = generation.downgraded(attributes, stored.state, keeps)
             elif not versions.schemas:
                 objects[names[0]] = attributes
         layout = FORMAT if versions.schemas else _WITHOUT_SCHEMA

@@ -143,10 +143,11 @@ def convert_content(raw: msgspec.Raw, convert: Callable[[msgspec.Raw], msgspec.R
     return msgspec.Raw(write(Ext(CODE, write([name, convert(content), *details]))))
 
 
-def int_content(raw: msgspec.Raw) -> msgspec.Raw | None:
-    """The untagged form of an `int` that stands for a `float`; None for any other value."""
-    tree = parse(raw) if is_extension(raw) else None
-    return msgspec.Raw(write(tree.content)) if type(tree) is Tagged and tree.name == "int" else None
+def number_in(raw: msgspec.Raw) -> int | float | None:
+    """The number that `raw` encodes, with or without a tag; None for any other value."""
+    tree = parse(raw)
+    value = tree.content if type(tree) is Tagged and tree.name == "int" else tree
+    return value if type(value) in (int, float) else None
 
 
 def tag_names(tree: Any) -> Iterator[str]:

@@ -37,6 +37,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from replog.cluster_version import VERSION_7
 from replog.objects.schema import ObjectSchema, Schema, accepts, added_defaults, bare, differences, names_in
 from replog.objects.shapes import Command, Shape
 
@@ -109,7 +110,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
     state_versions: dict[str, int] = {}
     """By object; 1 if absent."""
     cluster_version: int = 0
-    """The highest that an announcement has stated. It selects the reasons to refuse code."""
+    """The highest that an announcement has stated. It selects the rules for changed code."""
 
     def copy(self) -> Versions:
         """A copy that later announcements do not change."""
@@ -250,6 +251,11 @@ class Versions(msgspec.Struct, omit_defaults=True):
         )
 
     # -- queries ----------------------------------------------------------------------------------
+
+    @property
+    def keeps_ints(self) -> bool:
+        """Whether a recorded `int` stays one in code that declares a `float` in its place."""
+        return self.cluster_version >= VERSION_7
 
     def admits(self, tag: Tag) -> bool:
         return tag in self.admitted.get(name_of(tag), ())

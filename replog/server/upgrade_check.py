@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from copy import deepcopy
+from functools import partial
 from io import BytesIO
 from typing import Any, BinaryIO, Final
 
@@ -24,12 +25,15 @@ from replog.errors import (
     UnknownCall,
 )
 from replog.filesystem import OS_FILE_SYSTEM, join
+from replog.objects import remedies
 from replog.objects.binding import name_in_cluster, named
 from replog.objects.calls import EXACT, encode, tag_of
 from replog.objects.compatibility import Finding, Trial
+from replog.objects.conversion import Keeps, if_rounded, never
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
-from replog.objects.snapshot import decode_snapshot
+from replog.objects.schema import widens
+from replog.objects.snapshot import Snapshot, decode_snapshot
 from replog.objects.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.replica.application import Application
 from replog.replica.apply import Applier
@@ -65,10 +69,12 @@ class TrialMachine(ObjectMachine):
         self.mistakes: dict[Tag, str] = {}
         """For each command, its first call that failed as if from a bug, and has no record."""
         self.recorded_index: Index = 0
+        self.restored: Snapshot | None = None
 
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
-        self.versions, self.trial.has_snapshot = decode_snapshot(body).versions, True
+        self.restored = decode_snapshot(body)
+        self.versions, self.trial.has_snapshot = self.restored.versions.copy(), True
         super().restore(BytesIO(body))
 
     def apply_batch(
@@ -151,6 +157,10 @@ def check_directory(machine: TrialMachine, directory: str) -> list[Finding]:
             raise no_objects
         versions = machine.versions.copy()
         problems += _lost_writes(machine)
+        if machine.restored is not None:
+            problems += _rounded(machine, machine.restored, if_rounded)
+        is_unverified = machine.trial.has_replayed and not machine.recorded_index  # it may have rounded already
+        problems += _rounded(machine, _take_snapshot(machine), _is_large if is_unverified else if_rounded)
         _rehearse(machine)
     except SnapshotDamaged as error:
         raise no_objects from error
@@ -199,12 +209,25 @@ def _lost_writes(machine: TrialMachine) -> Iterator[str]:
             )
 
 
+def _rounded(machine: ObjectMachine, snapshot: Snapshot, is_lost: Keeps) -> Iterator[str]:
+    """The attributes in `snapshot` whose ints would change by a widening that is still pending."""
+    for lineage in () if snapshot.versions.keeps_ints else machine.code.lineages.values():
+        then, now = snapshot.versions.stored(lineage.names), machine.versions.stored(lineage.names)
+        if then and now and now.state and widens(lineage.active.schema.state, now.state):
+            upgraded = partial(lineage.holding(then).upgraded, snapshot.objects.get(then.name, {}), then.state)
+            plain, marked = upgraded(never), upgraded(is_lost)
+            yield from (remedies.rounded(f"{now.name}.{name}") for name in plain if plain[name] != marked[name])
+
+
+def _is_large(number: int) -> bool:
+    return abs(number) >= 2**53
+
+
 def _rehearse(machine: ObjectMachine) -> None:
-    """Apply the announcement that all members have this code, with a snapshot on either side.
+    """Apply the announcement that all members have this code, and take a snapshot.
 
     Raises `IncompatibleSchema`.
     """
-    _take_snapshot(machine)
     members = machine.versions.members
     commands, schemas = dict.fromkeys(members, machine.commands), dict.fromkeys(members, machine.code.schema)
     news = Announcement(members, commands, schemas, list(machine.code.lineages), cluster_version=NEWEST_VERSION)
@@ -213,11 +236,12 @@ def _rehearse(machine: ObjectMachine) -> None:
     _take_snapshot(machine)
 
 
-def _take_snapshot(machine: ObjectMachine) -> None:
+def _take_snapshot(machine: ObjectMachine) -> Snapshot:
     try:
-        machine.snapshot().write(BytesIO())
+        machine.snapshot().write(sink := BytesIO())
     except (TypeError, SnapshotDamaged) as error:
         raise IncompatibleSchema([f"the state does not fit its annotations: {error}"]) from error
+    return decode_snapshot(sink.getvalue())
 
 
 class _LogTail:

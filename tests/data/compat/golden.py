@@ -29,7 +29,9 @@ from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.collections import Counter, Dict, Set
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
+from replog.objects.snapshot import decode_snapshot
 from replog.replica.sessions.table import Limits
+from replog.statemachine import finish
 from replog.testing.clusters import encode_call
 
 NEW_TERM, RECOVERY = object(), object()
@@ -286,6 +288,66 @@ def conversion_log():
         yield method.__qualname__, method_of(method).encode_exact(*arguments)
 
 
+def scale(number):
+    """A class whose next release widens `int` to `float`."""
+
+    class Scale(Replicated):
+        total: number
+        weights: dict[str, list[number]]
+
+        def __init__(self) -> None:
+            self.total, self.weights = number(0), {}
+
+        @command
+        def weigh(self, name: str, weight: number) -> str:
+            self.total += weight
+            self.weights.setdefault(name, []).append(weight)
+            return repr(weight)
+
+        @command
+        def halve(self, name: str) -> None:
+            self.weights[name] = [each / 2 for each in self.weights[name]]
+
+    return Scale()
+
+
+def announce(machine, of):
+    """Announce that the only member has the code of the machine `of`."""
+    machine.announce(of.announcement(["n1"], {"n1": of.known_commands()}, machine.cluster_version))
+
+
+def widening_log(large):
+    """Widened code under the schema of its previous release, and then under its own."""
+    old, new = scale(int), scale(float)
+
+    def calls(method, *arguments):
+        return method.__name__, [method_of(method).encode_exact(*each) for each in arguments]
+
+    yield "the old schema", lambda machine: announce(machine, ObjectMachine(scale(int)))
+    yield calls(old.weigh, ["a", 4], ["b", -3])
+    yield calls(new.weigh, ["a", 1.0])
+    yield calls(old.halve, ["a"])
+    for weight in (large, 0, 1, 2, 3, 4, 5):
+        yield calls(old.weigh, ["b", weight])
+    yield "a plain call", encode_call(old.weigh, "a", 6)
+    yield "the new schema", lambda machine: announce(machine, machine)
+    yield calls(new.weigh, ["c", 0.5], ["c", 1])
+    for weight in range(6):
+        yield calls(old.weigh, ["c", weight])
+
+
+def stored_state(machine):
+    """What a node keeps, and what it reports to its peers."""
+    machine.snapshot().write(body := io.BytesIO())
+    stored = _short(msgspec.msgpack.encode(decode_snapshot(body.getvalue()).objects["Scale"]))
+    parts = finish(machine._replog_digest(0)).parts
+    return f"{stored}, {[value for name, value in parts.items() if name.startswith('Scale')]}"
+
+
+def widening(version, large, *, restores=False):
+    return replay(lambda: ObjectMachine(scale(float)), widening_log(large), stored_state, version, restores=restores)
+
+
 def replay(make, log, state, version, *, restores=False):
     """One line for each step. `restores`: continue from a snapshot now and then."""
 
@@ -303,6 +365,8 @@ def replay(make, log, state, version, *, restores=False):
         elif step is RECOVERY:
             if version > 2:
                 machine.after_recovery(1_000_000)
+        elif callable(step):
+            step(machine)
         elif isinstance(step, int):
             machine.advance(time := step)
         else:
@@ -344,4 +408,6 @@ def outcomes(version, *, restores=False):
                 version,
                 restores=restores,
             )
+    if version >= 7:
+        found["widening"] = widening(version, 2**53 + 1, restores=restores)
     return found

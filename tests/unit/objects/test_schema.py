@@ -133,7 +133,7 @@ def test_a_stored_field_without_a_place_is_named(hint, stored, path):
 @pytest.mark.parametrize(
     ("old", "new", "kinds"),
     [
-        (int, float, set()),
+        (int, float, {"widened"}),
         (int, int | None, set()),
         (list[int], tuple[int, ...], set()),
         (Literal["red"], Light, set()),
