@@ -31,6 +31,7 @@ from replog.objects.schema import (
     names_in,
     query_key,
     split,
+    widens,
 )
 from replog.objects.shapes import Command, Shape, extends
 from replog.objects.versions import Announcement, Tag, Versions, name_of, object_of
@@ -112,8 +113,9 @@ class Code:
         arguments = dict(zip(names_in(parameters), given, strict=True))
         call = generation.reader(method).read(arguments, exact=exact, then=self._int_keepers[tag] if exact else None)
         if call is None:
-            found = differences(parameters, own, f"{name}()")
+            found = list(differences(parameters, own, f"{name}()"))
             reasons = [remedies.of_parameters(each) for each in found if each.is_fatal or each.kind == "narrowed"]
+            reasons += [remedies.of_parameters(each) for each in found if each.kind == "widened"]
             reason = reasons[0] if reasons else "keep the old command, and give the changed one a new name"
             if recorded is None:
                 reason += ". It predates the recorded parameter names; if you only moved one, restart this node"
@@ -180,9 +182,9 @@ class Code:
                 found.append(tag)
             elif own.method.tag != tag:
                 parameters = versions.parameters.get(tag) or self.foreseen.get(tag) or by_position(command, own.method)
-                if not accepts(own.schema.parameters, parameters) or any(
-                    self._misreadings(versions, tag, parameters, own.schema.parameters)
-                ):
+                new = own.schema.parameters
+                may_lose = not accepts(new, parameters) or widens(new, parameters)  # a float cannot hold every int
+                if may_lose or any(self._misreadings(versions, tag, parameters, new)):
                     found.append(tag)
         return found
 

@@ -7,7 +7,8 @@ import pytest
 
 import replog
 from replog.cluster_version import NEWEST_VERSION, VERSION_5, VERSION_6
-from replog.errors import UpgradePending
+from replog.errors import IncompatibleSchema, UpgradePending
+from replog.objects.binding import method_of
 from replog.server.upgrade_check import check_directory, cluster_findings, trial_machine
 from tests.integration.objects.test_check_verdicts import copy_directory, errors
 from tests.integration.objects.test_evolution import virtual
@@ -162,3 +163,19 @@ async def test_the_check_fails_if_a_replay_without_a_record_may_have_rounded(tmp
     (tmp_path / "outcomes").unlink()  # the release of that version wrote none
 
     assert "Box.value" in errors(check_directory(trial_machine(box(float, 0.0, int, add)()), directory))[0]
+
+
+@pytest.mark.parametrize(("version", "is_plain"), [(VERSION_6, False), (NEWEST_VERSION, True)])
+@virtual
+async def test_a_logged_argument_that_would_be_rounded_is_refused_at_the_start(version, is_plain):
+    """A node that stopped only afterwards would let a rolling upgrade continue to the next one."""
+    async with Fleet(old := box(int, 0, int, add), count=2, cluster_version_max=version) as fleet:
+        method = method_of(old().put)
+        await (await started(fleet)).propose((method.encode if is_plain else method.encode_exact)(LARGE))
+        await fleet.advance(1)
+
+        with pytest.raises(IncompatibleSchema, match=r"Box.put\(\).value"):
+            await fleet.deploy(box(float, 0, float, add), "n2")
+
+        await fleet.deploy(old, "n2")
+        assert await values(fleet) == [repr(LARGE)] * 2
