@@ -5,19 +5,23 @@ recorded. So nodes with different versions of the application can compare their 
 differ between healthy nodes is left out: the order of sets and dicts, type tags, whether a
 whole number is an `int` or a `float`, and which fields of a pydantic model were set explicitly.
 So are the empty values of a `defaultdict`, which a direct read of the object may have added.
+
+Digests are sent to peers and recorded, so the cluster version selects their rules.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from copy import copy
 from functools import cached_property
-from itertools import islice, repeat
+from itertools import chain, islice, repeat, zip_longest
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 import msgspec
 
+from replog.cluster_version import VERSION_7
 from replog.objects import tags
 from replog.objects.compatibility import Code
 from replog.objects.lineage import Generation, Lineage
@@ -29,6 +33,7 @@ from replog.statemachine import Digest, Parts
 
 _PLAIN: Final = frozenset({str, int, bytes, bool, type(None)})
 _SEQUENCES: Final = ("List", "VarTuple", "Tuple", "Fields")
+_SET_TAGS: Final = ("set", "frozenset")
 _CONTAINERS: Final = (dict, list, tuple, tags.Pairs)
 _EMPTY: Final = (0, "", b"", None, (0,))
 _PRIME: Final = 2**32 - 5
@@ -43,8 +48,8 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class _Layout:
     """What the possible shapes of a value say about order. Where they do not, order is ignored."""
 
-    def __init__(self, shapes: Iterable[Shape], *, skips_empty: bool = False) -> None:
-        self.skips_empty = skips_empty
+    def __init__(self, shapes: Iterable[Shape]) -> None:
+        self.skips_empty = False
         self._shapes = [each for shape in shapes for each in members(shape)]
         words = {each[0] for each in self._shapes}
         self._is_known = words.isdisjoint({"Any", "Same", "Custom"})
@@ -52,10 +57,40 @@ class _Layout:
         self._fields: dict[object, _Layout] = {}
 
     def _inside(self, shapes: Iterable[Shape]) -> _Layout:
-        return _Layout(shapes if self._is_known else (), skips_empty=self.skips_empty)
+        return type(self)(shapes if self._is_known else ())
+
+    def under(self, tag: tags.Tagged) -> _Layout:
+        """Of the content of `tag`. Reads add nothing to a `defaultdict` without a factory."""
+        is_set, has_factory = tag.name in _SET_TAGS, tag.name == "defaultdict" and any(tag.details)
+        return self._of_set if is_set else self._of_defaultdict if has_factory else self
 
     @cached_property
-    def items(self) -> _Layout:
+    def _of_set(self) -> _Layout:
+        found = copy(self)
+        found.is_ordered = False
+        return found
+
+    @cached_property
+    def _of_defaultdict(self) -> _Layout:
+        found = copy(self)
+        found.skips_empty = True
+        return found
+
+    def each_item(self, start: int = 0) -> Iterator[_Layout]:
+        """Of the items of an array, from the position `start` on."""
+        return chain(self._positions[start:], repeat(self._items)) if self._positions else repeat(self._items)
+
+    @cached_property
+    def _positions(self) -> list[_Layout]:
+        """Of the items of a tuple or an array-like record."""
+        fixed = [each[2:] for each in self._shapes if each[0] == "Tuple"]
+        for _, limits, *fields in (each for each in self._shapes if each[0] == "Fields"):
+            fixed.append([["Str", {}]] * ("tag" in limits) + [field[2] for field in fields])
+        anywhere = [each[2] for each in self._shapes if each[0] in ("List", "VarTuple", "Set", "FrozenSet")]
+        return [self._inside([*filter(None, shapes), *anywhere]) for shapes in zip_longest(*fixed)]
+
+    @cached_property
+    def _items(self) -> _Layout:
         arrays = [each for each in self._shapes if each[0] in (*_SEQUENCES, "Set", "FrozenSet")]
         return self._inside(part[2] if each[0] == "Fields" else part for each in arrays for part in each[2:])
 
@@ -76,12 +111,31 @@ class _Layout:
         return self._fields[name]
 
 
-_UNKNOWN: Final = _Layout(())
+class _Version6Layout(_Layout):
+    """The rules before cluster version 7, which ignore more.
+
+    All dicts of an attribute skip their empty values if one does. The positions of a tuple share
+    one layout, and nothing is ordered inside a tagged set.
+    """
+
+    def _inside(self, shapes: Iterable[Shape]) -> _Layout:
+        found = super()._inside(shapes)
+        found.skips_empty = self.skips_empty
+        return found
+
+    def under(self, tag: tags.Tagged) -> _Layout:
+        return _UNKNOWN if tag.name in _SET_TAGS else self
+
+    def each_item(self, start: int = 0) -> Iterator[_Layout]:  # noqa: ARG002 - they are all alike
+        return repeat(self._items)
+
+
+_UNKNOWN: Final = _Version6Layout(())
 
 
 def _untagged(value: Any, layout: _Layout) -> tuple[Any, _Layout]:
     while type(value) is tags.Tagged:
-        value, layout = value.content, _UNKNOWN if value.name in ("set", "frozenset") else layout
+        value, layout = value.content, layout.under(value)
     return value, layout
 
 
@@ -126,7 +180,7 @@ def _sum_normal(pairs: Iterable[tuple[Any, Any]], layout: _Layout) -> int:
 
 
 def _sum_items(items: Any, layout: _Layout, start: int) -> int:
-    normal = items if _PLAIN.issuperset(map(type, items)) else map(_normal, items, repeat(layout.items))
+    normal = items if _PLAIN.issuperset(map(type, items)) else map(_normal, items, layout.each_item(start))
     return _sum(enumerate(normal, start) if layout.is_ordered else normal)
 
 
@@ -138,12 +192,12 @@ def _normal_in_steps(value: Any, layout: _Layout, depth: int = 0) -> Generator[N
     is_map = type(value) in (dict, tags.Pairs)
     items, total = value.items() if is_map else value, 0
     if len(items) <= _FEW_ITEMS and depth < _STEP_DEPTH_MAX:
-        for at, each in enumerate(items):
+        for at, (each, inside) in enumerate(zip(items, layout.each_item(), strict=False)):
             if is_map:
                 normal = yield from _normal_in_steps(each[1], layout.value(each[0]), depth + 1)
                 total += _sum_normal([(_normal(each[0], layout.keys), normal)], layout)
             else:
-                normal = yield from _normal_in_steps(each, layout.items, depth + 1)
+                normal = yield from _normal_in_steps(each, inside, depth + 1)
                 total += _sum([(at, normal) if layout.is_ordered else normal])
         return (total,)
     remaining = iter(items)
@@ -157,23 +211,27 @@ def _normal_in_steps(value: Any, layout: _Layout, depth: int = 0) -> Generator[N
 class _Plan(NamedTuple):
     """The layouts of an object's attributes, and what they follow from."""
 
-    layouts: dict[str, _Layout]
+    layouts: dict[str, tuple[str, _Layout]]
+    """By attribute, with its part's name, which differs between nodes whose containers do."""
     record: Record
     generation: Generation
     defaulting: frozenset[str]
+    is_version_6: bool
 
 
-def _plan(record: Record, generation: Generation, defaulting: frozenset[str]) -> _Plan:
+def _plan(record: Record, generation: Generation, defaulting: frozenset[str], is_version_6: bool) -> _Plan:
     state = generation.schema.state
     lost = [each.path for each in differences(record.state, state, "") if each.kind == "removed"]
     # An attribute without an agreed initial value differs between the members by design.
     compared = record.initial.keys() - {path.replace("[", ".").split(".")[1] for path in lost}
-    layouts = {
-        name: _Layout([shape], skips_empty=current_name(state, name) in defaulting)
-        for name, _, shape in record.state[2:]
-        if name in compared
-    }
-    return _Plan(layouts, record, generation, defaulting)
+    layouts = {}
+    for name, _, shape in record.state[2:]:
+        if name in compared:
+            has_defaultdict = current_name(state, name) in defaulting
+            layout = (_Version6Layout if is_version_6 else _Layout)([shape])
+            layout.skips_empty = is_version_6 and has_defaultdict
+            layouts[name] = name + " (defaultdict)" * has_defaultdict, layout
+    return _Plan(layouts, record, generation, defaulting, is_version_6)
 
 
 class Digests:
@@ -184,7 +242,7 @@ class Digests:
     def steps(self, versions: Versions) -> Generator[None, None, Digest]:
         """The first step captures the state."""
         captured = [each for lineage in self._code.lineages.values() for each in self._capture(lineage, versions)]
-        parts: Parts = {}
+        found: Parts = {}
         for name, raw, layout in captured:
             try:
                 if len(raw) < _STEP_BYTES_MIN:
@@ -192,24 +250,25 @@ class Digests:
                 else:
                     yield
                     normal = yield from _normal_in_steps(tags.parse(raw), layout)
-                parts[name] = crc32(_encode(normal))
+                found[name] = crc32(_encode(normal))
             except (RecursionError, TypeError, ValueError, OverflowError):
                 continue  # the attribute is not compared
-        return Digest(parts)
+        return Digest(found)
 
     def _capture(self, lineage: Lineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, _Layout]]:
         stored, active = versions.stored(lineage.names), lineage.active
         if stored is None or stored.state is None:
             return  # its values are provisional, or members may know no schemas
         record = versions.recorded[stored.name]
-        defaulting = frozenset(active.hosted.state.with_defaultdicts())
+        is_version_6 = versions.cluster_version < VERSION_7
+        basis = active, frozenset(active.hosted.state.with_defaultdicts()), is_version_6
         plan = self._plans.get(stored.name)
-        if plan is None or plan.record is not record or (plan.generation, plan.defaulting) != (active, defaulting):
-            plan = self._plans[stored.name] = _plan(record, active, defaulting)
+        if plan is None or plan.record is not record or plan[2:] != basis:
+            plan = self._plans[stored.name] = _plan(record, *basis)
         try:
             attributes = active.downgraded(active.hosted.state.encode(active.hosted.instance), stored.state)
         except Exception:  # noqa: BLE001 - encoding may call the application; a snapshot reports it
             return
-        for name, layout in plan.layouts.items():
-            if name in attributes:  # nodes that digest it differently name it differently
-                yield f"{stored.name}.{name}{' (defaultdict)' * layout.skips_empty}", attributes[name], layout
+        for name, (part, layout) in plan.layouts.items():
+            if name in attributes:
+                yield f"{stored.name}.{part}", attributes[name], layout

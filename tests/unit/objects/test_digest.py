@@ -2,8 +2,9 @@
 
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
+import msgspec
 import pytest
 
 import replog
@@ -27,10 +28,22 @@ class Tree:
     children: list["Tree"]
 
 
-def hosting(hint):
+class Route(NamedTuple):
+    stops: list[int]
+    seen: set[int]
+
+
+class Trip(msgspec.Struct, array_like=True, tag=True):
+    stops: list[int]
+    seen: set[int]
+
+
+def hosting(hint, recorded=None):
+    """`recorded`: the annotation in the cluster's schema, if that is another one."""
+
     class Holder(replog.Replicated):
         def __init__(self) -> None:
-            self.value = None
+            self.value, self.other = None, 0
 
         @replog.query
         def get(self) -> int:
@@ -39,14 +52,18 @@ def hosting(hint):
     Holder.__annotations__ = {"value": hint | None if hint is not Any else Any}
     machine = ObjectMachine(Holder())
     machine.set_cluster_version(NEWEST_VERSION)
-    machine.announce(encode(Announcement(["n1"], {"n1": machine.commands}, {"n1": machine.code.schema})))
+    schemas = {"n1": (machine if recorded is None else hosting(recorded)).code.schema}
+    machine.announce(encode(Announcement(["n1"], {"n1": machine.commands}, schemas, cluster_version=NEWEST_VERSION)))
     return machine
 
 
-def digest(hint, value):
-    machine = hosting(hint)
-    machine.own_objects[0].value = value
-    parts = finish(machine._replog_digest(0)).parts
+def parts_with(machine, **attributes):
+    vars(machine.own_objects[0]).update(attributes)
+    return finish(machine._replog_digest(0)).parts
+
+
+def digest(hint, value, recorded=None):
+    parts = parts_with(hosting(hint, recorded), value=value)
     return parts.get("Holder.value") or parts["Holder.value (defaultdict)"]
 
 
@@ -68,6 +85,12 @@ MANY = list(range(20_000))
         (Any, {"key": [set(ONE)]}, {"key": [set(OTHER)]}),
         (defaultdict[str, set[int]], defaultdict(set, a=set(ONE)), defaultdict(set, a=set(OTHER))),
         (deque[set[int]], deque([set(ONE)]), deque([set(OTHER)])),
+        (tuple[list[int], set[int]], (ONE, set(ONE)), (ONE, set(OTHER))),
+        (Route, Route(ONE, set(ONE)), Route(ONE, set(OTHER))),
+        (Trip, Trip(ONE, set(ONE)), Trip(ONE, set(OTHER))),
+        (set[tuple[int, int]], {(1, 2)}, frozenset({(1, 2)})),
+        (defaultdict[str, dict[str, int]], defaultdict(dict), defaultdict(dict, read={})),
+        (dict[str, dict[str, int]], {"a": defaultdict(int)}, {"a": defaultdict(int, read=0)}),
         (list[float], [1, 2.5, *MANY], [1.0, 2.5, *map(float, MANY)]),
     ],
 )
@@ -90,6 +113,15 @@ def test_equal_states_have_equal_digests(hint, one, other):
         (set[int], {1, 4}, {2, 3}),
         (Any, {"key": [1]}, {"key": [2]}),
         (float, 1e300, float("inf")),
+        (tuple[list[int], set[int]], (ONE, set()), (OTHER, set())),
+        (tuple[list[int], set[int]], (MANY, set()), (MANY[::-1], set())),
+        (tuple[Any, list[int]], (None, ONE), (None, OTHER)),
+        (Route, Route(ONE, set()), Route(OTHER, set())),
+        (Trip, Trip(ONE, set()), Trip(OTHER, set())),
+        (set[tuple[int, int]], frozenset({(1, 2)}), frozenset({(2, 1)})),
+        (defaultdict[str, dict[str, int]], defaultdict(dict, a={"x": 0}), defaultdict(dict, a={"y": 0})),
+        (dict[str, dict[str, int]], {"a": defaultdict(int)}, {"b": defaultdict(int)}),
+        (defaultdict[str, dict[str, int | None]], defaultdict(dict, a={"x": 0}), defaultdict(dict, a={"x": None})),
     ],
 )
 def test_different_states_have_different_digests(hint, one, other):
@@ -109,9 +141,7 @@ def test_a_large_state_is_captured_at_once_and_digested_in_steps():
 
 
 def test_a_state_that_cannot_be_encoded_is_left_out():
-    machine = hosting(int)
-    machine.own_objects[0].value = object()
-    assert "Holder.value" not in finish(machine._replog_digest(0)).parts
+    assert "Holder.value" not in parts_with(hosting(int), value=object())
 
 
 def test_values_that_change_places_change_the_digest():
