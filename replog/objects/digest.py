@@ -12,6 +12,7 @@ Digests are sent to peers and recorded, so the cluster version selects their rul
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from contextlib import suppress
 from copy import copy
 from functools import cached_property
 from itertools import chain, islice, repeat, zip_longest
@@ -28,6 +29,8 @@ from replog.objects.lineage import Generation, Lineage
 from replog.objects.records import UNSET_KEY
 from replog.objects.schema import current_name, differences, members
 from replog.objects.shapes import Shape
+from replog.objects.state import Attributes
+from replog.objects.values import Codec, parts
 from replog.objects.versions import Record, Versions
 from replog.statemachine import Digest, Parts
 
@@ -42,6 +45,7 @@ _FEW_ITEMS: Final = 16
 """A container with at most this many items may hold large ones, which are digested in steps."""
 _STEP_DEPTH_MAX: Final = 3
 _STEP_BYTES_MIN: Final = 16 * 1024
+_ANY: Final = Codec("a digest", Any, "state")
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -234,6 +238,30 @@ def _plan(record: Record, generation: Generation, defaulting: frozenset[str], is
     return _Plan(layouts, record, generation, defaulting, is_version_6)
 
 
+def _one_by_one(generation: Generation, stored: Shape) -> Attributes:
+    """Those attributes of an invalid state that can be encoded."""
+    hosted, found = generation.hosted, dict[str, msgspec.Raw]()
+    for name, value in vars(hosted.instance).items():
+        with suppress(Exception):
+            found |= generation.downgraded({name: _encode_leniently(hosted.state.codecs[name], value)}, stored)
+    return found
+
+
+def _encode_leniently(codec: Codec, value: Any) -> msgspec.Raw:
+    """A value that does not fit its annotation gets the digest that a wider one would give it.
+
+    `Any` provides that, except for times, and for unions that store the name of their member.
+    """
+    try:
+        return msgspec.Raw(codec.encode(value))
+    except ValueError:
+        data = _ANY.encode(value)
+        has_labels = any(isinstance(each, msgspec.inspect.StructType) for each in parts(codec.info))
+        if has_labels or not {"datetime", "time"}.isdisjoint(tags.tag_names(tags.parse(data))):
+            raise
+        return msgspec.Raw(data)
+
+
 class Digests:
     def __init__(self, code: Code) -> None:
         self._code = code
@@ -268,7 +296,7 @@ class Digests:
         try:
             attributes = active.downgraded(active.hosted.state.encode(active.hosted.instance), stored.state)
         except Exception:  # noqa: BLE001 - encoding may call the application; a snapshot reports it
-            return
+            attributes = {} if is_version_6 else _one_by_one(active, stored.state)
         for name, (part, layout) in plan.layouts.items():
             if name in attributes:
                 yield f"{stored.name}.{part}", attributes[name], layout

@@ -13,6 +13,7 @@ import warnings
 from collections import OrderedDict, defaultdict, deque
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
+from functools import partial
 from ipaddress import IPv4Address
 from pathlib import PurePosixPath
 from typing import Any
@@ -340,12 +341,43 @@ def stored_state(machine):
     """What a node keeps, and what it reports to its peers."""
     machine.snapshot().write(body := io.BytesIO())
     stored = _short(msgspec.msgpack.encode(decode_snapshot(body.getvalue()).objects["Scale"]))
-    parts = finish(machine._replog_digest(0)).parts
-    return f"{stored}, {[value for name, value in parts.items() if name.startswith('Scale')]}"
+    return f"{stored}, {list(digest_of(machine, 'Scale').values())}"
+
+
+def digest_of(machine, name):
+    return {part: value for part, value in finish(machine._replog_digest(0)).parts.items() if part.startswith(name)}
 
 
 def widening(version, large, *, restores=False):
     return replay(lambda: ObjectMachine(scale(float)), widening_log(large), stored_state, version, restores=restores)
+
+
+class Routes(Replicated):
+    """Cluster version 7 digests each of these attributes in another way."""
+
+    def __init__(self) -> None:
+        self.last: tuple[list[int], set[int]] = [], set()
+        self.delays: dict[str, dict[int, int]] = defaultdict(dict)
+        self.legs: set[tuple[int, int]] = frozenset()
+        self.length: int = 0
+
+    @command
+    def visit(self, name: str, stop: int) -> None:
+        self.last[0].append(stop)
+        self.last[1].add(stop)
+        self.delays[name][stop] = 0
+        self.legs |= {(stop, stop + 1)}
+
+    @command(undo=False)
+    def measure(self, halves: int) -> None:
+        self.length = halves / 2 if halves % 2 else halves // 2
+
+
+def digests(version, *, restores=False):
+    visit, measure = (method_of(each).encode_exact for each in (Routes().visit, Routes().measure))
+    log = [("the schema", lambda machine: announce(machine, machine))]
+    log += [("visit", visit("a", 8)), ("visit", visit("b", 0)), ("measure", measure(3)), ("visit", visit("a", 1))]
+    return replay(lambda: ObjectMachine(Routes()), log, partial(digest_of, name="Routes"), version, restores=restores)
 
 
 def replay(make, log, state, version, *, restores=False):
@@ -410,4 +442,5 @@ def outcomes(version, *, restores=False):
             )
     if version >= 7:
         found["widening"] = widening(version, 2**53 + 1, restores=restores)
+        found["digests"] = digests(version, restores=restores)
     return found

@@ -2,6 +2,7 @@
 
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 import msgspec
@@ -91,6 +92,7 @@ MANY = list(range(20_000))
         (set[tuple[int, int]], {(1, 2)}, frozenset({(1, 2)})),
         (defaultdict[str, dict[str, int]], defaultdict(dict), defaultdict(dict, read={})),
         (dict[str, dict[str, int]], {"a": defaultdict(int)}, {"a": defaultdict(int, read=0)}),
+        (list[int], set(ONE), set(OTHER)),
         (list[float], [1, 2.5, *MANY], [1.0, 2.5, *map(float, MANY)]),
     ],
 )
@@ -122,6 +124,8 @@ def test_equal_states_have_equal_digests(hint, one, other):
         (defaultdict[str, dict[str, int]], defaultdict(dict, a={"x": 0}), defaultdict(dict, a={"y": 0})),
         (dict[str, dict[str, int]], {"a": defaultdict(int)}, {"b": defaultdict(int)}),
         (defaultdict[str, dict[str, int | None]], defaultdict(dict, a={"x": 0}), defaultdict(dict, a={"x": None})),
+        (list[int], [1], [1.5]),
+        (list[int], [1.5], [2.5]),
     ],
 )
 def test_different_states_have_different_digests(hint, one, other):
@@ -140,8 +144,30 @@ def test_a_large_state_is_captured_at_once_and_digested_in_steps():
     assert finish(steps).parts == expected
 
 
-def test_a_state_that_cannot_be_encoded_is_left_out():
-    assert "Holder.value" not in parts_with(hosting(int), value=object())
+@pytest.mark.parametrize("invalid", [{"value": object()}, {"value": 2**64}, {"undeclared": 1}])
+def test_a_value_that_cannot_be_encoded_hides_no_other_attribute(invalid):
+    one, other = (parts_with(hosting(int), other=each, **invalid) for each in (1, 2))
+
+    assert one["Holder.other"] == parts_with(hosting(int), other=1)["Holder.other"] != other["Holder.other"]
+    assert invalid.keys().isdisjoint(name.removeprefix("Holder.") for name in one)
+
+
+@pytest.mark.parametrize(
+    ("narrow", "wide", "value", "is_compared"),
+    [
+        (int, float, 1.5, True),
+        (dict[str, list[int]], dict[str, list[int | None]], {"a": [1, None]}, True),
+        (set[tuple[int, int]], set[tuple[int, float]], {(1, 2), (3, 0.5)}, True),
+        (defaultdict[str, int], defaultdict[str, float], defaultdict(int, a=0.5, read=0), True),
+        (dict[datetime, int], dict[datetime, float], {datetime(2026, 1, 1, tzinfo=UTC): 0.5}, False),
+        (tuple[int, list[int] | set[int]], tuple[float, list[int] | set[int]], (0.5, [1]), False),
+    ],
+)
+def test_widening_an_annotation_to_fit_a_value_is_no_difference(narrow, wide, value, is_compared):
+    before, after = parts_with(hosting(narrow), value=value), parts_with(hosting(wide, narrow), value=value)
+
+    assert before.items() <= after.items()
+    assert (before == after) == is_compared
 
 
 def test_values_that_change_places_change_the_digest():
